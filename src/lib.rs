@@ -3,5 +3,5 @@
 #![recursion_limit = "256"] // the futures of commands are deeply nested
 
 pub mod cli;
-pub mod progress;
-pub mod top;
+mod progress;
+mod top;

@@ -12,16 +12,15 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// One line per node with its current step and the time that has taken so far.
     Bars,
     Lines,
     Json,
-    Quiet,
 }
 
 impl Mode {
-    pub fn choose(json: bool) -> Mode {
+    pub(crate) fn choose(json: bool) -> Mode {
         if json {
             Mode::Json
         } else if std::io::stderr().is_terminal() && std::env::var_os("NO_PROGRESS").is_none() {
@@ -36,7 +35,7 @@ impl Mode {
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Shows events until the channel closes. Returns how long each step took.
-pub fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timings> {
+pub(crate) fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timings> {
     tokio::spawn(async move {
         let begin = host_time::now();
         let mut timings = Timings::default();

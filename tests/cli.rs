@@ -9,6 +9,7 @@ use ktcw_engine::lab_format::catalogue::{self, Lab};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State};
 use ktcw_image::{FileRecord, Image, Inputs, Versions};
+use ktcw_model::spec::NodeName;
 use ktcw_model::step::StepId;
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::Journal;
@@ -236,7 +237,7 @@ fn add_snapshots(dir: &ClusterDir) {
         qemu_version,
         time_dilation: Default::default(),
         qemu_of_hosts: Default::default(),
-        nodes: BTreeSet::new(),
+        nodes: BTreeSet::from([NodeName::controller(0), NodeName::worker(0)]),
         versions: Default::default(),
     };
     let name = Name::parse("one").expect("a name");
@@ -288,7 +289,7 @@ fn with_vms_that_the_user_stopped_or_paused() {
     for name in ["off", "paused", "one-off"] {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = kept_cluster(parent.path());
-        let worker = ktcw_model::spec::NodeName::worker(0);
+        let worker = NodeName::worker(0);
         append_to_journal(&dir, "stop", |journal| journal.begin(StepId::parse("stop worker-0"), Some(&worker)));
         let host = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cli/at-rest/{name}.xml"));
         let glob = format!("tests/cli/at-rest/{name}.trycmd");
@@ -321,7 +322,7 @@ fn with_a_lab_that_is_open() {
         image_key: text("2"),
         kernel_sha256: text("3"),
         qemu_version: text("10.0.0"),
-        nodes: BTreeSet::new(),
+        nodes: BTreeSet::from([NodeName::controller(0), NodeName::worker(0)]),
     };
     for name in ["lab-full-disk", "other"] {
         let name = Name::parse(name).expect("a name");

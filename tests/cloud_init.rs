@@ -5,7 +5,7 @@
 use base64::Engine as _;
 use flate2::read::GzDecoder;
 use jsonschema::Validator;
-use ktcw_model::plan::user_data::{Seed, SeedError, SshKeys, preview, seed};
+use ktcw_model::plan::user_data::{Seed, SeedError, SeedKeys, preview, seed};
 use ktcw_model::plan::{Accel, AddressPlan, Content, CpuModel, FilePlan, NodePlan, PkiItem, Plan, samples};
 use ktcw_model::secret::Secret;
 use proptest::prelude::*;
@@ -21,8 +21,8 @@ fn sample(etcd: u64, workers: u64) -> Plan {
     samples::plan("ktcw", etcd, workers, Accel::Kvm { cpu: CpuModel::HostPassthrough })
 }
 
-fn ssh() -> SshKeys {
-    SshKeys {
+fn ssh() -> SeedKeys {
+    SeedKeys {
         authorized: "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIClient ktcw".to_owned(),
         host_private: Secret::new(
             "-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXktdjEAAAAABG5v\nsecret+host/key==\n-----END OPENSSH PRIVATE KEY-----\n",
@@ -319,7 +319,7 @@ proptest! {
             .into_iter()
             .map(|(path, text)| FilePlan { path, mode: 0o600, content: Content::Text { text } })
             .collect();
-        let keys = SshKeys { authorized: key.clone(), host_private: Secret::new(key.clone()), host_public: key.clone() };
+        let keys = SeedKeys { authorized: key.clone(), host_private: Secret::new(key.clone()), host_public: key.clone() };
         let seed = seed(&node, &plan.network, &[], &|_| None, &keys).expect("created");
         let parsed = parse_yaml(python, &[seed.user_data.expose(), &seed.network_config]);
         prop_assert_eq!(&parsed[1]["ethernets"]["eth0"]["match"]["macaddress"], &json!(node.mac));

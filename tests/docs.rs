@@ -106,6 +106,21 @@ fn links_lead_to_files() {
 }
 
 #[test]
+fn the_tutorial_shows_the_files_of_its_example() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tutorial = read(&root.join("docs/your-application.md"));
+    for name in ["redis.yaml", "client.py", "everysec.yaml", "everysec.toml", "always.yaml", "always.toml"] {
+        let file = read(&root.join("examples/redis").join(name));
+        assert!(tutorial.contains(&file), "docs/your-application.md differs from examples/redis/{name}");
+    }
+}
+
+#[test]
+fn the_readme_shows_the_whole_drill_file() {
+    assert!(include_str!("../README.md").contains(include_str!("../examples/redis/everysec.toml")));
+}
+
+#[test]
 fn the_book_has_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = docs.join("SUMMARY.md");

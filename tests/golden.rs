@@ -60,10 +60,9 @@ fn api_servers_use_only_their_own_etcd_member() {
 
 /// Snapshots record a digest of the stored plan, and a specification leaves out settings that had their defaults.
 #[test]
-fn a_plan_from_before_time_dilation_is_read_and_written_unchanged() {
+fn a_plan_with_default_settings_is_read_and_written_unchanged() {
     let stored = serde_json::to_string(&samples::plan("ktcw", 1, 1, Accel::Tcg)).expect("JSON");
-    let stored = stored.replace(r#""probe_deadline_s":30"#, r#""probe_deadline_s":180,"staged":true"#);
-    assert!(stored.contains("staged") && !stored.contains(r#"dilation":"#) && !stored.contains(r#""settings":"#));
+    assert!(!stored.contains(r#"dilation":"#) && !stored.contains(r#""settings":"#));
     let read: Plan = serde_json::from_str(&stored).expect("a plan");
     assert_eq!((read.resolved.dilation.factor(), read.spec.settings.addons.len()), (1, 4));
     assert_eq!(serde_json::to_string(&read).expect("JSON"), stored);

@@ -220,18 +220,17 @@ fn the_user_owns_the_files_root_built_even_after_a_failure() {
     assert_eq!((code, owned()), (Some(3), [0; 4]), "{message}");
 }
 
-/// `make setup` installs the programs that the tour uses, because its reader has not run `make test`.
+/// `make setup` installs the programs that docs/look-inside.md uses, because its reader has not run `make test`.
 #[test]
-fn programs_that_the_readme_uses_are_installed() {
+fn programs_that_look_inside_uses_are_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| std::fs::read_to_string(root.join(name)).expect("read");
-    let (readme, installer) = (read("README.md"), read("setup/install.sh"));
-    let tour = readme.split("<!-- tour -->").nth(1).expect("a tour");
-    let words = tour.lines().filter_map(|line| line.strip_prefix("$ ")?.split(' ').next());
+    let (page, installer) = (read("docs/look-inside.md"), read("setup/install.sh"));
+    let words = page.lines().filter_map(|line| line.strip_prefix("$ ")?.split(' ').next());
     let mut programs: Vec<&str> = words.filter(|word| !word.contains('=') && !["ktcw-vm", "kill"].contains(word)).collect();
     programs.sort_unstable();
     programs.dedup();
-    assert_eq!(programs, ["curl"], "the tour uses a new command: is it a shell builtin, or must it be installed?");
+    assert_eq!(programs, ["curl"], "the page uses a new command: is it a shell builtin, or must it be installed?");
     for program in programs {
         let needed = installer.lines().any(|line| line.starts_with(&format!("run   cmd:{program} ")));
         assert!(needed, "{program} is not a runtime dependency in setup/install.sh");

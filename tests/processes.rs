@@ -116,7 +116,7 @@ fn one_of_fifty_processes_gets_the_lock_and_the_others_name_it() {
 const VERBS: [&[&str]; 10] = [
     &["down"],
     &["drill", "run", "leader-kill"],
-    &["drill", "repair"],
+    &["fault", "repair"],
     &["snapshot", "save", "one"],
     &["stop"],
     &["start"],

@@ -42,15 +42,20 @@ impl Checkout {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("made executable");
     }
 
+    fn bash(&self) -> Command {
+        let root = self.directory.path();
+        let path = format!("{}/bin:{}", root.display(), std::env::var("PATH").expect("a PATH"));
+        let mut bash = Command::new("bash");
+        bash.current_dir(root).env("PATH", path).env("KTCW_E2E_MODE", self.mode).env_remove("CARGO_TARGET_DIR");
+        bash
+    }
+
     /// Runs the part with `stub` as `setup/e2e.sh`. Returns the exit code, and the tests that the stub was asked to run.
     fn run(&self, stub: &str) -> (i32, Vec<&'static str>) {
         let root = self.directory.path();
         self.write("arguments", "");
         self.write("setup/e2e.sh", &format!("{PRELUDE}{stub}"));
-        let path = format!("{}/bin:{}", root.display(), std::env::var("PATH").expect("a PATH"));
-        let mut bash = Command::new("bash");
-        bash.current_dir(root).env("PATH", path).env("KTCW_E2E_MODE", self.mode).env_remove("CARGO_TARGET_DIR");
-        let output = bash.args(["setup/suite.sh", "part"]).output().expect("bash starts");
+        let output = self.bash().args(["setup/suite.sh", "part"]).output().expect("bash starts");
         let arguments = fs::read_to_string(root.join("arguments")).expect("read");
         let tests = ["first", "second"].into_iter().filter(|test| arguments.contains(test)).collect();
         (output.status.code().expect("an exit code"), tests)
@@ -100,4 +105,24 @@ fn emulated_results_do_not_count_if_kvm_is_requested() {
     checkout.mode = "kvm";
     assert_eq!(checkout.run(BOTH_PASS), (0, vec!["first", "second"]));
     assert_eq!(checkout.run("exit 1"), (0, vec![]));
+}
+
+#[test]
+fn the_page_of_last_runs_counts_the_newest_result_of_committed_code() {
+    let checkout = Checkout::new();
+    checkout.write("setup/last-runs.sh", include_str!("../setup/last-runs.sh"));
+    checkout.write("docs/last-runs.md", "");
+    checkout.write("bin/git", "#!/bin/sh\necho 2026-02-01T00:00:00");
+    let earlier = "2026-01-01T00:00:00 older ok 600 kvm part::first\n2026-03-01T00:00:00 newer ok 60 kvm part::second\n";
+    checkout.write("tests/e2e/last-runs.txt", earlier);
+    checkout
+        .write("target/suite/aaaaaaaaaaaa.txt", "ok 1 tcg part::first\nFAILED 120 tcg part::first\nFAILED 9 tcg part::second\n");
+    checkout.write("target/suite/aaaaaaaaaaaa-changed-12345678.txt", "ok 1 - package\n");
+    assert!(checkout.bash().arg("setup/last-runs.sh").status().expect("bash starts").success());
+    let page = fs::read_to_string(checkout.directory.path().join("docs/last-runs.md")).expect("read");
+    assert!(
+        page.contains("| `part` | 1 | 1 | 0 | 3 | emulated, kvm | `aaaaaaaa` (2026-02-01), `newer` (2026-03-01) |"),
+        "{page}"
+    );
+    assert!(page.contains("| `package` | 0 | 0 | 1 |"), "{page}");
 }

@@ -8,12 +8,12 @@ const MAX_WIDTH: usize = 114;
 const MIN_WIDTH: usize = 40;
 
 /// Columns for text: those of the terminal, within limits. `MAX_WIDTH` if standard output is not a terminal.
-pub fn width() -> usize {
+pub(crate) fn width() -> usize {
     terminal_size_of(std::io::stdout()).map_or(MAX_WIDTH, |(Width(columns), _)| usize::from(columns)).clamp(MIN_WIDTH, MAX_WIDTH)
 }
 
 /// Joins words to lines of at most `width` characters. A longer word gets its own line.
-pub fn wrap<'a>(words: impl IntoIterator<Item = &'a str>, width: usize) -> Vec<String> {
+pub(crate) fn wrap<'a>(words: impl IntoIterator<Item = &'a str>, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in words {
         match lines.last_mut() {
@@ -28,7 +28,7 @@ pub fn wrap<'a>(words: impl IntoIterator<Item = &'a str>, width: usize) -> Vec<S
 }
 
 /// Wraps a paragraph to the width of the terminal, but to at most 98 columns.
-pub fn paragraph(text: &str) -> String {
+pub(crate) fn paragraph(text: &str) -> String {
     wrap(text.split_whitespace(), width().min(98)).join("\n")
 }
 

@@ -4,7 +4,7 @@ use super::args::Cli;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 
-pub fn script(shell: Shell) -> String {
+pub(crate) fn script(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut visible_commands(), "ktcw-vm", &mut script);
     // In the bash script, clap_complete 4.6.11 encodes the dash in "ktcw-vm" in two different ways, so that it completes no subcommands.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// Maximum size in bytes.
 const LIMIT: u64 = 1 << 20;
 
-pub struct Config {
+pub(crate) struct Config {
     /// The settings that could be read. Relative paths in them are relative to the file.
     pub settings: RawSpec,
     pub errors: Vec<String>,
@@ -15,7 +15,7 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn read(path: &Path) -> Config {
+    pub(crate) fn read(path: &Path) -> Config {
         let text = match ktcw_model::input_file::read_text(path, LIMIT) {
             Ok(text) => text,
             Err(error) => {
@@ -35,7 +35,7 @@ impl Config {
     }
 
     /// The problem with its line in the file, or `None` if the value is not from the file.
-    pub fn locate(&self, problem: &Problem, flags: &RawSpec) -> Option<String> {
+    pub(crate) fn locate(&self, problem: &Problem, flags: &RawSpec) -> Option<String> {
         let Problem { field, message } = problem;
         let line = line_of(&self.text, field).filter(|_| !flags.has(field))?;
         Some(format!("--config: {}: line {line}: {field}: {message}", self.path.display()))

@@ -4,23 +4,23 @@ use ktcw_engine::Kind;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
-pub const OK: u8 = 0;
+pub(crate) const OK: u8 = 0;
 /// An operation failed. The message says what it left behind.
-pub const FAILED: u8 = 1;
+pub(crate) const FAILED: u8 = 1;
 /// Invalid command line or config file. Nothing was changed.
-pub const USAGE: u8 = 2;
+pub(crate) const USAGE: u8 = 2;
 /// A health check or a drill failed, or a lab is not solved.
-pub const CHECK_FAILED: u8 = 3;
+pub(crate) const CHECK_FAILED: u8 = 3;
 /// A drill run is invalid: there is no proof that its fault or its load took place.
-pub const INVALID: u8 = 4;
+pub(crate) const INVALID: u8 = 4;
 /// Host requirements are not met: no QEMU, libvirt or memory, or a name is in use. Nothing was created.
-pub const HOST: u8 = 69;
+pub(crate) const HOST: u8 = 69;
 /// Another process is working on the cluster, or has just changed it. Nothing was changed.
-pub const BUSY: u8 = 75;
+pub(crate) const BUSY: u8 = 75;
 /// Interrupted by a signal, e.g. Ctrl-C.
-pub const INTERRUPTED: u8 = 130;
+pub(crate) const INTERRUPTED: u8 = 130;
 
-pub fn of(kind: Kind) -> u8 {
+pub(crate) fn of(kind: Kind) -> u8 {
     match kind {
         Kind::Failed => FAILED,
         Kind::Usage => USAGE,
@@ -32,11 +32,11 @@ pub fn of(kind: Kind) -> u8 {
     }
 }
 
-pub fn of_checks(passed: bool) -> u8 {
+pub(crate) fn of_checks(passed: bool) -> u8 {
     if passed { OK } else { CHECK_FAILED }
 }
 
 /// The exit code of another program, or 128 plus the signal that has ended it, as shells report it.
-pub fn of_program(status: ExitStatus) -> u8 {
+pub(crate) fn of_program(status: ExitStatus) -> u8 {
     status.code().or(status.signal().map(|signal| 128 + signal)).and_then(|code| code.try_into().ok()).unwrap_or(FAILED)
 }

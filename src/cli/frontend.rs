@@ -34,12 +34,12 @@ impl Frontend for Terminal {
 
 impl Global {
     /// The environment of the selected cluster.
-    pub fn env(&self) -> Result<Env, OpError> {
+    pub(crate) fn env(&self) -> Result<Env, OpError> {
         let name = ClusterName::parse(self.cluster.as_deref().unwrap_or("ktcw"));
         self.env_of(name.map_err(|problem| OpError::usage(format!("--cluster: {problem}")))?)
     }
 
-    pub fn env_of(&self, cluster: ClusterName) -> Result<Env, OpError> {
+    pub(crate) fn env_of(&self, cluster: ClusterName) -> Result<Env, OpError> {
         let state_dir = match &self.state_dir {
             Some(dir) => {
                 std::path::absolute(dir).map_err(|error| OpError::usage(format!("--state-dir: {}: {error}", dir.display())))?
@@ -51,7 +51,7 @@ impl Global {
     }
 
     /// Fails if `--connect` is not a valid libvirt URI. Does not connect.
-    pub fn check_address(&self) -> Result<(), OpError> {
+    pub(crate) fn check_address(&self) -> Result<(), OpError> {
         self.connect.as_deref().map_or(Ok(()), check_address)
     }
 }

@@ -7,7 +7,7 @@ use ktcw_engine::error::Kind;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-pub struct Case {
+pub(crate) struct Case {
     pub name: String,
     /// `None`: it has passed.
     pub problem: Option<Problem>,
@@ -15,7 +15,7 @@ pub struct Case {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Problem {
+pub(crate) enum Problem {
     Failure,
     /// There is no verdict.
     Error,
@@ -23,7 +23,7 @@ pub enum Problem {
 }
 
 impl Case {
-    pub fn of_run(name: &str, result: DrillOutcome, details: String) -> Case {
+    pub(crate) fn of_run(name: &str, result: DrillOutcome, details: String) -> Case {
         let problem = match result {
             DrillOutcome::Pass => None,
             DrillOutcome::Fail => Some(Problem::Failure),
@@ -98,7 +98,7 @@ impl Suite<'_> {
 }
 
 /// Runs a command, and writes the cases that it collects, and its error, to `path`.
-pub async fn record(
+pub(crate) async fn record(
     path: Option<&Path>,
     name: &str,
     command: impl AsyncFnOnce(&mut Vec<Case>) -> Result<u8, OpError>,

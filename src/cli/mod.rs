@@ -1,22 +1,22 @@
 //! The command line: parses arguments, runs one file per command, prints the result and returns the exit code.
 //! Only this module prints or reads arguments. The work itself is in `ktcw_commands`.
 
-pub mod access;
+pub(crate) mod access;
 mod args;
-pub mod cluster;
+pub(crate) mod cluster;
 mod columns;
 mod completions;
 mod config;
-pub mod exit;
+pub(crate) mod exit;
 mod frontend;
-pub mod hosts;
-pub mod inspect;
+pub(crate) mod hosts;
+pub(crate) mod inspect;
 mod junit;
-pub mod practice;
+pub(crate) mod practice;
 mod render;
 mod signals;
 mod spec;
-pub mod state;
+pub(crate) mod state;
 mod terminal;
 
 use args::{CertsCommand, Cli, DrillCommand, FaultCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
@@ -31,6 +31,7 @@ use tracing_subscriber::prelude::*;
 
 pub use completions::visible_commands;
 
+/// Runs the command in the process's arguments, and prints its result or error. `docs/formats.md` lists the exit codes.
 pub fn main() -> ExitCode {
     let code = match Cli::try_parse() {
         Ok(cli) => run(&cli).unwrap_or_else(|error| print_error(&error, cli.json())),
@@ -78,11 +79,7 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
         Verb::Drill(args) => matches!(
             args.command,
-            DrillCommand::Run(_)
-                | DrillCommand::Sweep(_)
-                | DrillCommand::Search(_)
-                | DrillCommand::Shrink(_)
-                | DrillCommand::Repair
+            DrillCommand::Run(_) | DrillCommand::Sweep(_) | DrillCommand::Search(_) | DrillCommand::Shrink(_)
         ),
         Verb::Fault(command) => !matches!(command, FaultCommand::List),
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),

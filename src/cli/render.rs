@@ -13,18 +13,18 @@ static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 /// Columns of a table in a file or a pipe.
 const PIPE_WIDTH: u16 = 140;
 
-pub fn print(text: &str) {
+pub(crate) fn print(text: &str) {
     let _ = try_print(text);
 }
 
 /// Returns false if the output can no longer be written, for commands that print until then.
-pub fn try_print(text: &str) -> bool {
+pub(crate) fn try_print(text: &str) -> bool {
     let mut out = anstream::stdout().lock();
     record(out.write_all(text.as_bytes()).and_then(|()| out.flush()))
 }
 
 /// Returns whether the write succeeded, and keeps the error for `output_error`.
-pub fn record(result: io::Result<()>) -> bool {
+pub(crate) fn record(result: io::Result<()>) -> bool {
     if let Some(message) = result.as_ref().err().and_then(message) {
         let _ = WRITE_ERROR.set(message);
     }
@@ -37,16 +37,16 @@ fn message(error: &io::Error) -> Option<String> {
 }
 
 /// The error if some results could not be written.
-pub fn output_error() -> Option<OpError> {
+pub(crate) fn output_error() -> Option<OpError> {
     WRITE_ERROR.get().map(|message| OpError::failed(format!("could not write to standard output: {message}")))
 }
 
-pub fn print_line(text: &str) {
+pub(crate) fn print_line(text: &str) {
     print(&format!("{text}\n"));
 }
 
 /// An empty table. Its cells wrap at the width of the terminal, or at `PIPE_WIDTH` without one.
-pub fn table<const N: usize>(header: [&str; N]) -> Table {
+pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_HORIZONTAL_ONLY).set_header(header);
     table.set_content_arrangement(ContentArrangement::Dynamic);
@@ -56,16 +56,16 @@ pub fn table<const N: usize>(header: [&str; N]) -> Table {
     table
 }
 
-pub fn status(text: &str) {
+pub(crate) fn status(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{text}");
 }
 
-pub fn error(error: &OpError) {
+pub(crate) fn error(error: &OpError) {
     let _ = writeln!(anstream::stderr().lock(), "{}", error.text());
 }
 
 /// The last line of `--format json`, an event like the lines before it.
-pub fn error_json(error: &OpError) -> String {
+pub(crate) fn error_json(error: &OpError) -> String {
     let OpError { kind, reason, message, left, hint } = error;
     let exit = exit::of(*kind);
     serde_json::json!({ "event": "error", "reason": reason, "message": message, "left": left, "hint": hint, "exit": exit })
@@ -73,7 +73,7 @@ pub fn error_json(error: &OpError) -> String {
 }
 
 /// Fails if standard input is not a terminal. Commands call it before any work that ends with a question.
-pub fn needs_terminal(question: &str) -> Result<(), OpError> {
+pub(crate) fn needs_terminal(question: &str) -> Result<(), OpError> {
     if io::stdin().is_terminal() {
         return Ok(());
     }
@@ -83,7 +83,7 @@ pub fn needs_terminal(question: &str) -> Result<(), OpError> {
 }
 
 /// Asks on the terminal. Fails without one.
-pub fn confirm(question: &str) -> Result<bool, OpError> {
+pub(crate) fn confirm(question: &str) -> Result<bool, OpError> {
     needs_terminal(question)?;
     let _ = write!(anstream::stderr().lock(), "{question} [y/N] ");
     let mut answer = String::new();

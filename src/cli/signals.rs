@@ -10,12 +10,12 @@ use tokio::sync::watch;
 static ABORT_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Sets the message to print if a signal ends the process at once, e.g. what it leaves behind.
-pub fn set_abort_message(words: Option<String>) {
+pub(crate) fn set_abort_message(words: Option<String>) {
     *ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) = words;
 }
 
 /// Becomes true at the first signal. A lost SSH connection sends SIGHUP; under `nohup` it stays ignored.
-pub fn interrupted() -> watch::Receiver<bool> {
+pub(crate) fn interrupted() -> watch::Receiver<bool> {
     // One for the process: a command may consist of several operations.
     static SENDER: LazyLock<watch::Sender<bool>> = LazyLock::new(forward_signals);
     SENDER.subscribe()

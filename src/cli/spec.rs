@@ -10,7 +10,7 @@ use ktcw_engine::{OpError, Reason};
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
 
 /// What a command was asked for.
-pub struct RequestedSpec {
+pub(crate) struct RequestedSpec {
     pub spec: ClusterSpec,
     /// The cluster, if it already exists.
     pub existing: Option<ClusterDir>,
@@ -19,7 +19,7 @@ pub struct RequestedSpec {
 
 /// The validated settings. Options override the config file, which overrides the existing
 /// cluster's settings. The error lists all problems.
-pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpError> {
+pub(crate) fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpError> {
     let flags = args.raw(global.cluster.clone());
     let config = args.config.as_deref().map(Config::read);
     let mut raw = flags.clone().or(config.as_ref().map(|config| config.settings.clone()).unwrap_or_default());

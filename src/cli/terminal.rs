@@ -10,7 +10,7 @@ use std::sync::Arc;
 const QUIT: u8 = 0x1d;
 
 /// Returns when the user presses Ctrl-] or the VM closes its console.
-pub async fn attach(console: Arc<dyn Console>) -> Result<(), OpError> {
+pub(crate) async fn attach(console: Arc<dyn Console>) -> Result<(), OpError> {
     let raw = if std::io::stdin().is_terminal() { Some(Raw::enter()?) } else { None };
     let _ = write!(std::io::stderr(), "connected; press Ctrl-] to quit\r\n");
     let typed = console.clone();

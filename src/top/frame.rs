@@ -11,13 +11,13 @@ const HEADER: [&str; 9] = ["node", "VM", "etcd", "term", "index", "lag", "MiB", 
 const WIDTHS: [u16; 9] = [13, 8, 9, 4, 8, 5, 4, 8, 13];
 
 /// The height at which all nodes are shown.
-pub fn full_height(state: &State) -> u16 {
+pub(crate) fn full_height(state: &State) -> u16 {
     // Heading, table header, lease holders and active faults.
     u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(8)
 }
 
 /// Draws the state. If not all nodes fit, unhealthy ones come first, and the last row summarizes the rest.
-pub fn frame(state: &State, width: u16, height: u16) -> Buffer {
+pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
     let rows = u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
@@ -41,14 +41,14 @@ pub fn frame(state: &State, width: u16, height: u16) -> Buffer {
 }
 
 /// The last line of the screen.
-pub fn footer(width: u16) -> Buffer {
+pub(crate) fn footer(width: u16) -> Buffer {
     let mut buffer = Buffer::empty(Rect::new(0, 0, width, 1));
     Paragraph::new(Line::styled("q: quit", Style::new().add_modifier(Modifier::DIM))).render(buffer.area, &mut buffer);
     buffer
 }
 
 /// The buffer as plain text, without colours and trailing spaces.
-pub fn plain(buffer: &Buffer) -> String {
+pub(crate) fn plain(buffer: &Buffer) -> String {
     let area = buffer.area;
     let line = |y: u16| {
         let cells = (area.left()..area.right()).filter_map(|x| buffer.cell((x, y)));

@@ -1,6 +1,6 @@
 //! The live view of `ktcw-vm top`. `frame` draws a state into a buffer, `screen` shows it on the terminal.
 
-pub mod frame;
-pub mod screen;
+pub(crate) mod frame;
+pub(crate) mod screen;
 
-pub use frame::{frame, full_height, plain};
+pub(crate) use frame::{frame, full_height, plain};

@@ -14,21 +14,21 @@ use tokio::sync::mpsc;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input {
+pub(crate) enum Input {
     Quit,
     /// The terminal was resized.
     Repaint,
 }
 
 /// A terminal in raw mode on the alternate screen. Dropping it restores the terminal; so does a panic.
-pub struct Screen {
+pub(crate) struct Screen {
     terminal: DefaultTerminal,
     reading: Arc<AtomicBool>,
     pub inputs: mpsc::UnboundedReceiver<Input>,
 }
 
 impl Screen {
-    pub fn open() -> io::Result<Screen> {
+    pub(crate) fn open() -> io::Result<Screen> {
         let terminal = ratatui::try_init().inspect_err(|_| ratatui::restore())?;
         let (sender, inputs) = mpsc::unbounded_channel();
         let reading = Arc::new(AtomicBool::new(true));
@@ -50,7 +50,7 @@ impl Screen {
         Ok(Screen { terminal, reading, inputs })
     }
 
-    pub fn show(&mut self, state: &State) -> io::Result<()> {
+    pub(crate) fn show(&mut self, state: &State) -> io::Result<()> {
         self.terminal.draw(|target| paint(state, target)).map(|_| ())
     }
 }
@@ -63,7 +63,7 @@ impl Drop for Screen {
 }
 
 /// Draws the state, and the key help in the last line.
-pub fn paint(state: &State, target: &mut Frame<'_>) {
+pub(crate) fn paint(state: &State, target: &mut Frame<'_>) {
     let (width, height) = (target.area().width, target.area().height);
     let view = frame(state, width, height.saturating_sub(1));
     let mut footer = footer(width);

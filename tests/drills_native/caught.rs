@@ -21,7 +21,7 @@ fn all_invalid(flaw: Flaw, names: &[&str]) {
             let flawed = Flawed::new(Native::new(cluster.clone()), flaw);
             let (_, judgement) = run_drill(&drill(name), &etcd_cluster, &flawed, &cluster).await;
             assert_eq!(judgement.result, DrillOutcome::Invalid, "{flaw:?} {name}: {:?}", judgement.reasons);
-            assert!(judgement.reasons.iter().any(|reason| reason.starts_with("V1")), "{flaw:?} {name}: {:?}", judgement.reasons);
+            assert!(judgement.deciding_ids().contains(&"V1"), "{flaw:?} {name}: {:?}", judgement.reasons);
         }
     });
 }
@@ -93,7 +93,7 @@ fn a_store_that_drops_acknowledged_writes_fails() {
             .iter()
             .filter(|violation| matches!(violation, Violation::LostWrite { .. }));
         let names_loss = |reason: &String| lost.clone().any(|violation| reason.contains(&violation.to_string()));
-        let named = judgement.reasons.iter().any(|reason| reason.starts_with("I1") && names_loss(reason));
+        let named = judgement.deciding_checks().any(|check| check.id == "I1" && names_loss(&check.seen));
         assert!(named, "{name}: {:?}", judgement.reasons);
     });
 }
@@ -109,7 +109,7 @@ fn a_store_that_drops_a_single_write_fails() {
 #[test]
 fn a_store_that_returns_stale_reads_fails() {
     all_fail(StoreFault::Stale { every: 30 }, &["follower-kill", "leader-kill"], |name, judgement| {
-        assert!(judgement.reasons.iter().any(|reason| reason.starts_with("I3") || reason.starts_with("I4")), "{name}");
+        assert!(judgement.deciding_checks().any(|check| check.id == "I3" || check.id == "I4"), "{name}");
         assert_eq!(
             judgement.etcd.as_ref().expect("etcd was watched").figures.lost_acknowledged_writes,
             Some(0),

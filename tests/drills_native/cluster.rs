@@ -4,7 +4,7 @@
 
 use crate::process;
 use crate::process::Process;
-use ktcw_fault::etcd::{Endpoint, EtcdCluster};
+use ktcw_fault::etcd::{EtcdCluster, MemberUrls};
 use ktcw_fault::model::injector::Environment;
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::spec::NodeName;
@@ -28,7 +28,7 @@ const DIR_PREFIX: &str = "ktcw-drill-";
 /// Environment variable that makes a process attach to a cluster: its name, number of members and directory.
 const ATTACH: &str = "KTCW_NATIVE_CLUSTER";
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     name: String,
     pub hub: String,
     dir: PathBuf,
@@ -38,7 +38,7 @@ pub struct Cluster {
     pub members: Vec<Member>,
 }
 
-pub struct Member {
+pub(crate) struct Member {
     pub node: NodeName,
     pub namespace: String,
     pub address: Ipv4Addr,
@@ -47,7 +47,7 @@ pub struct Member {
 }
 
 /// Runs a tool that must succeed.
-pub fn run_checked(program: &str, args: &[&str]) {
+pub(crate) fn run_checked(program: &str, args: &[&str]) {
     let out = Command::new(program).args(args).output().unwrap_or_else(|e| panic!("{program}: {e}"));
     assert!(out.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&out.stderr));
 }
@@ -79,7 +79,7 @@ fn parent_dir() -> PathBuf {
 
 impl Cluster {
     /// Creates the namespaces and starts `count` members, without waiting for a leader.
-    pub fn start(count: u8) -> Cluster {
+    pub(crate) fn start(count: u8) -> Cluster {
         remove_stale();
         let source = tools();
         let name = format!("{NAMESPACE_PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// Attaches to the cluster of the parent process, which removes it later.
-    pub fn attached() -> Cluster {
+    pub(crate) fn attached() -> Cluster {
         let value = std::env::var(ATTACH).expect("started by another process of this suite");
         let mut parts = value.splitn(3, ' ');
         let mut part = || parts.next().expect("name, count and directory").to_owned();
@@ -141,31 +141,31 @@ impl Cluster {
     }
 
     /// Environment variable that makes a child process attach to this cluster.
-    pub fn attach_env(&self) -> (&'static str, String) {
+    pub(crate) fn attach_env(&self) -> (&'static str, String) {
         (ATTACH, format!("{} {} {}", self.name, self.members.len(), self.dir.display()))
     }
 
-    pub fn index(&self, node: &NodeName) -> usize {
+    pub(crate) fn index(&self, node: &NodeName) -> usize {
         self.members.iter().position(|member| member.node == *node).unwrap_or_else(|| panic!("{node} is not a member"))
     }
 
-    pub fn path(&self, file: &str) -> PathBuf {
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.dir.join(file)
     }
 
-    pub fn data(&self, i: usize) -> PathBuf {
+    pub(crate) fn data(&self, i: usize) -> PathBuf {
         self.path(&format!("data-{i}"))
     }
 
-    pub fn log(&self, i: usize) -> PathBuf {
+    pub(crate) fn log(&self, i: usize) -> PathBuf {
         self.path(&format!("log-{i}"))
     }
 
-    pub fn tool(&self, tool: &str) -> PathBuf {
+    pub(crate) fn tool(&self, tool: &str) -> PathBuf {
         self.tools.join(tool)
     }
 
-    pub fn initial_cluster(&self) -> String {
+    pub(crate) fn initial_cluster(&self) -> String {
         let entry = |member: &Member| format!("{}=http://{}:2380", member.node, member.address);
         self.members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
@@ -175,11 +175,11 @@ impl Cluster {
         self.path(&format!("quota-{i}"))
     }
 
-    pub fn quota(&self, i: usize) -> Option<u32> {
+    pub(crate) fn quota(&self, i: usize) -> Option<u32> {
         fs::read_to_string(self.quota_file(i)).ok().and_then(|text| text.parse().ok())
     }
 
-    pub fn set_quota(&self, i: usize, mib: Option<u32>) -> std::io::Result<()> {
+    pub(crate) fn set_quota(&self, i: usize, mib: Option<u32>) -> std::io::Result<()> {
         match mib {
             Some(mib) => fs::write(self.quota_file(i), mib.to_string()),
             None => match fs::remove_file(self.quota_file(i)) {
@@ -190,12 +190,12 @@ impl Cluster {
     }
 
     /// Starts a member unless it is running.
-    pub fn spawn(&self, i: usize) {
+    pub(crate) fn spawn(&self, i: usize) {
         self.spawn_as(i, "new");
     }
 
     /// `state` is the value of `--initial-cluster-state`: `new`, or `existing` to join a cluster.
-    pub fn spawn_as(&self, i: usize, state: &str) {
+    pub(crate) fn spawn_as(&self, i: usize, state: &str) {
         let member = &self.members[i];
         // As systemd does, finish a pending stop before starting.
         if self.stopping(i) {
@@ -238,16 +238,16 @@ impl Cluster {
     }
 
     /// The member's process, running or stopped.
-    pub fn process(&self, i: usize) -> Option<Process> {
+    pub(crate) fn process(&self, i: usize) -> Option<Process> {
         process::refreshed(&mut self.members[i].seen.lock().expect("seen"), &self.id_argument(i))
     }
 
     /// All processes of a member. There should be one.
-    pub fn processes(&self, i: usize) -> Vec<Process> {
+    pub(crate) fn processes(&self, i: usize) -> Vec<Process> {
         process::with_argument(&self.id_argument(i))
     }
 
-    pub fn signal(&self, i: usize, signal: Signal) {
+    pub(crate) fn signal(&self, i: usize, signal: Signal) {
         if let Some(process) = self.process(i) {
             let _ = kill(process.pid, signal);
         }
@@ -259,13 +259,13 @@ impl Cluster {
     }
 
     /// Whether the member's process is being stopped.
-    pub fn stopping(&self, i: usize) -> bool {
+    pub(crate) fn stopping(&self, i: usize) -> bool {
         let stopped = fs::read_to_string(self.stopping_file(i)).ok();
         self.process(i).is_some_and(|process| stopped.is_some_and(|stopped| stopped == process.identity()))
     }
 
     /// Sends a signal to a member and waits until it has ended.
-    pub fn end(&self, i: usize, signal: Signal) -> Result<(), String> {
+    pub(crate) fn end(&self, i: usize, signal: Signal) -> Result<(), String> {
         if let Some(process) = self.process(i) {
             fs::write(self.stopping_file(i), process.identity()).map_err(|error| error.to_string())?;
         }
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     /// Starts an independent shell that runs `line` after a delay.
-    pub fn start_timer(&self, after: Duration, line: &str) -> std::io::Result<()> {
+    pub(crate) fn start_timer(&self, after: Duration, line: &str) -> std::io::Result<()> {
         use std::os::unix::process::CommandExt as _;
         let mut command = Command::new("sh");
         command.args(["-c", &format!("sleep {}; {line}", after.as_secs_f64()), &self.timer_argument()]);
@@ -293,11 +293,11 @@ impl Cluster {
     }
 
     /// Timers that have not fired yet.
-    pub fn timers(&self) -> Vec<Process> {
+    pub(crate) fn timers(&self) -> Vec<Process> {
         process::with_argument(&self.timer_argument())
     }
 
-    pub fn stop_timers(&self) {
+    pub(crate) fn stop_timers(&self) {
         for timer in self.timers() {
             // Kill the process group, which includes `sleep`.
             let _ = kill(Pid::from_raw(-timer.pid.as_raw()), Signal::SIGKILL);
@@ -315,8 +315,8 @@ impl Cluster {
     }
 
     /// The cluster as seen by drills.
-    pub fn etcd_cluster(&self) -> EtcdCluster {
-        let endpoint = |member: &Member| Endpoint {
+    pub(crate) fn etcd_cluster(&self) -> EtcdCluster {
+        let endpoint = |member: &Member| MemberUrls {
             node: member.node.clone(),
             client_url: format!("http://{}:2379", member.address),
             peer_url: format!("http://{}:2380", member.address),
@@ -339,7 +339,7 @@ impl Cluster {
     }
 
     /// Runs `work` on threads in the hub's namespace, from which the members can be reached.
-    pub fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
+    pub(crate) fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
         let hub = File::open(format!("/run/netns/{}", self.hub)).expect("the hub");
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| {

@@ -23,7 +23,7 @@ const COMMAND_VAR: &str = "KTCW_NATIVE_DO";
 const PROGRESS_PREFIX: &str = "· ";
 
 /// The cluster's fault log, shared by all processes.
-pub fn journal(cluster: &Cluster) -> JournalLog {
+pub(crate) fn journal(cluster: &Cluster) -> JournalLog {
     let path = cluster.path("journal.jsonl");
     let (journal, _) = Journal::open(&path, ktcw_state::random_id(), "drill").expect("the journal opens");
     JournalLog { journal: Arc::new(journal), path }
@@ -70,18 +70,18 @@ fn step_name(stage: &Stage) -> String {
 }
 
 fn is_safe(reasons: &[String]) -> bool {
-    !reasons.iter().any(|reason| reason.starts_with('I'))
+    !reasons.iter().any(|reason| reason.contains("[check: I"))
 }
 
 /// A running driver process, as seen by the test.
-pub struct Driver {
+pub(crate) struct Driver {
     child: Child,
     output: Lines<BufReader<ChildStderr>>,
     lines: Vec<String>,
 }
 
 impl Driver {
-    pub fn start(cluster: &Cluster, command: &str) -> Driver {
+    pub(crate) fn start(cluster: &Cluster, command: &str) -> Driver {
         let (name, value) = cluster.attach_env();
         let mut child = Command::new(std::env::current_exe().expect("our own binary"))
             .args(["driver::run_command", "--exact", "--ignored", "--nocapture"])
@@ -98,7 +98,7 @@ impl Driver {
 
     /// Waits until the process has reported a step `nth` times. For the names, see `step_name`.
     #[track_caller]
-    pub fn wait_for(&mut self, what: &str, nth: usize) {
+    pub(crate) fn wait_for(&mut self, what: &str, nth: usize) {
         let (prefix, mut times) = (format!("{PROGRESS_PREFIX}{what}: "), 0);
         while let Some(Ok(line)) = self.output.next() {
             times += usize::from(line.starts_with(&prefix));
@@ -111,7 +111,7 @@ impl Driver {
     }
 
     /// Sends SIGKILL after a delay.
-    pub fn kill_after(mut self, delay: Duration) {
+    pub(crate) fn kill_after(mut self, delay: Duration) {
         std::thread::sleep(delay);
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -119,7 +119,7 @@ impl Driver {
 
     /// Waits for a successful exit. Returns the progress lines.
     #[track_caller]
-    pub fn wait_for_success(mut self) -> Vec<String> {
+    pub(crate) fn wait_for_success(mut self) -> Vec<String> {
         self.lines.extend(self.output.by_ref().map_while(Result::ok));
         let status = self.child.wait().expect("the driver exits");
         let output: Vec<&str> =

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// What an injector does wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flaw {
+pub(crate) enum Flaw {
     /// Skips the fault, but does everything else.
     LeavesOut,
     /// Does nothing, but claims that every fault is active. Only telemetry can reveal this.
@@ -22,14 +22,14 @@ pub enum Flaw {
     DoesNotLast,
 }
 
-pub struct Flawed {
+pub(crate) struct Flawed {
     pub native: Native,
     pub flaw: Flaw,
     looks: AtomicUsize,
 }
 
 impl Flawed {
-    pub fn new(native: Native, flaw: Flaw) -> Flawed {
+    pub(crate) fn new(native: Native, flaw: Flaw) -> Flawed {
         Flawed { native, flaw, looks: AtomicUsize::new(0) }
     }
 

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// What the store does wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoreFault {
+pub(crate) enum StoreFault {
     /// Acknowledges every n-th write, but stores it under another key.
     Drops { every: u32 },
     /// The same, but only for the n-th write.
@@ -21,19 +21,19 @@ pub enum StoreFault {
 }
 
 /// Shared by the proxies of all members, so that the fault does not depend on the connection.
-pub struct FaultyStore {
+pub(crate) struct FaultyStore {
     fault: StoreFault,
     count: AtomicU32,
     first: Mutex<HashMap<Bytes, Bytes>>,
 }
 
 impl FaultyStore {
-    pub fn new(fault: StoreFault) -> Arc<FaultyStore> {
+    pub(crate) fn new(fault: StoreFault) -> Arc<FaultyStore> {
         Arc::new(FaultyStore { fault, count: AtomicU32::new(0), first: Mutex::default() })
     }
 
     /// Starts a proxy for `upstream` and returns its address.
-    pub async fn serve(self: &Arc<FaultyStore>, upstream: SocketAddr) -> SocketAddr {
+    pub(crate) async fn serve(self: &Arc<FaultyStore>, upstream: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (address, store) = (listener.local_addr().expect("an address"), self.clone());
         tokio::spawn(async move {

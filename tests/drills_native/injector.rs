@@ -19,14 +19,14 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub struct Native {
+pub(crate) struct Native {
     pub cluster: Arc<Cluster>,
     /// Length of each log when the injector was created.
     offsets: Vec<u64>,
 }
 
 impl Native {
-    pub fn new(cluster: Arc<Cluster>) -> Native {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Native {
         let length = |i| fs::metadata(cluster.log(i)).map_or(0, |log| log.len());
         let offsets = (0..cluster.members.len()).map(length).collect();
         Native { cluster, offsets }

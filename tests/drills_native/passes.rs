@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Drills that work on processes in a reasonable time. `caught` runs them again with the fault skipped.
-pub const PROCESSES: [&str; 6] = ["leader-kill", "leader-stop", "move-leader", "leader-pause", "follower-kill", "quorum-loss"];
-pub const NETWORKS: [&str; 7] =
+pub(crate) const PROCESSES: [&str; 6] =
+    ["leader-kill", "leader-stop", "move-leader", "leader-pause", "follower-kill", "quorum-loss"];
+pub(crate) const NETWORKS: [&str; 7] =
     ["isolate-leader", "isolate-follower", "bridge", "bridge-followers", "split-all", "deaf-leader", "mute-leader"];
-pub const DATA: [&str; 4] = ["full-quota", "replace-member", "disaster-restore", "rolling-restart"];
+pub(crate) const DATA: [&str; 4] = ["full-quota", "replace-member", "disaster-restore", "rolling-restart"];
 
 /// Runs drills on one cluster. All must pass.
 fn all_pass(names: &[&str]) {

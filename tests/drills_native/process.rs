@@ -5,7 +5,7 @@ use nix::unistd::Pid;
 use std::fs;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Process {
+pub(crate) struct Process {
     pub pid: Pid,
     /// `S`, `R`, `T` (stopped) …
     pub state: char,
@@ -15,7 +15,7 @@ pub struct Process {
 
 impl Process {
     /// The process with this ID, unless it has ended. Reaps it if it is our child.
-    pub fn of(pid: u32) -> Option<Process> {
+    pub(crate) fn of(pid: u32) -> Option<Process> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let (state, pid) = (fields.first()?.chars().next()?, Pid::from_raw(pid as i32));
@@ -28,20 +28,20 @@ impl Process {
     }
 
     /// Identifies this process uniquely.
-    pub fn identity(&self) -> String {
+    pub(crate) fn identity(&self) -> String {
         format!("{}@{}", self.pid, self.started)
     }
 }
 
 /// The current process with this argument. Tries the one seen last before searching.
-pub fn refreshed(seen: &mut Option<Process>, argument: &str) -> Option<Process> {
+pub(crate) fn refreshed(seen: &mut Option<Process>, argument: &str) -> Option<Process> {
     let same = seen.as_ref().and_then(|old| Process::of(old.pid.as_raw() as u32).filter(|new| new.started == old.started));
     *seen = same.or_else(|| with_argument(argument).into_iter().next());
     seen.clone()
 }
 
 /// All processes with exactly this argument.
-pub fn with_argument(argument: &str) -> Vec<Process> {
+pub(crate) fn with_argument(argument: &str) -> Vec<Process> {
     let pids = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let has_argument = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

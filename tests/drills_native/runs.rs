@@ -23,14 +23,14 @@ const STALL_RETRIES: usize = 2;
 /// How many times to repeat a run that is invalid for another reason, which can also be a busy host.
 const OTHER_RETRIES: usize = 1;
 
-pub fn drill(name: &str) -> Drill {
+pub(crate) fn drill(name: &str) -> Drill {
     let mut drill = find(name).expect("in the catalogue");
     // Without VMs a shorter baseline is enough.
     drill.load.baseline = "1.2 s".parse().expect("a bound");
     drill
 }
 
-pub fn options(cluster: &Cluster) -> Options {
+pub(crate) fn options(cluster: &Cluster) -> Options {
     let n = RUNS.fetch_add(1, Ordering::Relaxed);
     Options {
         run: format!("run-{}-{n}", std::process::id()),
@@ -56,7 +56,7 @@ pub fn options(cluster: &Cluster) -> Options {
 }
 
 /// Runs one drill, prints its measurements, and returns the record and its judgement.
-pub async fn run_drill(
+pub(crate) async fn run_drill(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
@@ -74,7 +74,7 @@ pub async fn run_drill(
 }
 
 /// A valid run, or the last of several attempts.
-pub struct Steady {
+pub(crate) struct Steady {
     pub record: Record,
     pub judgement: Judgement,
     /// Reasons why earlier attempts were invalid.
@@ -82,7 +82,12 @@ pub struct Steady {
 }
 
 /// Like `run_drill`, but repeats invalid runs.
-pub async fn run_with_retries(drill: &Drill, etcd_cluster: &EtcdCluster, injector: &dyn Injector, cluster: &Cluster) -> Steady {
+pub(crate) async fn run_with_retries(
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    cluster: &Cluster,
+) -> Steady {
     let (mut stall_retries, mut other_retries) = (0, 0);
     let mut discarded = Vec::new();
     loop {
@@ -120,13 +125,13 @@ fn summary_line(record: &Record, judgement: &Judgement) -> String {
         figures.failed_writes,
         figures.unknown_writes,
         record.ops.len(),
-        record.marks.end.seconds(),
+        record.marks.end.map_or(0.0, |end| end.seconds()),
         judgement.reasons.join(" | "),
     )
 }
 
 /// Directory for results: `KTCW_DRILL_OUT`, or `bench` in the target directory.
-pub fn results_dir() -> PathBuf {
+pub(crate) fn results_dir() -> PathBuf {
     let default_dir = || Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory").join("bench");
     let dir = std::env::var_os("KTCW_DRILL_OUT").map_or_else(default_dir, PathBuf::from);
     std::fs::create_dir_all(&dir).expect("a directory");
@@ -134,6 +139,6 @@ pub fn results_dir() -> PathBuf {
 }
 
 /// The current time for use in file names.
-pub fn timestamp() -> String {
+pub(crate) fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string()
 }

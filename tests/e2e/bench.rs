@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const ROUNDS: usize = 3;
 /// The timeout for `up`, twenty times its target.
 const UP_TIMEOUT: Duration = Duration::from_secs(1200);
-pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
+pub(crate) const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
 
 #[test]
 fn up_plan_and_verify_meet_their_targets() {
@@ -70,14 +70,14 @@ fn up_plan_and_verify_meet_their_targets() {
 }
 
 /// Seconds that `up` takes after `down --keep-golden`, including `verify`.
-pub fn back_from_memory(rig: &Rig, size: &[&str]) -> f64 {
+pub(crate) fn back_from_memory(rig: &Rig, size: &[&str]) -> f64 {
     rig.run(&["snapshot", "save", "golden"]).exits(0);
     rig.run(&["down", "--yes", "--keep-golden"]).exits(0);
     rig.up_from_golden(size).took.as_secs_f64()
 }
 
 /// Saves the report as JSON and prints which targets were met. A missed target fails the test only in `make bench`.
-pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)]) {
+pub(crate) fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)]) {
     let rows = figures
         .iter()
         .map(|(what, value, target, unit)| json!({"what": what, "value": value, "target": target, "unit": unit.trim()}));
@@ -101,7 +101,7 @@ pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)])
     assert!(missed.is_empty() || !suite_is("bench"), "targets missed: {missed:?}");
 }
 
-pub struct Up {
+pub(crate) struct Up {
     pub whole_s: f64,
     /// Until both workers are Ready, which is how the prototype was timed.
     pub ready_s: f64,
@@ -116,7 +116,7 @@ pub struct Up {
 }
 
 /// `up --format json --timings`, with the program's own CPU time and memory as the kernel counts them.
-pub fn measured_up(rig: &Rig, timeout: Duration) -> Up {
+pub(crate) fn measured_up(rig: &Rig, timeout: Duration) -> Up {
     measured_up_of(env!("CARGO_BIN_EXE_ktcw-vm"), rig, timeout)
 }
 
@@ -161,7 +161,7 @@ fn measured_up_of(program: &str, rig: &Rig, timeout: Duration) -> Up {
 }
 
 /// Converts a duration from `--timings` to seconds.
-pub fn seconds(value: &Value) -> f64 {
+pub(crate) fn seconds(value: &Value) -> f64 {
     value["secs"].as_f64().expect("secs") + value["nanos"].as_f64().expect("nanos") / 1e9
 }
 
@@ -221,7 +221,7 @@ fn portable_redis_client() -> String {
     include_str!("../../examples/redis/client.py").replace(r#"("redis", 6379)"#, REDIS_ADDRESS)
 }
 
-pub fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Asserts that each node's clock is within a second of the host's, or within three under dilation.
 #[track_caller]
-pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
+pub(crate) fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
     let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
     let limit = if rig.dilation() == 1 { 1.0 } else { 3.0 };
     for node in nodes {
@@ -19,7 +19,7 @@ pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
 
 /// Asserts that `resume` has checked and corrected each node's clock. `result`: its JSON output. `pause`: bounds of the pause's length.
 #[track_caller]
-pub fn resume_has_corrected(rig: &Rig, nodes: &[&str], result: &Value, pause: Range<Duration>) {
+pub(crate) fn resume_has_corrected(rig: &Rig, nodes: &[&str], result: &Value, pause: Range<Duration>) {
     let clocks = result["clocks"].as_array().expect("clocks");
     assert_eq!(clocks.len(), nodes.len(), "{result}");
     let pause_ms = pause.start.as_millis() as i64..pause.end.as_millis() as i64 + 1000;

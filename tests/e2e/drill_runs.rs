@@ -5,12 +5,12 @@ use crate::rig::{Finished, Rig, step};
 use serde_json::Value;
 
 /// Runs a drill that must pass and returns its table row.
-pub fn drilled(rig: &Rig, name: &str) -> String {
+pub(crate) fn drilled(rig: &Rig, name: &str) -> String {
     in_figures(name, &passing_report(rig, name, &[])["judgement"]["figures"])
 }
 
 /// Runs a drill that must pass and returns its report. Repeats it once after a crash of the test kernel.
-pub fn passing_report(rig: &Rig, name: &str, flags: &[&str]) -> Value {
+pub(crate) fn passing_report(rig: &Rig, name: &str, flags: &[&str]) -> Value {
     let consoles = Consoles::of(rig);
     let crashes = consoles.crashes();
     let mut ran = drill(rig, name, flags);
@@ -30,7 +30,7 @@ pub fn passing_report(rig: &Rig, name: &str, flags: &[&str]) -> Value {
 }
 
 /// Formats a run's figures as a table row.
-pub fn in_figures(name: &str, figures: &Value) -> String {
+pub(crate) fn in_figures(name: &str, figures: &Value) -> String {
     let ms = |value: Option<u64>| value.map_or("–".to_owned(), |us| format!("{} ms", us / 1000));
     let gap = &figures["longest_write_gap"];
     let length = gap["to"].as_u64().zip(gap["from"].as_u64()).map(|(to, from)| to - from);

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::sync::atomic::Ordering;
 
 /// Removes the cluster when a test ends early; a test that passes removes the cluster itself.
-pub struct Remove<'a>(pub &'a Rig);
+pub(crate) struct Remove<'a>(pub &'a Rig);
 
 impl Drop for Remove<'_> {
     fn drop(&mut self) {
@@ -19,7 +19,7 @@ impl Drop for Remove<'_> {
 
 /// Prints what `verify` finds in the cluster of a failed test, and saves a support bundle under the names of both.
 /// `earlier_crashes`: how many crashes of the test kernel the consoles showed before the test.
-pub fn save_evidence(rig: &Rig, earlier_crashes: usize) {
+pub(crate) fn save_evidence(rig: &Rig, earlier_crashes: usize) {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let looks_like_an_outage = FAILED_AS_IN_AN_OUTAGE.swap(false, Ordering::Relaxed);
     let ran = rig.run(&["verify"]);

@@ -6,12 +6,12 @@ use ktcw_drill::verdict::DrillOutcome;
 use serde_json::Value;
 use std::path::Path;
 
-pub fn example(name: &str) -> String {
+pub(crate) fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Writes an example to `copy`, changed by `edit`. The copy still finds the example's manifests and images.
-pub fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) {
+pub(crate) fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) {
     let original = example(name);
     let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
     std::fs::write(copy, format!("directory = {home:?}\n{}", edit(&drill))).expect("written");
@@ -19,7 +19,7 @@ pub fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) 
 
 /// The report of a run that must have this verdict, after a control run that has passed.
 #[track_caller]
-pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
+pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
     let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
     step(&text(&report, false));
@@ -30,7 +30,7 @@ pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str
 }
 
 /// Continues the search in `directory` until `schedules` have run. Returns its summary and its exit code.
-pub fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules: usize) -> (Value, i32) {
+pub(crate) fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules: usize) -> (Value, i32) {
     let (out, schedules) = (directory.display().to_string(), schedules.to_string());
     let words = ["drill", "search", file, "--yes", "--seed", "1", "--budget", "24h", "--out", &out, "--schedules", &schedules];
     let run = rig.run_json(&[&words, flags].concat());
@@ -39,7 +39,7 @@ pub fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules
 }
 
 /// Adds one schedule at a time, all of which must be valid. Returns the summary, and the number of schedules.
-pub fn search_until_it_fails(rig: &Rig, file: &str, directory: &Path, flags: &[&str], within: usize) -> (Value, usize) {
+pub(crate) fn search_until_it_fails(rig: &Rig, file: &str, directory: &Path, flags: &[&str], within: usize) -> (Value, usize) {
     for schedules in 1..=within {
         match search(rig, file, directory, flags, schedules) {
             (_, 0) => {}
@@ -50,6 +50,6 @@ pub fn search_until_it_fails(rig: &Rig, file: &str, directory: &Path, flags: &[&
     panic!("{file} has not failed in {within} schedules");
 }
 
-pub fn has_lost_writes(report: &Report) -> bool {
+pub(crate) fn has_lost_writes(report: &Report) -> bool {
     report.judgement.data.as_ref().is_some_and(|data| !data.lost.is_empty())
 }

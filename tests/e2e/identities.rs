@@ -13,14 +13,14 @@ journalctl --sync
 journalctl --lines 1 --output json | jq -r '"journal machine ID \(._MACHINE_ID)", "journal boot ID \(._BOOT_ID)"'
 "#;
 
-pub fn of_vms(rig: &Rig, nodes: &[&str]) -> Vec<String> {
+pub(crate) fn of_vms(rig: &Rig, nodes: &[&str]) -> Vec<String> {
     let lines: Vec<String> = rig.on_each(nodes, IDENTITY).join("\n").lines().map(str::to_owned).collect();
     assert_eq!(lines.len(), nodes.len() * 6, "{lines:#?}");
     lines
 }
 
 /// The random identities of API servers, controller manager and scheduler.
-pub fn lease_holders(rig: &Rig) -> Vec<String> {
+pub(crate) fn lease_holders(rig: &Rig) -> Vec<String> {
     let leases = rig.run(&["kubectl", "get", "leases", "-n", "kube-system", "-o", "jsonpath={..holderIdentity}"]).exits(0).out;
     let holders: Vec<String> =
         leases.split_whitespace().filter_map(|holder| Some(holder.split_once('_')?.1.to_owned())).collect();
@@ -29,7 +29,7 @@ pub fn lease_holders(rig: &Rig) -> Vec<String> {
 }
 
 #[track_caller]
-pub fn all_differ(values: Vec<String>) {
+pub(crate) fn all_differ(values: Vec<String>) {
     let mut seen = BTreeSet::new();
     let shared: Vec<&String> = values.iter().filter(|value| !seen.insert(*value)).collect();
     assert!(shared.is_empty(), "shared: {shared:#?}");

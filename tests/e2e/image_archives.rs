@@ -5,12 +5,12 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// Writes an archive like `docker save`. The image contains one program, which waits.
-pub fn save_image(place: &Path, name: &str, architecture: &str) -> PathBuf {
+pub(crate) fn save_image(place: &Path, name: &str, architecture: &str) -> PathBuf {
     save_image_of(&Path::new(&image_programs()).join("pause"), place, name, architecture)
 }
 
 /// Writes an archive of an image with one file.
-pub fn save_image_of(file: &Path, place: &Path, name: &str, architecture: &str) -> PathBuf {
+pub(crate) fn save_image_of(file: &Path, place: &Path, name: &str, architecture: &str) -> PathBuf {
     let (directory, file) = file.to_str().and_then(|path| path.rsplit_once('/')).expect("an absolute path");
     let run = |program: &str, words: &[&str]| command(program, words).exits(0).out;
     let at = |file: &str| place.join(file).display().to_string();

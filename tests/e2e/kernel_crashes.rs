@@ -18,7 +18,7 @@ const LATE: Duration = Duration::from_secs(2);
 
 /// Waits until `verify` passes. A VM that has just come back may need a moment, and one whose test kernel hangs is reset.
 #[track_caller]
-pub fn healthy(rig: &Rig) {
+pub(crate) fn healthy(rig: &Rig) {
     eventually("verify is green", Duration::from_secs(300), || {
         let (code, bad) = rig.not_passing();
         if code != 0 {
@@ -30,7 +30,7 @@ pub fn healthy(rig: &Rig) {
 
 /// The reason, if any, to repeat a run that did not pass. `run` is a judgement or its entry in a series; a run that never started
 /// has neither.
-pub fn excuse(run: &Value, crashed: bool) -> Option<String> {
+pub(crate) fn excuse(run: &Value, crashed: bool) -> Option<String> {
     let reasons = reasons(run);
     let lost = run["figures"]["lost_acknowledged_writes"].as_u64().is_some_and(|lost| lost > 0);
     // A check that could not be made, for example because a VM crashed, makes a run invalid; only an observed violation fails it.
@@ -47,19 +47,19 @@ fn reasons(run: &Value) -> Vec<&str> {
 }
 
 fn about(reason: &str, id: &str) -> bool {
-    reason.split(' ').next() == Some(id)
+    reason.ends_with(&format!("[check: {id}]"))
 }
 
 /// The consoles of a cluster's VMs; valid as long as the cluster has these VMs.
 #[derive(Default)]
-pub struct Consoles {
+pub(crate) struct Consoles {
     /// By domain.
     local: Vec<(String, PathBuf)>,
     on_hosts: Vec<PathBuf>,
 }
 
 impl Consoles {
-    pub fn of(rig: &Rig) -> Consoles {
+    pub(crate) fn of(rig: &Rig) -> Consoles {
         // A production kernel is never excused.
         if mode() != "kvm-test-kernel" {
             return Consoles::default();
@@ -75,13 +75,13 @@ impl Consoles {
     }
 
     /// How often the test kernel has crashed in them.
-    pub fn crashes(&self) -> usize {
+    pub(crate) fn crashes(&self) -> usize {
         self.local.iter().map(|(_, path)| path).chain(&self.on_hosts).map(|path| count_crashes(&read(path))).sum()
     }
 
     /// Resets every local VM whose test kernel has hung. A crash sometimes halts the VM before it can reboot, and nothing else would
     /// restart it. The reset does not harm a VM that is rebooting anyway.
-    pub fn reset_hung(&self, failed_checks: &[String]) {
+    pub(crate) fn reset_hung(&self, failed_checks: &[String]) {
         let silent = |domain: &str| failed_checks.iter().any(|line| line.starts_with("ssh.reachable ") && names(line, domain));
         for (domain, path) in self.local.iter().filter(|(domain, _)| silent(domain)) {
             let text = read(path);
@@ -106,7 +106,7 @@ fn names(line: &str, domain: &str) -> bool {
 /// and occasionally dies of a page fault or sleeps in atomic context.
 const CRASHES: [&str; 2] = ["Kernel panic - not syncing", "BUG: scheduling while atomic"];
 
-pub fn count_crashes(console: &str) -> usize {
+pub(crate) fn count_crashes(console: &str) -> usize {
     CRASHES.iter().map(|what| console.matches(what).count()).sum()
 }
 
@@ -117,7 +117,7 @@ fn crash_since_boot(console: &str) -> Option<&str> {
 }
 
 /// Runs `work` and returns its result and the times at which VM crashes were detected.
-pub fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T, Vec<Timestamp>) {
+pub(crate) fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T, Vec<Timestamp>) {
     let consoles = Consoles::of(rig);
     let (mut seen, mut at) = (consoles.crashes(), Vec::new());
     let mut look = || {
@@ -138,7 +138,7 @@ pub fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T
 }
 
 /// Whether a crash happened during this run of a series. A run lasts until the next one starts.
-pub fn crashed_in(run: &Value, later: &[Value], crashes: &[Timestamp]) -> bool {
+pub(crate) fn crashed_in(run: &Value, later: &[Value], crashes: &[Timestamp]) -> bool {
     let Some(from) = began(run) else { return false };
     let until = later.iter().find_map(began).map_or(Timestamp::MAX, |next| next + LATE);
     crashes.iter().any(|crash| (from..until).contains(crash))
@@ -157,16 +157,16 @@ fn a_crash_excuses_only_its_own_run_and_no_violated_invariant() {
     use serde_json::json;
     let run = |result: &str, reasons: &[&str], lost: u64| json!({ "result": result, "reasons": reasons, "figures": { "lost_acknowledged_writes": lost } });
     for id in INVARIANTS {
-        let reason = format!("{id} some title: broken");
-        assert_eq!(excuse(&run("fail", &["write-gap longest: 9 s", &reason], 0), true), None, "{id}");
+        let reason = format!("some title: broken [check: {id}]");
+        assert_eq!(excuse(&run("fail", &["longest: 9 s [check: write-gap]", &reason], 0), true), None, "{id}");
         assert!(excuse(&run("invalid", &[&reason], 0), true).is_some(), "{id} could not be checked");
         assert_eq!(excuse(&run("invalid", &[&reason], 0), false), None, "{id}");
     }
-    assert!(excuse(&run("fail", &["I11 others: etcd on controller-1 was restarted"], 0), true).is_some());
-    assert_eq!(excuse(&run("fail", &["I11 others: restarted"], 0), false), None);
-    assert_eq!(excuse(&run("fail", &["write-gap longest: 9 s"], 1), true), None, "a lost write");
-    assert!(excuse(&run("invalid", &["V2 load: the host is too busy"], 0), false).is_none());
-    assert_eq!(excuse(&run("invalid", &["V2 load: busy", "V1 the fault: not shown"], 0), false), None);
+    assert!(excuse(&run("fail", &["others: etcd on controller-1 was restarted [check: I11]"], 0), true).is_some());
+    assert_eq!(excuse(&run("fail", &["others: restarted [check: I11]"], 0), false), None);
+    assert_eq!(excuse(&run("fail", &["longest: 9 s [check: write-gap]"], 1), true), None, "a lost write");
+    assert!(excuse(&run("invalid", &["load: the host is too busy [check: V2]"], 0), false).is_none());
+    assert_eq!(excuse(&run("invalid", &["load: busy [check: V2]", "the fault: not shown [check: V1]"], 0), false), None);
     assert!(excuse(&Value::Null, true).is_some(), "the run exited before the drill started");
 
     let runs = [

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/setup/test-hosts.sh");
-pub const THREE: [&str; 2] = ["--hosts", "nuc1,nuc2,nuc3"];
+pub(crate) const THREE: [&str; 2] = ["--hosts", "nuc1,nuc2,nuc3"];
 
 /// Dropping it removes the hosts, and all that this computer knows about them.
-pub struct Lan {
+pub(crate) struct Lan {
     dir: String,
     pub hosts: Vec<String>,
 }
 
 impl Lan {
     /// Boots the hosts and adds them, with commands for their power.
-    pub fn of(count: usize) -> Lan {
+    pub(crate) fn of(count: usize) -> Lan {
         let lan = Lan { dir: directory(), hosts: (1..=count).map(|number| format!("nuc{number}")).collect() };
         let shared = &lan;
         std::thread::scope(|scope| {
@@ -31,34 +31,34 @@ impl Lan {
         lan
     }
 
-    pub fn uri(&self, host: &str) -> String {
+    pub(crate) fn uri(&self, host: &str) -> String {
         format!("qemu+ssh://root@10.99.0.1{}/system?keyfile={}/key", number(host), self.dir)
     }
 
     /// A shell script that works like a smart plug: `plug nuc1 off`.
-    pub fn plug_script(&self) -> String {
+    pub(crate) fn plug_script(&self) -> String {
         format!("#!/bin/sh\nexec '{SCRIPT}' '{}' power-$2 ${{1#nuc}}", self.dir)
     }
 
     /// `power-off`, `unplug` or another verb of the script.
     #[track_caller]
-    pub fn act(&self, verb: &str, host: &str) {
+    pub(crate) fn act(&self, verb: &str, host: &str) {
         command(SCRIPT, &[&self.dir, verb, number(host)]).exits(0);
     }
 
     /// The output of a shell command on a host, which must succeed.
     #[track_caller]
-    pub fn on(&self, host: &str, line: &str) -> String {
+    pub(crate) fn on(&self, host: &str, line: &str) -> String {
         command(SCRIPT, &[&self.dir, "exec", number(host), "bash", "-ec", line]).exits(0).out.trim().to_owned()
     }
 
     /// The names of the host's VMs. `filter`: an option of `virsh list`.
-    pub fn vms(&self, host: &str, filter: &str) -> Vec<String> {
+    pub(crate) fn vms(&self, host: &str, filter: &str) -> Vec<String> {
         self.on(host, &format!("virsh -q -c qemu:///system list --name {filter}")).split_whitespace().map(str::to_owned).collect()
     }
 
     /// What the host has in libvirt, on disk, among its interfaces and in its packet filter.
-    pub fn contents(&self, host: &str) -> String {
+    pub(crate) fn contents(&self, host: &str) -> String {
         let libvirt = "for list in list net-list pool-list; do virsh -q -c qemu:///system $list --all --name; done";
         let files = "find /var/lib/libvirt/{images,dnsmasq,ktcw-vm} -mindepth 1 2>/dev/null || true";
         let network = "ls /sys/class/net; nft list tables | grep ktcw || true";
@@ -66,7 +66,7 @@ impl Lan {
     }
 
     /// The contents of every host, and the interfaces and packet filter of this computer.
-    pub fn all_contents(&self) -> BTreeMap<String, String> {
+    pub(crate) fn all_contents(&self) -> BTreeMap<String, String> {
         let own = command("bash", &["-c", "ip -brief link | cut -d ' ' -f 1 | grep -v ^lan; nft list tables | grep ktcw"]).out;
         self.hosts.iter().map(|host| (host.clone(), self.contents(host))).chain([("this computer".to_owned(), own)]).collect()
     }
@@ -86,7 +86,7 @@ fn directory() -> String {
 }
 
 /// The console logs of a cluster's VMs on all simulated hosts. Empty without hosts.
-pub fn console_logs(cluster: &str) -> Vec<PathBuf> {
+pub(crate) fn console_logs(cluster: &str) -> Vec<PathBuf> {
     command("find", &[&directory(), "-name", &format!("{cluster}-*.console.log")]).out.lines().map(PathBuf::from).collect()
 }
 
@@ -95,19 +95,19 @@ fn number(host: &str) -> &str {
 }
 
 /// `ktcw-vm host <words> --yes --format json`
-pub fn host_command(words: &[&str]) -> Finished {
+pub(crate) fn host_command(words: &[&str]) -> Finished {
     program(&[&["host"], words, &["--yes"], &JSON].concat())
 }
 
 /// The host of every node, according to `status`.
-pub fn placement(rig: &Rig) -> BTreeMap<String, String> {
+pub(crate) fn placement(rig: &Rig) -> BTreeMap<String, String> {
     let text = |value: &serde_json::Value| value.as_str().expect("text").to_owned();
     rig.status()["nodes"].as_array().expect("nodes").iter().map(|node| (text(&node["name"]), text(&node["host"]))).collect()
 }
 
 /// Asserts that a pod has this MTU, and that its largest packets reach the pods of all other workers.
 #[track_caller]
-pub fn full_size_packets_pass(rig: &Rig, mtu: u16) {
+pub(crate) fn full_size_packets_pass(rig: &Rig, mtu: u16) {
     let pods = rig.run(&["kubectl", "-n", "ktcw-system", "get", "pods", "-l", "app=witness", "-o", "json"]).exits(0).json();
     let pods = pods["items"].as_array().expect("pods");
     let addresses: Vec<&str> = pods.iter().map(|pod| pod["status"]["podIP"].as_str().expect("an address")).collect();

@@ -35,6 +35,7 @@ mod kvm;
 mod lan;
 mod power_cuts;
 mod random;
+mod registry;
 mod rig;
 mod running_drill;
 mod shop;

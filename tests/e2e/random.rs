@@ -18,14 +18,14 @@ for _ in range(20000):
     print(os.urandom(16).hex())
     time.sleep(0.002)'";
 
-pub fn start_drawing(rig: &Rig, nodes: &[&str]) {
+pub(crate) fn start_drawing(rig: &Rig, nodes: &[&str]) {
     for node in nodes {
         rig.on(node, DRAW);
     }
 }
 
 /// What each node has drawn since its kernel reseeded: at least 500 numbers, a second's worth.
-pub fn drawn_since_restore(rig: &Rig, nodes: &[&str]) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn drawn_since_restore(rig: &Rig, nodes: &[&str]) -> BTreeMap<String, Vec<String>> {
     let of = |node: &&str| {
         let mut values = Vec::new();
         eventually("500 numbers are drawn after the kernel reseeded", Duration::from_secs(40), || {
@@ -39,7 +39,7 @@ pub fn drawn_since_restore(rig: &Rig, nodes: &[&str]) -> BTreeMap<String, Vec<St
 }
 
 /// Asserts that two restores of one snapshot have no random number in common.
-pub fn have_nothing_in_common(first: &BTreeMap<String, Vec<String>>, second: &BTreeMap<String, Vec<String>>) {
+pub(crate) fn have_nothing_in_common(first: &BTreeMap<String, Vec<String>>, second: &BTreeMap<String, Vec<String>>) {
     for (node, values) in first {
         let again = second[node].iter().filter(|value| values.contains(value)).count();
         step(&format!("{node}: {again} of {} random numbers also appeared after the previous restore", second[node].len()));

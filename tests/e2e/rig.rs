@@ -11,25 +11,25 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-pub const JSON: [&str; 2] = ["--format", "json"];
-pub const ALL_ADDONS: &str = "--addons=storage,metrics,network-policies,load-balancer";
+pub(crate) const JSON: [&str; 2] = ["--format", "json"];
+pub(crate) const ALL_ADDONS: &str = "--addons=storage,metrics,network-policies,load-balancer";
 
 /// Set if the test has failed because a command failed or a wait timed out, which the crash of a VM would explain. Any other failure,
 /// such as a lost write or a missing refusal, leaves it unset.
-pub static FAILED_AS_IN_AN_OUTAGE: AtomicBool = AtomicBool::new(false);
+pub(crate) static FAILED_AS_IN_AN_OUTAGE: AtomicBool = AtomicBool::new(false);
 
 /// Whether this command line also fails for a violated invariant, such as a lost write. Only `kernel_crashes` may excuse its failure.
-pub fn checks_invariants(line: &str) -> bool {
+pub(crate) fn checks_invariants(line: &str) -> bool {
     ["ktcw-vm drill", "ktcw-vm upgrade"].iter().any(|command| line.contains(command))
 }
 
 /// One cluster's name and the flags every `up` of it gets.
-pub struct Rig {
+pub(crate) struct Rig {
     pub cluster: &'static str,
     accel: Vec<String>,
 }
 
-pub struct Finished {
+pub(crate) struct Finished {
     pub code: i32,
     pub out: String,
     pub err: String,
@@ -40,7 +40,7 @@ pub struct Finished {
 impl Finished {
     /// The run must have ended with `code`.
     #[track_caller]
-    pub fn exits(self, code: i32) -> Finished {
+    pub(crate) fn exits(self, code: i32) -> Finished {
         if code == 0 && self.code != 0 && !checks_invariants(&self.what) {
             FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
         }
@@ -48,17 +48,17 @@ impl Finished {
         self
     }
     #[track_caller]
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{}: {error}\n{}", self.what, self.out))
     }
     /// The first line of a command that prints one line of JSON for each event.
     #[track_caller]
-    pub fn first_event(&self) -> Value {
+    pub(crate) fn first_event(&self) -> Value {
         self.event(self.out.lines().next())
     }
     /// The last line of such a command: its summary, or its error.
     #[track_caller]
-    pub fn last_event(&self) -> Value {
+    pub(crate) fn last_event(&self) -> Value {
         self.event(self.out.lines().last())
     }
     #[track_caller]
@@ -68,20 +68,20 @@ impl Finished {
     }
     /// The run, with `--format json`, must have failed for this reason.
     #[track_caller]
-    pub fn fails_with(self, reason: Reason) -> Finished {
+    pub(crate) fn fails_with(self, reason: Reason) -> Finished {
         assert_eq!(self.last_event()["reason"], serde_json::json!(reason), "{}\n{}\n{}", self.what, self.out, self.err);
         self
     }
     /// Whether an `up` with `--format json` found nothing to do.
     #[track_caller]
-    pub fn changed_nothing(&self) -> bool {
+    pub(crate) fn changed_nothing(&self) -> bool {
         let summary = self.last_event();
         summary["changed"] == 0 && summary["golden"] != "used"
     }
     /// The output must contain `part`. Only for data: names, options, versions, commands in hints, and the output of other
     /// programs such as kubectl. Our own wording is checked only by the transcripts.
     #[track_caller]
-    pub fn mentions(self, part: &str) -> Finished {
+    pub(crate) fn mentions(self, part: &str) -> Finished {
         let all = format!("{}\n{}", self.out, self.err);
         assert!(all.contains(part), "{}: {part:?} is not in\n{all}", self.what);
         self
@@ -89,42 +89,42 @@ impl Finished {
 }
 
 /// The virtualization mode that `setup/e2e.sh` detected: `kvm`, `kvm-test-kernel` or `tcg`.
-pub fn mode() -> String {
+pub(crate) fn mode() -> String {
     std::env::var("KTCW_E2E_MODE").expect("started by setup/e2e.sh")
 }
 
 /// Options of `up` for tests that mostly wait in cluster time. This size gets the smallest time dilation.
-pub const TWO_VMS: [&str; 4] = ["--etcd", "1", "--workers", "1"];
+pub(crate) const TWO_VMS: [&str; 4] = ["--etcd", "1", "--workers", "1"];
 
 /// Adds a time dilation to the options of a cluster with one controller, so that it can be forked or get more controllers.
-pub fn with_room_to_grow<'a>(flags: &[&'a str]) -> Vec<&'a str> {
+pub(crate) fn with_room_to_grow<'a>(flags: &[&'a str]) -> Vec<&'a str> {
     [flags, if mode() == "tcg" { &["--time-dilation", "8"] } else { &[] }].concat()
 }
 
 /// Whether the running suite has this name: `e2e`, `full`, `bench` …
-pub fn suite_is(name: &str) -> bool {
+pub(crate) fn suite_is(name: &str) -> bool {
     std::env::var("KTCW_E2E").is_ok_and(|suite| suite == name)
 }
 
 /// The directory for a run's reports and other artefacts.
-pub fn artefacts() -> PathBuf {
+pub(crate) fn artefacts() -> PathBuf {
     PathBuf::from(std::env::var_os("KTCW_E2E_ARTEFACTS").expect("started by setup/e2e.sh"))
 }
 
 /// A directory that `setup/test-images.sh` built, given the name of its environment variable.
-pub fn test_images(variable: &str) -> String {
+pub(crate) fn test_images(variable: &str) -> String {
     std::env::var(variable).expect("started by setup/e2e.sh")
 }
 
 /// The directory with kubectl and the other programs of the VM image.
-pub fn image_programs() -> String {
+pub(crate) fn image_programs() -> String {
     let images = program(&["image", "list", "--format", "json"]).exits(0).json();
     let image = images.as_array().expect("a list").iter().find(|image| image["current"] == true).expect("the current image");
     format!("{}/bin", image["dir"].as_str().expect("a directory"))
 }
 
 /// Saves a table or a report in `target/bench`, where it outlives this run.
-pub fn keep(name: &str, text: &str) {
+pub(crate) fn keep(name: &str, text: &str) {
     let kept = artefacts().parent().expect("the target directory").join("bench");
     std::fs::create_dir_all(&kept).expect("a directory");
     std::fs::write(kept.join(name), text).expect("kept");
@@ -132,7 +132,7 @@ pub fn keep(name: &str, text: &str) {
 
 impl Rig {
     /// A cluster that uses the fastest accelerator on this host.
-    pub fn native(cluster: &'static str) -> Rig {
+    pub(crate) fn native(cluster: &'static str) -> Rig {
         let accel = match mode().as_str() {
             "kvm" => vec!["--accel".into(), "kvm".into()],
             "kvm-test-kernel" => {
@@ -148,12 +148,12 @@ impl Rig {
         Rig { cluster, accel }
     }
 
-    pub fn emulated(cluster: &'static str) -> Rig {
+    pub(crate) fn emulated(cluster: &'static str) -> Rig {
         Rig { cluster, accel: vec!["--accel".into(), "tcg".into()] }
     }
 
     /// `ktcw-vm <words> -c <cluster>`, without a terminal.
-    pub fn run(&self, words: &[&str]) -> Finished {
+    pub(crate) fn run(&self, words: &[&str]) -> Finished {
         let (verb, rest) = words.split_first().expect("a verb");
         let mut all = vec![*verb, "-c", self.cluster];
         all.extend(rest);
@@ -161,70 +161,70 @@ impl Rig {
     }
 
     /// Like `run`, with `--format json`.
-    pub fn run_json(&self, words: &[&str]) -> Finished {
+    pub(crate) fn run_json(&self, words: &[&str]) -> Finished {
         let (verb, rest) = words.split_at(1);
         self.run(&[verb, &JSON[..], rest].concat())
     }
 
     /// Runs a command that must fail for this reason.
     #[track_caller]
-    pub fn refuses(&self, words: &[&str], reason: Reason) -> Finished {
+    pub(crate) fn refuses(&self, words: &[&str], reason: Reason) -> Finished {
         self.run_json(words).fails_with(reason)
     }
 
     #[track_caller]
-    pub fn status(&self) -> Value {
+    pub(crate) fn status(&self) -> Value {
         self.run_json(&["status"]).exits(0).json()
     }
 
     /// The rows of `snapshot list`.
     #[track_caller]
-    pub fn snapshots(&self) -> Vec<Value> {
+    pub(crate) fn snapshots(&self) -> Vec<Value> {
         self.run_json(&["snapshot", "list"]).exits(0).json().as_array().expect("rows").clone()
     }
 
     /// Runs `fault repair`, and returns what it has repaired.
     #[track_caller]
-    pub fn repair(&self) -> Vec<String> {
+    pub(crate) fn repair(&self) -> Vec<String> {
         serde_json::from_value(self.run_json(&["fault", "repair"]).exits(0).json()["repaired"].clone()).expect("a list")
     }
 
     /// The journal, which records every side effect before it starts.
     #[track_caller]
-    pub fn journal(&self) -> Vec<Record> {
+    pub(crate) fn journal(&self) -> Vec<Record> {
         journal::read(&self.dir().join("journal.jsonl")).expect("the journal").records
     }
 
     /// Runs a kubectl command that must succeed, and returns its output. Its arguments have no spaces.
     #[track_caller]
-    pub fn kubectl(&self, line: &str) -> String {
+    pub(crate) fn kubectl(&self, line: &str) -> String {
         self.run(&[vec!["kubectl"], line.split(' ').collect()].concat()).exits(0).out
     }
 
     #[track_caller]
-    pub fn apply(&self, manifest: &str) {
+    pub(crate) fn apply(&self, manifest: &str) {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, manifest).expect("written");
         self.kubectl(&format!("apply --validate=false -f {}", file.path().display()));
     }
 
     /// Runs `up` with a config file that has this text.
-    pub fn configure(&self, config: &str) -> Finished {
+    pub(crate) fn configure(&self, config: &str) -> Finished {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, config).expect("written");
         self.up(&["--config", &file.path().to_string_lossy()])
     }
 
-    pub fn accel(&self) -> &[String] {
+    pub(crate) fn accel(&self) -> &[String] {
         &self.accel
     }
 
     /// Runs `up` without saving a golden snapshot, so that tests that do not need one do not wait for it.
-    pub fn up(&self, flags: &[&str]) -> Finished {
+    pub(crate) fn up(&self, flags: &[&str]) -> Finished {
         self.up_with_golden(&[&["--no-golden"], flags].concat())
     }
 
-    pub fn up_with_golden(&self, flags: &[&str]) -> Finished {
+    pub(crate) fn up_with_golden(&self, flags: &[&str]) -> Finished {
         let mut words = vec!["up"];
         words.extend(flags);
         words.extend(self.accel.iter().map(String::as_str));
@@ -233,7 +233,7 @@ impl Rig {
 
     /// An `up` that must find nothing to do.
     #[track_caller]
-    pub fn up_changes_nothing(&self, flags: &[&str]) -> Finished {
+    pub(crate) fn up_changes_nothing(&self, flags: &[&str]) -> Finished {
         let up = self.up(&[flags, &JSON[..]].concat()).exits(0);
         assert!(up.changed_nothing(), "{}", up.out);
         up
@@ -241,7 +241,7 @@ impl Rig {
 
     /// An `up` that must restore the golden snapshot.
     #[track_caller]
-    pub fn up_from_golden(&self, flags: &[&str]) -> Finished {
+    pub(crate) fn up_from_golden(&self, flags: &[&str]) -> Finished {
         let up = self.up_with_golden(&[flags, &JSON[..]].concat()).exits(0);
         assert_eq!(up.last_event()["golden"], "used", "{}", up.out);
         up
@@ -249,7 +249,7 @@ impl Rig {
 
     /// Starts a command and kills it as soon as the journal shows that it has begun a step.
     #[track_caller]
-    pub fn killed_in(&self, words: &[&str], wanted: impl Into<StepId>) {
+    pub(crate) fn killed_in(&self, words: &[&str], wanted: impl Into<StepId>) {
         let (wanted, earlier): (StepId, _) = (wanted.into(), self.journal());
         let begins = |record: &Record| {
             matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
@@ -272,7 +272,7 @@ impl Rig {
 
     /// Starts a command and kills it with SIGKILL as soon as its standard error contains `moment`.
     #[track_caller]
-    pub fn killed_at(&self, words: &[&str], moment: &str) {
+    pub(crate) fn killed_at(&self, words: &[&str], moment: &str) {
         let (mut child, _stderr) = self.run_until(words, moment, |printed| printed.contains(moment));
         child.kill().expect("kill it");
         child.wait().expect("it ends");
@@ -280,13 +280,13 @@ impl Rig {
 
     /// Like `killed_at`, with Ctrl-C. Returns the rest of its standard error.
     #[track_caller]
-    pub fn interrupted_at(&self, words: &[&str], moment: &str) -> String {
+    pub(crate) fn interrupted_at(&self, words: &[&str], moment: &str) -> String {
         self.interrupted_when(words, moment, |printed| printed.contains(moment))
     }
 
     /// Like `interrupted_at`, for any condition. After each line, `holds` gets the standard error so far.
     #[track_caller]
-    pub fn interrupted_when(&self, words: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> String {
+    pub(crate) fn interrupted_when(&self, words: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> String {
         let (mut child, stderr) = self.run_until(words, what, holds);
         command("kill", &["-INT", &child.id().to_string()]).exits(0);
         let rest = std::io::read_to_string(stderr).expect("text");
@@ -317,13 +317,13 @@ impl Rig {
 
     /// Standard output of a command on a node that must succeed.
     #[track_caller]
-    pub fn on(&self, node: &str, line: &str) -> String {
+    pub(crate) fn on(&self, node: &str, line: &str) -> String {
         self.run(&["ssh", node, "--", line]).exits(0).out.trim().to_owned()
     }
 
     /// Like `on`, for several nodes in parallel. Returns the outputs in the order of `nodes`.
     #[track_caller]
-    pub fn on_each(&self, nodes: &[&str], line: &str) -> Vec<String> {
+    pub(crate) fn on_each(&self, nodes: &[&str], line: &str) -> Vec<String> {
         std::thread::scope(|scope| {
             let started: Vec<_> = nodes.iter().map(|node| scope.spawn(move || self.on(node, line))).collect();
             started.into_iter().map(|thread| thread.join().expect("the command succeeds")).collect()
@@ -332,7 +332,7 @@ impl Rig {
 
     /// Runs `verify`. Returns its exit code and the checks that did not pass, as `id node verdict`.
     #[track_caller]
-    pub fn not_passing(&self) -> (i32, Vec<String>) {
+    pub(crate) fn not_passing(&self) -> (i32, Vec<String>) {
         let ran = self.run(&["verify", "--format", "json"]);
         let report = ran.json();
         let text = |check: &Value, key: &str| check[key].as_str().unwrap_or("-").to_owned();
@@ -344,26 +344,26 @@ impl Rig {
 
     /// Asserts that `verify` passes.
     #[track_caller]
-    pub fn verifies(&self) {
+    pub(crate) fn verifies(&self) {
         self.run(&["verify"]).exits(0);
     }
 
     /// Directory of the cluster.
-    pub fn dir(&self) -> PathBuf {
+    pub(crate) fn dir(&self) -> PathBuf {
         state_dir().join(self.cluster)
     }
 
-    pub fn dilation(&self) -> u64 {
+    pub(crate) fn dilation(&self) -> u64 {
         dilation_of(&self.dir()).unwrap_or(1)
     }
 
-    pub fn plan(&self) -> Value {
+    pub(crate) fn plan(&self) -> Value {
         let text = std::fs::read_to_string(self.dir().join("plan.json")).expect("plan.json");
         let value: Value = serde_json::from_str(&text).expect("plan.json is JSON");
         value["plan"].clone()
     }
 
-    pub fn vip(&self) -> String {
+    pub(crate) fn vip(&self) -> String {
         self.plan()["network"]["vip"].as_str().expect("vip").to_owned()
     }
 }
@@ -378,36 +378,36 @@ fn dilation_of(cluster_dir: &Path) -> Option<u64> {
 }
 
 /// Converts cluster time, for the slowest cluster that exists.
-pub fn host_time(cluster_time: Duration) -> Duration {
+pub(crate) fn host_time(cluster_time: Duration) -> Duration {
     let clusters = std::fs::read_dir(state_dir()).into_iter().flatten().flatten();
     cluster_time * clusters.filter_map(|cluster| dilation_of(&cluster.path())).max().unwrap_or(1) as u32
 }
 
 /// Like `host_time`, in seconds, for the options of other programs.
-pub fn host_seconds(cluster_seconds: u64) -> u64 {
+pub(crate) fn host_seconds(cluster_seconds: u64) -> u64 {
     host_time(Duration::from_secs(cluster_seconds)).as_secs()
 }
 
 /// kubectl's `--timeout`, for seconds of cluster time.
-pub fn timeout_flag(seconds: u64) -> String {
+pub(crate) fn timeout_flag(seconds: u64) -> String {
     format!("--timeout={}s", host_seconds(seconds))
 }
 
 /// Runs curl on the host, for at most this many seconds of cluster time.
-pub fn curl(seconds: u64, words: &[&str]) -> Finished {
+pub(crate) fn curl(seconds: u64, words: &[&str]) -> Finished {
     command("curl", &[&["--silent", "--show-error", "--max-time", &host_seconds(seconds).to_string()], words].concat())
 }
 
-pub fn program(words: &[&str]) -> Finished {
+pub(crate) fn program(words: &[&str]) -> Finished {
     command(env!("CARGO_BIN_EXE_ktcw-vm"), words)
 }
 
-pub fn command(program: &str, words: &[&str]) -> Finished {
+pub(crate) fn command(program: &str, words: &[&str]) -> Finished {
     command_with(program, words, &[])
 }
 
 /// Like `command`, with additional environment variables. The name `ktcw-vm` refers to the binary under test.
-pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)]) -> Finished {
+pub(crate) fn command_with(program: &str, words: &[&str], environment: &[(&str, String)]) -> Finished {
     let begin = Instant::now();
     let path = if program == "ktcw-vm" { env!("CARGO_BIN_EXE_ktcw-vm") } else { program };
     let mut command = Command::new(path);
@@ -423,7 +423,7 @@ pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)
     }
 }
 
-pub fn virsh(words: &[&str]) -> Finished {
+pub(crate) fn virsh(words: &[&str]) -> Finished {
     let mut all = vec!["-q", "-c", "qemu:///system"];
     all.extend(words);
     command("virsh", &all)
@@ -431,14 +431,14 @@ pub fn virsh(words: &[&str]) -> Finished {
 
 /// Lets the host's packet filter see bridged packets, as on a host with Docker, until this is dropped. The setting belongs to the
 /// network namespace of the tests.
-pub struct BridgeNetfilter {
+pub(crate) struct BridgeNetfilter {
     before: String,
 }
 
 impl BridgeNetfilter {
     const SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
-    pub fn enable() -> BridgeNetfilter {
+    pub(crate) fn enable() -> BridgeNetfilter {
         if !Path::new(Self::SETTING).exists() {
             command("modprobe", &["br_netfilter"]).exits(0);
         }
@@ -456,7 +456,7 @@ impl Drop for BridgeNetfilter {
 }
 
 /// Lists libvirt's domains, networks and pools, its disk and dnsmasq files, and the host's network interfaces and namespaces.
-pub fn libvirt_names() -> Vec<String> {
+pub(crate) fn libvirt_names() -> Vec<String> {
     let mut names = Vec::new();
     let files = "find /var/lib/libvirt/images /var/lib/libvirt/dnsmasq -mindepth 1; ip -br link | cut -d' ' -f1; ip netns list | sed 's/ .*//; s/^/namespace /'; true";
     names.extend(command("bash", &["-c", files]).exits(0).out.lines().map(str::to_owned));
@@ -471,13 +471,13 @@ pub fn libvirt_names() -> Vec<String> {
 }
 
 /// Prints a progress message; `--nocapture` shows it immediately.
-pub fn step(text: &str) {
+pub(crate) fn step(text: &str) {
     eprintln!("   {text}");
 }
 
 /// Polls until the condition holds and returns how long that took. Panics after `within`, which is cluster time.
 #[track_caller]
-pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Duration {
+pub(crate) fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Duration {
     let begin = Instant::now();
     loop {
         if holds() {

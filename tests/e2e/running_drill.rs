@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 
-pub const CONTROLLERS: [&str; 3] = ["controller-0", "controller-1", "controller-2"];
+pub(crate) const CONTROLLERS: [&str; 3] = ["controller-0", "controller-1", "controller-2"];
 /// The prefix of each step that the program prints.
 const MARK: &str = "· ";
 /// The allowed clock skew between guest and host, in seconds, including one second for the query's latency.
@@ -38,11 +38,11 @@ true
 "#;
 
 /// A drill that has reached a step.
-pub struct RunningDrill(Child);
+pub(crate) struct RunningDrill(Child);
 
 impl RunningDrill {
     /// Starts a drill and waits until it prints a step for the `nth` time.
-    pub fn at(rig: &Rig, name: &str, step: &str, nth: usize) -> RunningDrill {
+    pub(crate) fn at(rig: &Rig, name: &str, step: &str, nth: usize) -> RunningDrill {
         let mut child = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
             .args(["drill", "run", name, "-c", rig.cluster])
             .stdin(Stdio::null())
@@ -67,19 +67,19 @@ impl RunningDrill {
     }
 
     /// Starts `fault repair`, which prints no steps.
-    pub fn repairing(rig: &Rig) -> RunningDrill {
+    pub(crate) fn repairing(rig: &Rig) -> RunningDrill {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"));
-        command.args(["drill", "repair", "-c", rig.cluster]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.args(["fault", "repair", "-c", rig.cluster]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         RunningDrill(command.spawn().expect("the program starts"))
     }
 
-    pub fn end(&mut self, signal: &str) -> Option<i32> {
+    pub(crate) fn end(&mut self, signal: &str) -> Option<i32> {
         let sent = Command::new("kill").args([&format!("-{signal}"), &self.0.id().to_string()]).status().expect("kill runs");
         assert!(sent.success());
         self.0.wait().expect("it ends").code()
     }
 
-    pub fn kill_after(mut self, delay: Duration) {
+    pub(crate) fn kill_after(mut self, delay: Duration) {
         std::thread::sleep(delay);
         // It may already have exited.
         let _ = self.0.kill();
@@ -88,7 +88,7 @@ impl RunningDrill {
 }
 
 /// Lists leftovers on nodes, in libvirt, in etcd, in the API and next to the reports, one per line. A repaired cluster has none.
-pub fn residue(rig: &Rig) -> Vec<String> {
+pub(crate) fn residue(rig: &Rig) -> Vec<String> {
     let mut left = Vec::new();
     let nodes: Vec<String> = rig.plan()["nodes"].as_array().expect("nodes").iter().map(name).collect();
     for node in &nodes {
@@ -118,7 +118,7 @@ fn name(node: &serde_json::Value) -> String {
 }
 
 /// What is left on one node.
-pub fn on(rig: &Rig, node: &str) -> Vec<String> {
+pub(crate) fn on(rig: &Rig, node: &str) -> Vec<String> {
     let output = rig.on(node, &format!("{LEFT}echo \"now $(date +%s)\""));
     let here = jiff::Timestamp::now().as_second();
     let (clock, left): (Vec<&str>, Vec<&str>) = output.lines().partition(|line| line.starts_with("now "));

@@ -7,12 +7,12 @@ use std::time::Duration;
 /// Enough for a database to recover on a worker that has just booted.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-pub fn archive() -> String {
+pub(crate) fn archive() -> String {
     format!("{}/images.tar", test_images("KTCW_SHOP"))
 }
 
 #[derive(Default)]
-pub struct Shop {
+pub(crate) struct Shop {
     pub url: String,
     last_order: u32,
     /// What curl and the shop answered to the last request that failed.
@@ -23,7 +23,7 @@ pub struct Shop {
 
 impl Shop {
     /// Deploys the application, whose image must be loaded.
-    pub fn deploy(rig: &Rig) -> Shop {
+    pub(crate) fn deploy(rig: &Rig) -> Shop {
         rig.run(&["kubectl", "apply", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/shop/shop.yaml")]).exits(0);
         rig.run(&["kubectl", "rollout", "status", "statefulset/db", &timeout_flag(240)]).exits(0);
         Shop { url: rig.run(&["open", "web"]).exits(0).out.trim().to_owned(), ..Shop::default() }
@@ -45,13 +45,13 @@ impl Shop {
     }
 
     /// Sends one order, and returns whether the shop confirmed it.
-    pub fn try_order(&mut self) -> bool {
+    pub(crate) fn try_order(&mut self) -> bool {
         self.last_order += 1;
         self.request("POST", &self.last_order.to_string()).is_some() && self.acknowledged.insert(self.last_order)
     }
 
     #[track_caller]
-    pub fn order(&mut self, count: usize) {
+    pub(crate) fn order(&mut self, count: usize) {
         for _ in 0..count {
             eventually("the shop takes an order", TIMEOUT, || self.try_order());
         }
@@ -59,7 +59,7 @@ impl Shop {
 
     /// Waits for the list of orders. The first answer must have all that were confirmed.
     #[track_caller]
-    pub fn has_all_orders(&mut self) -> BTreeSet<u32> {
+    pub(crate) fn has_all_orders(&mut self) -> BTreeSet<u32> {
         let mut answer = None;
         eventually("the shop lists its orders", TIMEOUT, || {
             answer = self.request("GET", "");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// `setup/e2e.sh` builds these.
-pub const OLD: [&str; 4] = ["--kubernetes", "1.36", "--etcd-version", "3.6"];
+pub(crate) const OLD: [&str; 4] = ["--kubernetes", "1.36", "--etcd-version", "3.6"];
 
 /// Two replicas, set up as for production: a budget keeps one running, and each serves until it has left the service.
 const WEB: &str = r#"
@@ -49,7 +49,7 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
 }
 
 /// Upgrades a cluster of this size while a web server answers requests, then restores the old versions.
-pub fn there_and_back(size: [&str; 4]) {
+pub(crate) fn there_and_back(size: [&str; 4]) {
     let rig = Rig::native("upgrade");
     let _guard = Remove(&rig);
     rig.up(&[&size[..], &OLD, &[ALL_ADDONS]].concat()).exits(0);
@@ -100,20 +100,20 @@ pub fn there_and_back(size: [&str; 4]) {
     rig.refuses(&["upgrade", "--back"], Reason::NotFound).exits(2);
 }
 
-pub struct Upgraded {
+pub(crate) struct Upgraded {
     pub seconds: f64,
     pub figures: Value,
 }
 
 /// Runs an upgrade that must succeed without losing a write.
 #[track_caller]
-pub fn upgrade(rig: &Rig, options: &[&str]) -> Upgraded {
+pub(crate) fn upgrade(rig: &Rig, options: &[&str]) -> Upgraded {
     upgrade_unless_crashed(rig, options).expect("the test kernel does not crash")
 }
 
 /// Like `upgrade`, but returns `None` if the upgrade failed after a crash of the test kernel. A crash never excuses a lost write.
 #[track_caller]
-pub fn upgrade_unless_crashed(rig: &Rig, options: &[&str]) -> Option<Upgraded> {
+pub(crate) fn upgrade_unless_crashed(rig: &Rig, options: &[&str]) -> Option<Upgraded> {
     let (ran, crashes) = crashes_during(rig, || rig.run(&[&["upgrade", "--format", "json"], options].concat()));
     step(&rig.run(&["drill", "report", "last"]).out);
     let report: Value = ran.out.lines().nth(1).map(|line| serde_json::from_str(line).expect("JSON")).unwrap_or_default();
@@ -131,7 +131,7 @@ pub fn upgrade_unless_crashed(rig: &Rig, options: &[&str]) -> Option<Upgraded> {
 
 /// Asserts that the cluster is healthy, and that all containers on all nodes have these minor versions.
 #[track_caller]
-pub fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
+pub(crate) fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
     healthy(rig);
     let plan = rig.plan();
     let nodes: Vec<&str> = plan["nodes"].as_array().expect("nodes").iter().filter_map(|node| node["name"].as_str()).collect();
@@ -144,7 +144,7 @@ pub fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
 }
 
 #[track_caller]
-pub fn create(rig: &Rig, manifest: &str) {
+pub(crate) fn create(rig: &Rig, manifest: &str) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, manifest).expect("written");
     kubectl(rig, &["create", "--validate=false", "-f", &file.path().to_string_lossy()]);
@@ -153,7 +153,7 @@ pub fn create(rig: &Rig, manifest: &str) {
 /// Runs kubectl, which must succeed, and repeats it if a connection was reset. An API server has a connection to etcd for each kind of
 /// object. After a power failure of the member, it may find one of them dead only when a request uses it.
 #[track_caller]
-pub fn kubectl(rig: &Rig, args: &[&str]) -> Finished {
+pub(crate) fn kubectl(rig: &Rig, args: &[&str]) -> Finished {
     let run = || rig.run(&[&["kubectl"], args].concat());
     let mut ran = run();
     eventually("kubectl gets no connection reset", Duration::from_secs(60), || {

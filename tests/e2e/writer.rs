@@ -9,19 +9,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// What has been acknowledged: key → value.
-pub type Acknowledged = BTreeMap<String, String>;
+pub(crate) type Acknowledged = BTreeMap<String, String>;
 
 /// The pause between API writes. Without it, the load on the host would slow the API down.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Writes keys made of `prefix` and a counter that starts at `first`, until `work` is done. Returns the result of `work` and the
 /// acknowledged writes. A panic in `work` propagates once the writer has stopped.
-pub fn written_while<T>(rig: &Rig, prefix: &str, first: usize, work: impl FnOnce() -> T) -> (T, Acknowledged) {
+pub(crate) fn written_while<T>(rig: &Rig, prefix: &str, first: usize, work: impl FnOnce() -> T) -> (T, Acknowledged) {
     written_every(rig, prefix, first, Duration::ZERO, work)
 }
 
 /// The same, with a pause after each write, in cluster time.
-pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, work: impl FnOnce() -> T) -> (T, Acknowledged) {
+pub(crate) fn written_every<T>(
+    rig: &Rig,
+    prefix: &str,
+    first: usize,
+    rest: Duration,
+    work: impl FnOnce() -> T,
+) -> (T, Acknowledged) {
     let timeout = format!("--command-timeout={}s", host_seconds(2));
     let put = |key: &str, value: &str| rig.run(&["etcdctl", "put", key, value, &timeout]).code == 0;
     let (done, written) = writing(put, (prefix, first), rest, work);
@@ -30,7 +36,7 @@ pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, w
 
 /// Writes to the API instead, through its virtual IP, until `work` is done. Each value gets its own key in a dedicated ConfigMap,
 /// so that a later write cannot hide a lost one.
-pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> T) -> (T, Written) {
+pub(crate) fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> T) -> (T, Written) {
     rig.run(&["kubectl", "create", "configmap", config_map]).exits(0);
     let timeout = format!("--request-timeout={}s", host_seconds(5));
     let put = |key: &str, value: &str| {
@@ -42,7 +48,7 @@ pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> 
 }
 
 /// What a writer wrote.
-pub struct Written {
+pub(crate) struct Written {
     pub acknowledged: Acknowledged,
     /// The longest period without an acknowledged write.
     pub silence: Duration,
@@ -90,19 +96,19 @@ fn silence(moments: &[Duration], end: Duration) -> Duration {
 
 /// Writes one key to etcd.
 #[track_caller]
-pub fn put(rig: &Rig, key: &str, value: &str) {
+pub(crate) fn put(rig: &Rig, key: &str, value: &str) {
     rig.run(&["etcdctl", "put", key, value]).exits(0);
 }
 
 /// A key's value in etcd; empty if the key does not exist.
 #[track_caller]
-pub fn get(rig: &Rig, key: &str) -> String {
+pub(crate) fn get(rig: &Rig, key: &str) -> String {
     rig.run(&["etcdctl", "get", key, "--print-value-only"]).exits(0).out.trim().to_owned()
 }
 
 /// The etcd keys and values under a prefix.
 #[track_caller]
-pub fn there(rig: &Rig, prefix: &str) -> Acknowledged {
+pub(crate) fn there(rig: &Rig, prefix: &str) -> Acknowledged {
     let output = rig.run(&["etcdctl", "get", prefix, "--prefix"]).exits(0).out;
     let lines: Vec<&str> = output.lines().collect();
     lines.chunks(2).map(|pair| (pair[0].to_owned(), pair.get(1).copied().unwrap_or_default().to_owned())).collect()
@@ -110,20 +116,20 @@ pub fn there(rig: &Rig, prefix: &str) -> Acknowledged {
 
 /// A ConfigMap's data.
 #[track_caller]
-pub fn there_in(rig: &Rig, config_map: &str) -> Acknowledged {
+pub(crate) fn there_in(rig: &Rig, config_map: &str) -> Acknowledged {
     let map = rig.run(&["kubectl", "get", "configmap", config_map, "-o", "json"]).exits(0).json();
     serde_json::from_value(map["data"].clone()).expect("a map of text")
 }
 
 /// The acknowledged writes that are missing or changed; empty if nothing was lost.
-pub fn lost(acknowledged: &Acknowledged, there: &Acknowledged) -> Vec<String> {
+pub(crate) fn lost(acknowledged: &Acknowledged, there: &Acknowledged) -> Vec<String> {
     acknowledged.iter().filter(|(key, value)| there.get(*key) != Some(value)).map(|(key, _)| key.clone()).collect()
 }
 
 /// Which of the writes acknowledged during a save are in the snapshot, given the data found after restoring it. Writes are
 /// sequential, so it must hold all of them up to some point. Returns `Err` if a write is present although an earlier one is
 /// missing.
-pub fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Result<Acknowledged, Vec<String>> {
+pub(crate) fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Result<Acknowledged, Vec<String>> {
     let mut in_order: Vec<(&String, &String)> = acknowledged.iter().collect();
     in_order.sort_by_key(|(_, number)| number.parse::<usize>().ok());
     let moment = in_order.iter().position(|(key, _)| !there.contains_key(*key)).unwrap_or(in_order.len());
@@ -136,13 +142,13 @@ pub fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Resu
 
 /// Asserts that the writer wrote something and that all of it is present.
 #[track_caller]
-pub fn all_kept(rig: &Rig, prefix: &str, acknowledged: &Acknowledged) {
+pub(crate) fn all_kept(rig: &Rig, prefix: &str, acknowledged: &Acknowledged) {
     all_there(acknowledged, &there(rig, prefix));
 }
 
 /// The same, for data that has already been read.
 #[track_caller]
-pub fn all_there(acknowledged: &Acknowledged, there: &Acknowledged) {
+pub(crate) fn all_there(acknowledged: &Acknowledged, there: &Acknowledged) {
     assert!(acknowledged.len() > 5, "too few writes were acknowledged");
     assert_eq!(lost(acknowledged, there), Vec::<String>::new(), "acknowledged writes were lost");
     step(&format!("{} writes were acknowledged meanwhile, and none was lost", acknowledged.len()));

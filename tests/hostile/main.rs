@@ -203,7 +203,7 @@ fn write_corpus() {
     put("journal", "eventful", eventful.as_bytes());
     let last = eventful.lines().next().expect("a line").replace("\"seq\":1,", &format!("\"seq\":{},", u64::MAX));
     put("journal", "last-number", format!("{last}\nno record\n").as_bytes());
-    let drills = String::from_utf8(read("crates/drill/src/model/catalogue.toml")).expect("text");
+    let drills = String::from_utf8(read("crates/drill/src/file/catalogue.toml")).expect("text");
     for (i, drill) in drills.split("[[drill]]").skip(1).take(6).enumerate() {
         put("drill", &format!("drill-{i}"), drill.replace("[drill.", "[").as_bytes());
     }
@@ -211,7 +211,7 @@ fn write_corpus() {
         put("lab", name, &read(&format!("labs/{name}.toml")));
     }
     put_state(&put, &plan.spec, &plan);
-    put("report", "empty", br#"{"form":"x","judgement":{},"record":{}}"#);
+    put("report", "empty", br#"{"format":"x","judgement":{},"record":{}}"#);
     let certs = Keyring::ensure(
         &dir.path().join("pki"),
         &plan.certs,

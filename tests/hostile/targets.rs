@@ -10,7 +10,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
-use ktcw_health::observed::{Link, ObservedNode};
+use ktcw_health::observed::{ObservedNode, SshLink};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;
@@ -18,15 +18,15 @@ use ktcw_model::host::Owner;
 use ktcw_model::plan::{Accel, Ca, Plan, plan, samples, user_data};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::{ClusterName, NodeName, RawSpec, parse_config, validate};
-use ktcw_pki::{Request, Signer, check, kubeconfig};
+use ktcw_pki::{Signer, SigningRequest, check, kubeconfig};
 use ktcw_state::journal;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-pub type Parser = fn(&[u8]);
+pub(crate) type Parser = fn(&[u8]);
 
 /// The name of a parser's corpus, and the function that takes the bytes.
-pub const ALL: &[(&str, Parser)] = &[
+pub(crate) const ALL: &[(&str, Parser)] = &[
     ("config", config),
     ("journal", journal),
     ("drill", drill),
@@ -219,9 +219,9 @@ fn certificate(bytes: &[u8]) {
 fn certificate_request(bytes: &[u8]) {
     let (pem, usages) = (String::from_utf8_lossy(bytes), ["server auth".to_owned()]);
     for signer in [Signer::ApiserverClient, Signer::KubeletClient] {
-        assert!(Request { signer, pem: &pem, usages: &usages, lifetime: None }.refusal().is_some());
+        assert!(SigningRequest { signer, pem: &pem, usages: &usages, lifetime: None }.refusal().is_some());
     }
-    let _ = Request { signer: Signer::KubeletServing, pem: &pem, usages: &usages, lifetime: None }.refusal();
+    let _ = SigningRequest { signer: Signer::KubeletServing, pem: &pem, usages: &usages, lifetime: None }.refusal();
 }
 
 /// A node's reply to `verify`: it can never be mistaken for another node's replies.
@@ -244,7 +244,14 @@ fn probe(bytes: &[u8]) {
         let asked = jiff::Timestamp::UNIX_EPOCH;
         nodes.insert(
             node.name.clone(),
-            ObservedNode { link: Link::Up, clock: Err("none".to_owned()), probe, units: Err("none".to_owned()), asked, answers },
+            ObservedNode {
+                link: SshLink::Up,
+                clock: Err("none".to_owned()),
+                probe,
+                units: Err("none".to_owned()),
+                asked,
+                answers,
+            },
         );
     }
     let hashes = plan.controllers().map(|node| (node.name.clone(), replies(part()))).collect();

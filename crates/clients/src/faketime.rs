@@ -11,7 +11,7 @@ use std::{fs, io};
 pub const LIBRARY: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
 
 /// The environment variables for QEMU. Empty without dilation.
-pub fn environment(dilation: Dilation) -> Vec<(&'static str, String)> {
+pub(crate) fn environment(dilation: Dilation) -> Vec<(&'static str, String)> {
     if dilation.is_none() {
         return Vec::new();
     }
@@ -25,7 +25,7 @@ pub fn environment(dilation: Dilation) -> Vec<(&'static str, String)> {
 }
 
 /// A shell command that succeeds if the library works. QEMU would start without it, because the dynamic linker only warns.
-pub fn test_command() -> String {
+pub(crate) fn test_command() -> String {
     format!("[ \"$(LD_PRELOAD='{LIBRARY}' FAKETIME='2001-06-01 00:00:00' /bin/date +%Y 2>/dev/null)\" = 2001 ]")
 }
 
@@ -39,7 +39,7 @@ const TIMER_SLACK: Duration = Duration::from_micros(500);
 ///
 /// # Errors
 /// This needs root. The VM also works without it.
-pub fn reduce_wakeups(domain: &DomainPlan) -> io::Result<()> {
+pub(crate) fn reduce_wakeups(domain: &DomainPlan) -> io::Result<()> {
     let pid = fs::read_to_string(format!("/run/libvirt/qemu/{}.pid", domain.name))?;
     let process = Path::new("/proc").join(pid.trim());
     // libvirt may be in another PID namespace.

@@ -7,6 +7,7 @@ use std::{fs, io};
 /// Pages for each 20 ms: up to 200 MB/s. With the default of 100, one pass over two clusters takes more than three minutes.
 const PAGES_TO_SCAN: &str = "1000";
 
+/// The kernel's KSM settings and counters. They apply to the whole host, not to one cluster.
 pub struct Ksm {
     sysfs: PathBuf,
     /// Exists if ktcw-vm has switched KSM on, and holds the earlier `pages_to_scan`. A reboot resets both.
@@ -14,10 +15,12 @@ pub struct Ksm {
 }
 
 impl Ksm {
+    /// Uses `/sys/kernel/mm/ksm` on this computer. Reads nothing yet.
     pub fn of_host() -> Ksm {
         Ksm { sysfs: "/sys/kernel/mm/ksm".into(), marker: "/run/ktcw-vm.ksm".into() }
     }
 
+    /// Whether the kernel is merging pages; `false` also if it has no KSM.
     pub fn is_on(&self) -> bool {
         self.number("run") == Some(1)
     }
@@ -27,7 +30,10 @@ impl Ksm {
         self.number("pages_sharing").filter(|_| self.is_on()).unwrap_or(0) * 4 / 1024
     }
 
-    /// Requires root. Returns `false`, and keeps the host's settings, if KSM was already on.
+    /// Starts merging, with a faster scan than the default. Returns `false`, and keeps the host's settings, if KSM was already on.
+    ///
+    /// # Errors
+    /// `PermissionDenied` without root, `NotFound` if the kernel has no KSM. [`Ksm::restore`] also undoes a partial change.
     pub fn switch_on(&self) -> io::Result<bool> {
         if self.is_on() {
             return Ok(false);
@@ -40,6 +46,9 @@ impl Ksm {
     }
 
     /// Undoes `switch_on`. Merged pages stay merged. Returns whether there was anything to undo.
+    ///
+    /// # Errors
+    /// `PermissionDenied` without root. The earlier setting stays recorded after any error, so the call can be repeated.
     pub fn restore(&self) -> io::Result<bool> {
         if !self.marker.exists() {
             return Ok(false);

@@ -27,14 +27,37 @@ const ORIGINAL_NETNS_VAR: &str = "KTCW_ORIGINAL_NETNS";
 /// Name of the veth interface inside the namespace.
 const INNER_INTERFACE: &str = "eth0";
 
+/// Why a fork's network namespace could not be created, entered or deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
+    /// A program could not be started, or the namespace could not be opened or entered.
     #[error("network namespace {name}: {reason}")]
-    Failed { name: String, reason: String },
+    Failed {
+        /// The namespace, as `ip netns` lists it.
+        name: String,
+        /// What failed, with the operating system's message.
+        reason: String,
+    },
+    /// `ip` or `nft` exited with an error.
     #[error("network namespace {name}: {command}: {message}")]
-    Command { name: String, command: String, message: String },
+    Command {
+        /// The namespace, as `ip netns` lists it.
+        name: String,
+        /// The program with its arguments.
+        command: String,
+        /// Its error output.
+        message: String,
+    },
+    /// The namespace or its interface exists without this cluster's MAC address, so it is left alone.
     #[error("network namespace {name} does not belong to this cluster: {why}")]
-    NotOurs { name: String, outer: String, why: &'static str },
+    NotOurs {
+        /// The namespace, as `ip netns` lists it.
+        name: String,
+        /// The veth interface on the bridge, for the hint.
+        outer: String,
+        /// Whether that interface is missing or foreign, as text for the user.
+        why: &'static str,
+    },
 }
 
 impl NetnsError {
@@ -193,11 +216,16 @@ impl Namespace {
         })
     }
 
+    /// As `ip netns` lists it. The cluster's libvirt network has the same name.
     pub fn name(&self) -> &str {
         &self.names.name
     }
 
     /// Creates the namespace if necessary and moves the calling thread into it. New threads and processes inherit it.
+    ///
+    /// # Errors
+    /// [`NetnsError::NotOurs`] if a foreign namespace or interface has its name. The other variants if it cannot be set up or entered:
+    /// see [`missing_requirements`]. The thread stays where it was, and another call completes a partial setup.
     pub fn enter(&self) -> Result<(), NetnsError> {
         if self.is_here() {
             return Ok(());
@@ -232,7 +260,7 @@ impl Namespace {
     }
 
     /// Connects the namespace to the bridge, if both exist. Must be called again after libvirt has created the bridge.
-    pub fn attach_to_bridge(&self) -> Result<(), NetnsError> {
+    pub(crate) fn attach_to_bridge(&self) -> Result<(), NetnsError> {
         let names = &self.names;
         if names.ip(&["link", "show", "dev", &self.bridge]).is_err() || !names.is_ours()? {
             return Ok(());
@@ -266,6 +294,9 @@ pub fn original_namespace_variable() -> (&'static str, String) {
 }
 
 /// Moves the calling thread out of the namespace that it has inherited with `child_environment`, if any.
+///
+/// # Errors
+/// `NotFound` if the process that set the variable has exited, `PermissionDenied` without root. The thread stays where it was.
 pub fn return_to_original_namespace() -> std::io::Result<()> {
     match std::env::var_os(ORIGINAL_NETNS_VAR) {
         Some(path) => Ok(setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?),
@@ -274,7 +305,7 @@ pub fn return_to_original_namespace() -> std::io::Result<()> {
 }
 
 /// Runs `work` in the namespace that the process was started in. Sockets and processes created there stay in it.
-pub fn in_original_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+pub(crate) fn in_original_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     match ORIGINAL_NAMESPACE.get() {
         Some(original) => in_namespace(original, work),
         None => Ok(work()),

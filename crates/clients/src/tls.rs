@@ -16,6 +16,9 @@ use tokio_rustls::client::TlsStream;
 
 /// Begins TLS with a user's application. Like the kubelet's probes, it accepts every certificate: most are issued inside the cluster,
 /// and a probe sends no secret.
+///
+/// # Errors
+/// `name` is neither a DNS name nor an IP address, or the handshake fails. There is no timeout.
 pub async fn connect_unverified<S: AsyncRead + AsyncWrite + Unpin>(name: &str, stream: S) -> io::Result<TlsStream<S>> {
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer)).with_no_client_auth();
@@ -63,12 +66,17 @@ impl ServerCertVerifier for AnyServer {
 /// A client certificate with its key, and the only CA that it trusts, all PEM.
 #[derive(Debug, Clone)]
 pub struct Tls {
+    /// The certificate of the CA that must have signed the server's. Only the first one in the text is used for HTTPS.
     pub ca: String,
+    /// The client's certificate, optionally followed by its chain.
     pub cert: String,
+    /// The private key of `cert`.
     pub key: Secret,
 }
 
 impl Tls {
+    /// The rustls configuration that presents `cert` and trusts only `ca`.
+    ///
     /// # Errors
     /// A certificate or the key cannot be parsed.
     pub fn config(&self) -> io::Result<ClientConfig> {
@@ -83,6 +91,10 @@ impl Tls {
     }
 
     /// Whether `server` presents `certificate` (PEM) in a new handshake. Has no timeout.
+    ///
+    /// # Errors
+    /// A certificate or the key cannot be parsed, or the connection or the handshake fails. So a server certificate that is expired, from
+    /// another CA or for another address is an error, not `false`.
     pub async fn is_served(&self, server: SocketAddr, certificate: &str) -> io::Result<bool> {
         let expected = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(self.config()?));

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use h2::server::SendResponse;
 use h2::{RecvStream, server};
 use http::{HeaderMap, Request, Response};
-use ktcw_fault::etcd::{Endpoint, EtcdCluster};
+use ktcw_fault::etcd::{EtcdCluster, MemberUrls};
 use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Reply of a fake member to a request.
-pub enum Reply {
+pub(crate) enum Reply {
     Answer(Vec<u8>),
     /// Replies after a delay.
     Late(Duration, Vec<u8>),
@@ -36,10 +36,10 @@ pub enum Reply {
 }
 
 /// Maps the path and message of a request to a reply.
-pub type Handler = Arc<dyn Fn(&str, &[u8]) -> Reply + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(&str, &[u8]) -> Reply + Send + Sync>;
 
 /// Encodes a number as a protobuf field.
-pub fn number(field: u8, mut value: u64) -> Vec<u8> {
+pub(crate) fn number(field: u8, mut value: u64) -> Vec<u8> {
     let mut out = vec![field << 3];
     while value >= 0x80 {
         out.push(0x80 | (value & 0x7f) as u8);
@@ -50,12 +50,12 @@ pub fn number(field: u8, mut value: u64) -> Vec<u8> {
 }
 
 /// Encodes a protobuf field with an embedded message shorter than 128 bytes.
-pub fn message(field: u8, inner: &[u8]) -> Vec<u8> {
+pub(crate) fn message(field: u8, inner: &[u8]) -> Vec<u8> {
     [vec![(field << 3) | 2, inner.len() as u8], inner.to_vec()].concat()
 }
 
 /// The first field of a protobuf message as text: the key in requests about keys. Shorter than 128 bytes.
-pub fn first_field(message: &[u8]) -> String {
+pub(crate) fn first_field(message: &[u8]) -> String {
     match message {
         [10, length, rest @ ..] => String::from_utf8_lossy(&rest[..usize::from(*length)]).into_owned(),
         other => panic!("no key in {other:?}"),
@@ -63,7 +63,7 @@ pub fn first_field(message: &[u8]) -> String {
 }
 
 /// Starts a fake member and returns its address.
-pub async fn member(handler: Handler) -> SocketAddr {
+pub(crate) async fn member(handler: Handler) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -125,12 +125,12 @@ fn is_complete(asked: &[u8]) -> bool {
 }
 
 /// An address on which nothing listens. A freed port would not do: the kernel may give it to a member of another test.
-pub fn unused_address() -> SocketAddr {
+pub(crate) fn unused_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 1))
 }
 
-pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
-    let endpoint = |(node, address): (NodeName, &SocketAddr)| Endpoint {
+pub(crate) fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
+    let endpoint = |(node, address): (NodeName, &SocketAddr)| MemberUrls {
         node,
         client_url: format!("http://{address}"),
         peer_url: format!("http://{address}"),
@@ -151,7 +151,7 @@ pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
     }
 }
 
-pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
+pub(crate) fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
     Options {
         run: "a-run".to_owned(),
         seed: 1,
@@ -173,7 +173,7 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
 
 /// VMs without leftovers. Every claim about them is true.
 #[derive(Default)]
-pub struct Vms {
+pub(crate) struct Vms {
     silent: bool,
     /// Disk space for etcd's data on every member, in bytes.
     room: Option<u64>,
@@ -186,20 +186,20 @@ pub struct Vms {
 
 impl Vms {
     /// VMs that do not respond.
-    pub fn silent() -> Vms {
+    pub(crate) fn silent() -> Vms {
         Vms { silent: true, ..Vms::default() }
     }
     /// VMs with this many bytes for etcd's data.
-    pub fn with_room(bytes: u64) -> Vms {
+    pub(crate) fn with_room(bytes: u64) -> Vms {
         Vms { room: Some(bytes), ..Vms::default() }
     }
     fn note(&self, what: String) {
         self.done.lock().expect("what was done").push(what);
     }
-    pub fn done(&self) -> Vec<String> {
+    pub(crate) fn done(&self) -> Vec<String> {
         self.done.lock().expect("what was done").clone()
     }
-    pub fn armed(&self) -> Option<Duration> {
+    pub(crate) fn armed(&self) -> Option<Duration> {
         *self.armed.lock().expect("free")
     }
 }
@@ -238,7 +238,7 @@ impl Injector for Vms {
 
 /// An API server that returns `view` after a delay and has no pods.
 #[derive(Default)]
-pub struct Kubernetes {
+pub(crate) struct Kubernetes {
     pub late: Duration,
     pub view: KubeView,
     /// How many requests for pods fail before one succeeds.

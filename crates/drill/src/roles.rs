@@ -6,7 +6,7 @@ use ktcw_fault::model::disk::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Labels that controllers add to tell replicas or revisions apart.
-pub const INSTANCE_LABELS: [&str; 5] = [
+pub(crate) const INSTANCE_LABELS: [&str; 5] = [
     "pod-template-hash",
     "pod-template-generation",
     "controller-revision-hash",
@@ -15,7 +15,7 @@ pub const INSTANCE_LABELS: [&str; 5] = [
 ];
 
 /// Labels that Kubernetes copies from a node to its pods. Each of our workers is a zone, so they would give each replica a role of its own.
-pub const PLACEMENT_LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+pub(crate) const PLACEMENT_LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
 /// The labels that a pod shares with the other pods of its role.
 fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
@@ -29,7 +29,7 @@ fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
 
 /// Running pods with the same labels have the same role, except those of Jobs. Each role is named by a selector that matches only its own
 /// pods: `app=db,!primary` if there are also pods with the labels `app=db,primary=yes`.
-pub fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
+pub(crate) fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
     let permanent = || pods.iter().filter(|pod| view(pod, false).is_some_and(|pod| pod.owner.is_some()));
     let mut roles: BTreeMap<String, Vec<&Pod>> = BTreeMap::new();
     for pod in permanent() {
@@ -47,6 +47,6 @@ pub fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
 }
 
 /// Whether one of the pods has a claim or a host path.
-pub fn has_volumes(pods: &[&Pod]) -> bool {
+pub(crate) fn has_volumes(pods: &[&Pod]) -> bool {
     pods.iter().flat_map(|pod| volumes(pod)).any(|volume| matches!(volume, Volume::Claim(_) | Volume::HostPath(_)))
 }

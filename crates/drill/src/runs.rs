@@ -19,14 +19,17 @@ use tokio_util::sync::CancellationToken;
 
 /// Receives each result as soon as it is known.
 pub trait RunObserver {
+    /// Called first, with the whole report, before it is shortened and saved.
     fn judged(&mut self, report: &Report);
     /// The report as it is about to be saved.
     fn json(&mut self, json: &str);
     /// `page`: the HTML page, which only runs with an application get at once.
     fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>);
+    /// Called instead of `saved`. The verdict stays valid.
     fn save_failed(&mut self, why: &OpError);
 }
 
+/// The options of a run that begins now, named `DRILL-YYYYMMDD-HHMMSS` in UTC. The caller adds the application, if there is one.
 pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &CancellationToken) -> Options {
     let started = Timestamp::now();
     Options {
@@ -53,6 +56,7 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
     }
 }
 
+/// A token that Ctrl-C cancels. From now on, Ctrl-C no longer ends the process, so that a repair can finish.
 pub fn cancel_on_interrupt(mut interrupted: Stop) -> CancellationToken {
     let cancel = CancellationToken::new();
     let token = cancel.clone();

@@ -4,17 +4,18 @@
 use crate::access::pods::{view, view_among};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
+use crate::report::table::table;
 use crate::roles::roles;
 use crate::search::draw::Schedule;
-use crate::search::trial::Trial;
-use crate::search::{Search, Tried};
+use crate::search::result::RunResult;
+use crate::search::{Run, Search};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
 use ktcw_fault::kinds::{POWER_OFF, PRESETS};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_fault::model::view::ClusterView;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One fault on one role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
+    /// The label selector of its pods, or "all workers".
     pub role: String,
     /// One of [`PRESETS`].
     pub fault: String,
@@ -49,7 +51,7 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
                 Err(why) => Some(why.to_string()),
             };
             let action = Action::Fault { fault: fault.clone(), target, hold: hold(&fault, drill), is_optional: false };
-            let steps = vec![Step { at: Bound::seconds(0.0), action }];
+            let steps = vec![Step { at: DurationExpr::seconds(0.0), action }];
             let schedule =
                 Schedule { number: 1, suffix: format!("{name}-{}", nth + 1), origin: format!("{name}: {role}"), steps };
             cells.push(Cell { role: role.to_owned(), fault: name.to_owned(), schedule, not_applicable });
@@ -68,68 +70,72 @@ fn target(fault: &Fault, role: String, replicas: usize) -> FaultTarget {
 }
 
 /// The drill's own time, but at least long enough for someone to notice the fault.
-fn hold(fault: &Fault, drill: &Drill) -> Bound {
+fn hold(fault: &Fault, drill: &Drill) -> DurationExpr {
     let least = fault.kind().profile().map_or(0.0, |profile| profile.min_hold_s.into());
-    let own = drill.hold.clone().unwrap_or_else(|| Bound::seconds(1.0));
-    std::cmp::max_by_key(own, Bound::seconds(least), |bound| bound.of(&Timing::native()))
+    let own = drill.hold.clone().unwrap_or_else(|| DurationExpr::seconds(1.0));
+    std::cmp::max_by_key(own, DurationExpr::seconds(least), |bound| bound.of(&Timing::native()))
 }
 
 /// A cell of one drill, with its runs so far.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
+    /// Its column in the matrix.
     pub drill: &'a Drill,
+    /// Its row in the matrix.
     pub cell: &'a Cell,
+    /// Has the runs of all cells of this drill.
     pub search: &'a Search,
 }
 
 impl<'a> Entry<'a> {
-    fn tried(self) -> impl Iterator<Item = &'a Tried> {
-        self.search.tried.iter().filter(|tried| tried.schedule.suffix == self.cell.schedule.suffix)
+    fn runs(self) -> impl Iterator<Item = &'a Run> {
+        self.search.runs.iter().filter(|run| run.schedule.suffix == self.cell.schedule.suffix)
     }
 
     /// Without one that has only shown that the fault does not apply.
-    pub fn runs(self) -> impl Iterator<Item = &'a Trial> {
-        self.tried().map(|tried| &tried.trial).filter(|trial| trial.not_applicable.is_none())
+    pub fn results(self) -> impl Iterator<Item = &'a RunResult> {
+        self.runs().map(|run| &run.result).filter(|result| result.not_applicable.is_none())
     }
 
     /// Why the fault cannot affect this role, as the plan or a run has shown.
     pub fn not_applicable(self) -> Option<&'a str> {
-        self.cell.not_applicable.as_deref().or_else(|| self.tried().find_map(|tried| tried.trial.not_applicable.as_deref()))
+        self.cell.not_applicable.as_deref().or_else(|| self.runs().find_map(|run| run.result.not_applicable.as_deref()))
     }
 
     /// The last run that failed, or else the last invalid one, or else the last one.
-    pub fn worst_run(self) -> Option<&'a Trial> {
-        self.runs().max_by_key(|run| (run.result == DrillOutcome::Fail, run.result == DrillOutcome::Invalid))
+    pub fn worst_run(self) -> Option<&'a RunResult> {
+        self.results().max_by_key(|run| (run.verdict == DrillOutcome::Fail, run.verdict == DrillOutcome::Invalid))
     }
 
     /// The drill that repeats its last failure.
     pub fn repetition(self) -> Option<Drill> {
-        self.tried().filter_map(|tried| self.search.repetition(self.drill, tried)).last()
+        self.runs().filter_map(|run| self.search.repetition(self.drill, run)).last()
     }
 
     /// Runs are not deterministic, so this counts them and never says "safe".
     pub fn tally(self) -> String {
-        let count = |wanted| self.runs().filter(|run| run.result == wanted).count();
+        let count = |wanted| self.results().filter(|run| run.verdict == wanted).count();
         let (failed, invalid) = (count(DrillOutcome::Fail), count(DrillOutcome::Invalid));
         let valid = failed + count(DrillOutcome::Pass);
-        let failures = format!("{} in {failed} of {}", if failed > 0 { "FAILED" } else { "failed" }, counted(valid, "run"));
+        let (word, some) = if failed > 0 { ("FAILED", failed) } else { ("passed", valid) };
+        let results = format!("{word} {some} of {}", counted(valid, "run"));
         match (valid, invalid) {
             (0, 0) if self.not_applicable().is_some() => "not applicable".to_owned(),
             (0, 0) => "not run yet".to_owned(),
             (0, _) => format!("{invalid} invalid"),
-            (_, 0) => failures,
-            _ => format!("{failures}, {invalid} invalid"),
+            (_, 0) => results,
+            _ => format!("{results}, {invalid} invalid"),
         }
     }
 
     /// `wanted`: the number of runs for each cell.
     pub fn runs_left(self, wanted: usize) -> usize {
-        if self.not_applicable().is_some() { 0 } else { wanted.saturating_sub(self.runs().count()) }
+        if self.not_applicable().is_some() { 0 } else { wanted.saturating_sub(self.results().count()) }
     }
 
     /// The runs of a cell have consecutive numbers, and so consecutive seeds, which take the pods of a role in turn.
     pub fn next_schedule(self) -> Schedule {
-        Schedule { number: self.tried().count() as u64 + 1, ..self.cell.schedule.clone() }
+        Schedule { number: self.runs().count() as u64 + 1, ..self.cell.schedule.clone() }
     }
 
     fn rank(self) -> Option<usize> {
@@ -139,7 +145,11 @@ impl<'a> Entry<'a> {
 
 /// The entry to run next. Every one runs once before any runs twice. `None`: each has its `wanted` runs.
 pub fn next<'a>(entries: &[Entry<'a>], wanted: usize) -> Option<Entry<'a>> {
-    entries.iter().copied().filter(|entry| entry.runs_left(wanted) > 0).min_by_key(|entry| (entry.runs().count(), entry.rank()))
+    entries
+        .iter()
+        .copied()
+        .filter(|entry| entry.runs_left(wanted) > 0)
+        .min_by_key(|entry| (entry.results().count(), entry.rank()))
 }
 
 /// A row for each role and fault, and a column for each drill.
@@ -152,14 +162,11 @@ pub fn matrix(entries: &[Entry]) -> String {
             .or_insert_with(BTreeMap::new)
             .insert(drill.name.as_str(), entry.tally());
     }
-    let mut lines = vec![[&["role", "fault"], &drills[..]].concat()];
-    for ((role, _, fault), tallies) in &rows {
+    let lines = rows.iter().map(|((role, _, fault), tallies)| {
         let tallies = drills.iter().map(|name| tallies.get(name).map_or("–", String::as_str));
-        lines.push([role.as_str(), fault].into_iter().chain(tallies).collect());
-    }
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0) + 3;
-    let padded = |line: &Vec<&str>| line.iter().enumerate().map(|(i, text)| format!("{text:0$}", width(i))).collect::<String>();
-    lines.iter().map(|line| padded(line).trim_end().to_owned() + "\n").collect()
+        [role.as_str(), fault].into_iter().chain(tallies)
+    });
+    table([&["role", "fault"], &drills[..]].concat(), lines, 0..0)
 }
 
 #[cfg(test)]

@@ -25,14 +25,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DrillOutcome {
+    /// The run was complete, and every check that counts has passed.
     Pass,
+    /// A guarantee was violated, or something did not recover from a proven fault or exceeded a limit.
     Fail,
     /// The run says nothing about the cluster: there is no proof that the fault or the load happened, or a check has no data.
     Invalid,
 }
 
 impl DrillOutcome {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             DrillOutcome::Pass => "PASS",
             DrillOutcome::Fail => "FAIL",
@@ -44,18 +46,19 @@ impl DrillOutcome {
 /// The verdict and everything it is based on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Judgement {
+    /// The verdict of the whole run.
     pub result: DrillOutcome,
-    /// What failed, or what makes the run invalid; one line each, starting with the id of the check.
+    /// What failed, or what makes the run invalid; one line each, ending with the ID of its check.
     pub reasons: Vec<String>,
     /// Whose fault the first reason is.
     pub blame: Option<Blame>,
+    /// All checks, including those that have passed or are waived. Empty if the run never started.
     pub checks: Vec<Check>,
     /// For each probe, and for the client's writes.
     pub availability: Vec<Availability>,
     /// What the client's final reads have shown.
     pub data: Option<Findings>,
     /// The restarts that no fault has caused.
-    #[serde(default)]
     pub restarts: Vec<Restart>,
     /// `None`: the run did not watch etcd.
     #[serde(flatten)]
@@ -63,6 +66,16 @@ pub struct Judgement {
 }
 
 impl Judgement {
+    /// The checks behind [`reasons`](Self::reasons), in the same order. A run that ended early has one more reason, without a check.
+    pub fn deciding_checks(&self) -> impl Iterator<Item = &Check> {
+        self.reasons.iter().filter_map(|reason| self.checks.iter().find(|check| reason.ends_with(&check.reason())))
+    }
+
+    /// The IDs of the [`deciding_checks`](Self::deciding_checks).
+    pub fn deciding_ids(&self) -> Vec<&str> {
+        self.deciding_checks().map(|check| check.id.as_str()).collect()
+    }
+
     /// The probe, or the client, that was down for the longest time.
     pub fn longest_outage(&self) -> Option<&Availability> {
         self.availability.iter().max_by_key(|series| series.outage.length())
@@ -92,7 +105,7 @@ pub fn judge(record: &Record) -> Judgement {
         if let Some(client) = &record.drill.client {
             let (own, findings) = check::data::check(record, &application.writes, repaired.verdict == Verdict::Pass);
             checks.extend(own);
-            let since = if record.is_control { At::ZERO } else { record.marks.inject };
+            let since = if record.is_control { At::ZERO } else { record.marks.fault().from };
             checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
             checks.extend(check::data::all_replicas(record, application, &client.may_leave));
             data = findings;
@@ -100,20 +113,21 @@ pub fn judge(record: &Record) -> Judgement {
         checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(record, application)));
         let (own, figures) = check::availability::check(record, application);
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
-        checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));
+        checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject.is_some()));
         checks.extend(check::restarts::check(record, &restarts));
         availability = figures;
     }
     checks.extend((!record.is_control).then_some(repaired));
     checks.push(check::host::check(record));
     // A run that never started has nothing to show but the reason.
-    if record.aborted.is_some() && record.marks.end == At::ZERO {
+    if record.aborted.is_some() && record.marks.end.is_none() {
         checks.clear();
     }
     // A failed command may have been what should end the outage, such as a promotion. And a drain may have had no room for its pods.
-    let excuse = record.steps.iter().find(|step| {
-        step.fault.is_none() && step.failure.is_some() || step.not_applicable().is_some() && step.inject != At::ZERO
-    });
+    let excuse = record
+        .steps
+        .iter()
+        .find(|step| step.fault.is_none() && step.failure.is_some() || step.not_applicable().is_some() && step.has_begun());
     for check in &mut checks {
         if check.too_slow || check.id == "failures" {
             *check = check.clone().unless_explained(excuse.map(|step| format!("{} has failed", step.title)));

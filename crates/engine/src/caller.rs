@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 use tokio::process::Command;
 
+/// The user on whose behalf this program runs as root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     uid: u32,
@@ -16,7 +17,7 @@ pub struct Caller {
 
 impl Caller {
     /// `UID:GID`, set by `setup/for-user.sh`. A user who types `sudo` does not have it, and gets what they asked for.
-    pub const VARIABLE: &str = "KTCW_CALLER";
+    pub(crate) const VARIABLE: &str = "KTCW_CALLER";
 
     /// `None`: this program runs as the user who has started it.
     pub fn find() -> Option<Caller> {
@@ -42,6 +43,9 @@ impl Caller {
     }
 
     /// Makes the user the owner of a file. Does not follow a symbolic link.
+    ///
+    /// # Errors
+    /// The error of `lchown(2)`, for example `NotFound`, or `PermissionDenied` without root's rights.
     pub fn give(&self, path: &Path) -> io::Result<()> {
         std::os::unix::fs::lchown(path, Some(self.uid), Some(self.gid))
     }

@@ -38,14 +38,21 @@ pub trait Frontend: Send + Sync {
     /// # Errors
     /// There is no terminal to ask on.
     fn confirm(&self, question: &str) -> Result<bool, OpError>;
-    /// Fails if `confirm` could not ask, for operations that work for some time before they ask.
+    /// Checks that `confirm` will be able to ask, for operations that work for some time before they ask.
+    ///
+    /// # Errors
+    /// `Kind::Usage` if there is no terminal to ask on.
     fn can_ask(&self, question: &str) -> Result<(), OpError>;
     /// Whether all questions are answered with yes (`--yes`).
     fn assumes_yes(&self) -> bool;
     /// Like `confirm`, but does not ask with `--yes`.
+    ///
+    /// # Errors
+    /// Those of [`Self::confirm`]; none with `--yes`. The answer "no" is `Ok(false)`.
     fn approves(&self, question: &str) -> Result<bool, OpError> {
         Ok(self.assumes_yes() || self.confirm(question)?)
     }
+    /// Subscribes to Ctrl-C. While the caller keeps the receiver, it must react to the signal itself: see [`Stop`].
     fn interrupted(&self) -> Stop;
     /// Message for a second Ctrl-C, which ends the program at once; `None`: no message.
     fn set_abort_message(&self, words: Option<String>);
@@ -53,12 +60,24 @@ pub trait Frontend: Send + Sync {
 
 /// Connections to external systems.
 pub trait Systems: Send + Sync {
-    /// `uri`: `None` is libvirt's default.
+    /// Connects to the libvirt at `uri`. `None` is libvirt's default.
+    ///
+    /// # Errors
+    /// [`HostError::Address`] if the URI is invalid. [`HostError::Unreachable`] or [`HostError::TimedOut`] if no daemon answers.
     fn libvirt(&self, uri: Option<&str>) -> Result<Arc<dyn Host>, HostError>;
+    /// A client that runs commands on the plan's nodes, including one that is being removed. It does not connect yet.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if one of `keys` cannot be parsed.
     fn nodes(&self, plan: &Plan, keys: &SshKeys) -> Result<Arc<dyn Guest>, OpError>;
+    /// A client for the plan's API servers with the administrator's certificate. It does not connect yet.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if that certificate, its key or the CA's certificate is missing or unusable.
     fn api(&self, plan: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError>;
     /// Waits until every server presents the certificate from the cluster directory.
     fn await_certificates<'a>(&'a self, plan: &'a Plan, keyring: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>>;
+    /// This computer's date and time. Time dilation does not apply.
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }
@@ -83,18 +102,23 @@ impl Systems for RealSystems {
     }
 }
 
+/// What every operation receives: the cluster to work on, and the ways to reach the user and external systems.
 #[derive(Clone)]
 pub struct Env {
+    /// The selected cluster. It need not exist yet.
     pub cluster: ClusterName,
     /// Directory of all clusters.
     pub state_dir: PathBuf,
     /// libvirt URI from the command line.
     pub libvirt: Option<String>,
+    /// Shows progress, asks questions and reports Ctrl-C.
     pub frontend: Arc<dyn Frontend>,
+    /// [`RealSystems`], or fakes in tests.
     pub systems: Arc<dyn Systems>,
 }
 
 impl Env {
+    /// Shows the user a line of progress.
     pub fn status(&self, text: &str) {
         self.frontend.status(text);
     }
@@ -111,16 +135,26 @@ impl Env {
         all
     }
 
+    /// Connects to the libvirt from the command line, or to the default one. For an existing cluster, use [`Self::connect_to`].
+    ///
+    /// # Errors
+    /// `Kind::Usage` if the URI is invalid. `Reason::Unreachable` if no daemon answers.
     pub fn connect(&self) -> Result<Arc<dyn Host>, OpError> {
         Ok(self.systems.libvirt(self.libvirt.as_deref())?)
     }
 
-    /// Another host. It connects when it is first needed.
+    /// A client for another host. It connects when it is first needed.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the files for `ssh` cannot be written to the state directory.
     pub fn member(&self, entry: &HostEntry) -> Result<Member, OpError> {
         self.member_in(entry, &host_registry::ensure_ssh_dir(&self.state_dir)?)
     }
 
     /// Like `member`, with the files for `ssh` in another directory.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the files cannot be written to `ssh_dir`.
     pub fn member_in(&self, entry: &HostEntry, ssh_dir: &Path) -> Result<Member, OpError> {
         host_registry::write_ssh_files(entry, ssh_dir)?;
         let (systems, uri) = (self.systems.clone(), entry.libvirt_uri(ssh_dir));
@@ -128,6 +162,9 @@ impl Env {
     }
 
     /// The hosts of a placement. They connect when they are first needed.
+    ///
+    /// # Errors
+    /// `Reason::NotFound` if a host is neither registered nor marked as lost. Also those of [`Registry::load`] and [`Self::member`].
     pub fn fleet(&self, placement: &Placement) -> Result<Fleet, OpError> {
         let registry = Registry::load(&self.state_dir)?;
         let (lost, others): (Vec<_>, Vec<_>) = placement.hosts.iter().partition(|(_, host)| host.state == HostState::Lost);
@@ -135,7 +172,11 @@ impl Env {
         Ok(Fleet::new(members, lost.into_iter().map(|(name, _)| name.clone()).collect()))
     }
 
-    /// Connects to the hosts of a specification, or to libvirt if it has none. Fails if a host is unreachable.
+    /// Connects to the hosts of a specification, or to libvirt if it has none.
+    ///
+    /// # Errors
+    /// `Reason::Unreachable` if a host does not answer, and `Reason::HostKeyChanged` if it presents another SSH key. Also those of
+    /// [`Self::fleet`] or, without hosts, of [`Self::connect`].
     pub fn connect_for(&self, spec: &ClusterSpec) -> Result<Arc<dyn Host>, OpError> {
         let Some(placement) = &spec.placement else { return self.connect() };
         let fleet = self.fleet(placement)?;
@@ -146,6 +187,9 @@ impl Env {
     }
 
     /// Like `connect_to`, for commands that also work while some hosts are unreachable. The VMs of those have the state `Unknown`.
+    ///
+    /// # Errors
+    /// Those of [`Self::fleet`] for a cluster on other hosts, and otherwise those of [`Self::connect_to`].
     pub fn connect_to_reachable(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
         match &dir.spec().placement {
             Some(placement) => Ok(Arc::new(self.fleet(placement)?.reachable())),
@@ -153,8 +197,11 @@ impl Env {
         }
     }
 
-    /// Connects to the libvirt that has the cluster's VMs, or to all of its hosts. Refuses another URI, because for example `down`
-    /// would delete nothing there.
+    /// Connects to the libvirt that has the cluster's VMs, or to all of its hosts.
+    ///
+    /// # Errors
+    /// `Reason::OtherLibvirt` if `--connect` names another libvirt than the recorded one: `down`, for example, would delete nothing there.
+    /// Also those of [`Self::connect_for`].
     pub fn connect_to(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
         if dir.spec().placement.is_some() {
             return self.connect_for(dir.spec());
@@ -175,7 +222,7 @@ impl Env {
 }
 
 /// SSH to every node of the plan, including one that is being removed.
-pub fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
+pub(crate) fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
     let targets = plan.nodes.iter().chain(&plan.leaving).filter_map(|node| {
         let host_key = keys.hosts.get(&node.name)?.public.clone();
         Some(SshTarget { node: node.name.clone(), addr: SocketAddr::from((node.ip, 22)), host_key })
@@ -184,16 +231,22 @@ pub fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
     Ok(Arc::new(guests.map_err(OpError::failed)?))
 }
 
-pub fn api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
+pub(crate) fn api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
     Api::new(plan, &admin(keyring, Ca::Kubernetes)?).map_err(OpError::failed)
 }
 
-/// Default directory of all clusters.
+/// Default directory of all clusters: `$XDG_STATE_HOME/ktcw-vm`, or else `$HOME/.local/state/ktcw-vm`.
+///
+/// # Errors
+/// `Kind::Usage` if neither variable holds an absolute path.
 pub fn default_state_dir() -> Result<PathBuf, OpError> {
     Ok(ktcw_state::default_parent(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"))?)
 }
 
-/// Refuses an invalid libvirt URI.
+/// Checks the form of a libvirt URI without connecting to it.
+///
+/// # Errors
+/// `Kind::Usage` if the URI is invalid.
 pub fn check_address(uri: &str) -> Result<(), OpError> {
     Ok(ktcw_clients::libvirt::client::check_address(uri)?)
 }

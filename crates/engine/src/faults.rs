@@ -25,17 +25,30 @@ use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The clients with which faults are injected and repaired. The caller must keep the cluster's lock while it uses them.
 pub struct DrillContext {
+    /// Its front end shows the progress of repairs and waits.
     pub env: Env,
+    /// The cluster's directory, which has the journal and a drill's copy of etcd's data.
     pub dir: ClusterDir,
+    /// The plan of the session that this context was created from.
     pub plan: Arc<Plan>,
+    /// Performs the actions of faults through libvirt and SSH.
     pub vms: Vms,
+    /// Access to the etcd members. Its host load is that at creation; [`Self::current_etcd_cluster`] has the current one.
     pub etcd_cluster: EtcdCluster,
+    /// Records faults in the journal, so that they can be repaired after a crash.
     pub log: JournalLog,
+    /// Probes the Kubernetes API, over both reused and new connections.
     pub kube: Arc<ApiProbes>,
 }
 
 impl DrillContext {
+    /// Creates the clients, and opens the journal for the command `verb`. Active faults are neither refused nor repaired.
+    ///
+    /// # Errors
+    /// `Reason::Unfinished` or `Reason::GoldenOnly` if the VMs must not run, for example after an interrupted restore. `Kind::Failed` if
+    /// credentials are missing or the journal cannot be opened.
     pub fn new(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
         // After an interrupted restore VMs must not run, not even to repair them.
         preconditions::check_despite_faults(Command::Start, &session.dir)?;
@@ -43,7 +56,7 @@ impl DrillContext {
     }
 
     /// For a restore of etcd's data, which must also be possible after an interrupted one.
-    pub fn for_restore(session: Session, lock: &Lock, host: Arc<dyn Host>) -> Result<DrillContext, OpError> {
+    pub(crate) fn for_restore(session: Session, lock: &Lock, host: Arc<dyn Host>) -> Result<DrillContext, OpError> {
         DrillContext::with(session, lock, host, "snapshot")
     }
 
@@ -77,6 +90,10 @@ impl DrillContext {
     }
 
     /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the journal cannot be read. If it has a fault, also those of [`Session::open`], [`Self::new`] and
+    /// [`Self::repair_active_fault`].
     pub async fn repair_after_a_crash(
         env: &Env,
         dir: &ClusterDir,
@@ -92,6 +109,10 @@ impl DrillContext {
     }
 
     /// Removes the faults and files that drills left behind. Returns what was repaired.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if a repair fails or the journal is unusable: the fault may then still be active, and another call tries again. The
+    /// same kind if the drill's copy of etcd's data cannot be deleted afterwards.
     pub async fn repair(&self) -> Result<Vec<String>, OpError> {
         let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
         let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, &error))?;
@@ -115,7 +136,7 @@ impl DrillContext {
     }
 
     /// Deletes a drill's copy of etcd's data, complete or not, because it has all secrets of the cluster.
-    pub fn forget_snapshot(&self) -> Result<(), OpError> {
+    pub(crate) fn forget_snapshot(&self) -> Result<(), OpError> {
         let path = self.dir.path().join(SNAPSHOT);
         for path in [partial(&path), path] {
             match std::fs::remove_file(&path) {
@@ -129,7 +150,10 @@ impl DrillContext {
         Ok(())
     }
 
-    /// Repairs the fault of an interrupted run. Does nothing if the journal has none. Fails if it has faults of `fault inject`.
+    /// Repairs the fault of an interrupted run, and injected faults whose time is over. Does nothing if the journal has none.
+    ///
+    /// # Errors
+    /// `Reason::ActiveFault` if a fault of `fault inject` is still wanted; then nothing is repaired. Otherwise those of [`Self::repair`].
     pub async fn repair_active_fault(&self) -> Result<(), OpError> {
         let open = self.log.pending().map_err(OpError::failed)?;
         if open.iter().any(|fault| fault.is_wanted(Timestamp::now())) {
@@ -149,6 +173,9 @@ impl DrillContext {
 
     /// Refuses a cluster that the user paused or stopped, wholly or in part: `fault repair` must not undo that. Allows everything while a
     /// fault is active, because that may be the cause.
+    ///
+    /// # Errors
+    /// `Reason::NotRunning` for such a cluster. `Reason::Unreachable` if a host does not answer, so that the state of its VMs is unknown.
     pub async fn ensure_not_stopped(&self) -> Result<(), OpError> {
         if !self.log.pending().map_err(OpError::failed)?.is_empty() {
             return Ok(());
@@ -165,6 +192,9 @@ impl DrillContext {
     }
 
     /// Waits until etcd members, API servers and nodes are healthy.
+    ///
+    /// # Errors
+    /// `Kind::Failed` after a timeout. etcd, and then Kubernetes, each get the plan's `node_ready_deadline` of cluster time.
     pub async fn settle(&self) -> Result<(), OpError> {
         let timeout = self.plan.timers.node_ready_deadline();
         if let Some(problem) = disagreement(&self.etcd_cluster, &statuses(&self.etcd_cluster).await) {
@@ -198,7 +228,10 @@ impl DrillContext {
         etcd_cluster
     }
 
-    /// `forget_snapshot`, unless an active fault needs the copy.
+    /// Deletes a drill's copy of etcd's data, unless a fault is active and its repair may need the copy.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the journal cannot be read or the file cannot be deleted. The copy, which has all secrets, then remains.
     pub fn forget_snapshot_unless_needed(&self) -> Result<(), OpError> {
         if self.log.pending().map_err(OpError::failed)?.is_empty() { self.forget_snapshot() } else { Ok(()) }
     }

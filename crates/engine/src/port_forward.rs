@@ -17,6 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Listens in the user's network. This process may run in the network namespace of libvirt or a fork.
+///
+/// # Errors
+/// The user's network namespace cannot be entered, or `at` cannot be bound: for example `AddrInUse`, or `PermissionDenied` for a privileged
+/// port.
 pub fn listen_for_user(at: SocketAddr) -> io::Result<TcpListener> {
     let bound = netns::in_caller_network(|| std::net::TcpListener::bind(at)).and_then(|bound| bound)?;
     bound.set_nonblocking(true)?;
@@ -26,7 +30,9 @@ pub fn listen_for_user(at: SocketAddr) -> io::Result<TcpListener> {
 /// Where connections are forwarded to.
 #[derive(Debug, Clone)]
 pub struct ForwardTarget {
+    /// The server's address as the nodes see it.
     pub address: Ipv4Addr,
+    /// The server's TCP port, which may differ from the local one.
     pub port: u16,
     /// Whether this host may reach it without a tunnel.
     pub direct: bool,
@@ -35,6 +41,10 @@ pub struct ForwardTarget {
 }
 
 /// Forwards every connection until Ctrl-C.
+///
+/// # Errors
+/// `Kind::Failed` if the SSH keys are unusable or the listener cannot accept a connection. An unreachable target is only reported, and
+/// Ctrl-C returns `Ok`.
 pub async fn forward_all(env: &Env, session: &Session, listener: TcpListener, target: ForwardTarget) -> Result<(), OpError> {
     let guests = session.guests()?;
     let mut stop = env.frontend.interrupted();

@@ -46,10 +46,12 @@ impl Frontend for Silent {
     fn set_abort_message(&self, _: Option<String>) {}
 }
 
+/// An environment with the real systems, libvirt's default URI, and a [`Silent`] front end without `--yes`.
 pub fn env(state_dir: &Path, cluster: &ClusterName) -> Env {
     env_with(state_dir, cluster, Arc::new(RealSystems))
 }
 
+/// Like `env`, for tests that replace libvirt, SSH and the API with fakes.
 pub fn env_with(state_dir: &Path, cluster: &ClusterName, systems: Arc<dyn Systems>) -> Env {
     Env {
         cluster: cluster.clone(),

@@ -10,6 +10,7 @@ use tempfile::{NamedTempFile, TempDir};
 /// The variables that name files in the cluster's key store, which the user may not be able to read.
 const CREDENTIALS: [&str; 4] = ["KUBECONFIG", "ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
+/// A temporary directory with files for the user's commands, which may run as another user than this program. Dropping it deletes them.
 pub struct UserFiles {
     directory: TempDir,
     caller: Option<Caller>,
@@ -18,6 +19,9 @@ pub struct UserFiles {
 impl UserFiles {
     /// `private`: a directory that only this program's user can enter. If commands run as another user, we are root and use
     /// `/run`, where what a crash leaves behind is gone after a reboot.
+    ///
+    /// # Errors
+    /// The directory cannot be created in `private` or `/run`, or its mode cannot be set.
     pub fn create(private: &Path, caller: Option<Caller>) -> io::Result<UserFiles> {
         let parent = if caller.is_some() { Path::new("/run") } else { private };
         // Only we may write to the directory, so the user cannot replace a file with a link.
@@ -30,6 +34,9 @@ impl UserFiles {
     }
 
     /// Copies the credentials that `environment` names, and points its variables to the copies.
+    ///
+    /// # Errors
+    /// A credential cannot be read, or [`Self::write`] fails. Earlier variables already point to their copies.
     pub fn copy_credentials(&self, environment: &mut [(OsString, OsString)]) -> io::Result<()> {
         for (name, path) in environment.iter_mut().filter(|(name, _)| CREDENTIALS.iter().any(|known| name == known)) {
             *path = self.write(&name.to_string_lossy(), &std::fs::read(&path)?)?.into();
@@ -38,6 +45,9 @@ impl UserFiles {
     }
 
     /// Creates or replaces a file in one step, and returns its path. Only the user can read it.
+    ///
+    /// # Errors
+    /// The file cannot be written, given to the user or renamed. An existing file of that name is then unchanged.
     pub fn write(&self, name: &str, content: &[u8]) -> io::Result<PathBuf> {
         let (mut file, path) = (NamedTempFile::new_in(&self.directory)?, self.directory.path().join(name));
         file.write_all(content)?;
@@ -47,6 +57,9 @@ impl UserFiles {
     }
 
     /// Like `write`, for a file without secrets that is mounted where other users read it.
+    ///
+    /// # Errors
+    /// The file cannot be created, made readable or written. Unlike `write`, this may leave it empty or incomplete.
     pub fn write_public(&self, name: &str, content: &[u8]) -> io::Result<PathBuf> {
         let path = self.directory.path().join(name);
         let mut file = std::fs::File::create(&path)?;

@@ -13,21 +13,29 @@ use std::collections::BTreeSet;
 
 /// A fault that needs targets, and the smallest cluster for it.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-pub struct Request {
+pub struct TargetRequest {
     /// Of the drill or the lab, for messages.
     pub name: String,
+    /// Restricts the choice: the targets must run the process or the kubelet that it needs.
     pub fault: Fault,
+    /// The rule by which the targets are chosen.
     pub target: FaultTarget,
+    /// Minimum number of etcd members. The fault itself may need more.
     #[serde(default)]
     pub min_members: u8,
+    /// Minimum number of controllers with an API server.
     #[serde(default)]
     pub min_control_planes: u8,
+    /// Minimum number of workers, whether they are Ready or not.
     #[serde(default)]
     pub min_workers: u8,
 }
 
-/// Fails if a cluster with these numbers of nodes is too small for the drill.
-pub fn check_size(drill: &Request, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
+/// Checks that a cluster with these numbers of nodes is large enough for the drill.
+///
+/// # Errors
+/// [`NoTarget::Members`], [`NoTarget::Workers`] or [`NoTarget::ControlPlanes`], for the first of these numbers that is too low.
+pub fn check_size(drill: &TargetRequest, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
     let needs = drill.min_members.max(drill.fault.kind().min_members());
     if members < usize::from(needs) {
         return Err(NoTarget::Members { drill: drill.name.clone(), needs, has: members });
@@ -41,8 +49,13 @@ pub fn check_size(drill: &Request, members: usize, control_planes: usize, worker
     Ok(())
 }
 
-/// Chooses the targets. Fails if the cluster does not meet the requirements of the drill.
-pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, NoTarget> {
+/// Chooses the targets. `seed` decides among several candidates.
+///
+/// # Errors
+/// Those of [`check_size`]. [`NoTarget::NoMatch`] if nothing fits the rule now, or a target lacks the kubelet that the fault needs.
+/// [`NoTarget::ProcessNotOnNode`] if a target does not run the fault's process. [`NoTarget::NoHost`] if the rule is about physical
+/// hosts, and the placement of the nodes does not allow it.
+pub fn choose(drill: &TargetRequest, view: &ClusterView, seed: u64) -> Result<Chosen, NoTarget> {
     let members = view.members.len();
     check_size(drill, members, view.control_planes.len(), view.workers.len())?;
     let missing = |wanted, seen: &str| NoTarget::NoMatch { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
@@ -218,7 +231,7 @@ fn in_turn<T>(mut candidates: Vec<T>, seed: u64) -> Option<T> {
 
 /// The nodes of the chosen hosts, and their names. `anchor`: a node that the first host must have; it comes first. `None`: any host.
 pub(crate) fn choose_hosts(
-    drill: &Request,
+    drill: &TargetRequest,
     hosts: &[HostView],
     anchor: Option<&NodeName>,
     rng: &mut impl Rng,

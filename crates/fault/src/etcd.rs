@@ -24,13 +24,14 @@ pub const PROBE_KEYS: &str = "/ktcw/probe/";
 /// Prefix of the keys that `load::measure` writes. Separate, because the history of the probe keys is judged.
 pub const WARM_KEYS: &str = "/ktcw/warm/";
 /// Prefix of the keys written to exhaust the quota.
-pub const FILL_KEYS: &str = "/ktcw/fill/";
+pub(crate) const FILL_KEYS: &str = "/ktcw/fill/";
 /// The default of the controller manager, which `ktcw-vm` does not change.
 const NODE_MONITOR_GRACE_MS: u64 = 50_000;
 
 /// Addresses of an etcd member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Endpoint {
+pub struct MemberUrls {
+    /// The controller that runs the member.
     pub node: NodeName,
     /// `https://192.168.122.10:2379`
     pub client_url: String,
@@ -41,25 +42,30 @@ pub struct Endpoint {
 /// The cluster being drilled, as reached from the host.
 #[derive(Clone)]
 pub struct EtcdCluster {
-    pub members: Vec<Endpoint>,
+    /// One for each controller. Other code refers to a member by its index in this list.
+    pub members: Vec<MemberUrls>,
+    /// etcd's CA and the host's client certificate. `None`: connect without TLS.
     pub tls: Option<Tls>,
-    /// The members' configured quota. Their disks are sized for it.
+    /// The members' configured quota, in MiB. Their disks are sized for it.
     pub quota_mib: u32,
+    /// Its timers decide the timeouts of all requests to the members.
     pub environment: Environment,
 }
 
 impl EtcdCluster {
+    /// The controllers, in the order of `members`.
     pub fn nodes(&self) -> Vec<NodeName> {
         self.members.iter().map(|member| member.node.clone()).collect()
     }
     /// Timeout for connecting to a member.
-    pub fn connect_timeout(&self) -> Duration {
+    pub(crate) fn connect_timeout(&self) -> Duration {
         (self.environment.timing.election() / 2).max(Duration::from_millis(300))
     }
-    /// Timeout for a quick request to one member.
+    /// Timeout for a quick request to one member, in cluster time.
     pub fn ask_timeout(&self) -> Duration {
         self.environment.timing.election().max(Duration::from_secs(1)) * 2
     }
+    /// A new link to the member with this index. `None`: the index is out of range.
     pub fn link(&self, member: usize) -> Option<Arc<Link>> {
         let endpoint = self.members.get(member)?;
         let max_silence = self.environment.timing.election();
@@ -76,9 +82,9 @@ pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdErro
     .await
 }
 
-/// Converts statuses to the form that `target` expects.
+/// Converts statuses to the form from which targets are chosen.
 pub fn views(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberView> {
-    let view = |(endpoint, status): (&Endpoint, &Result<Status, EtcdError>)| match status {
+    let view = |(endpoint, status): (&MemberUrls, &Result<Status, EtcdError>)| match status {
         Ok(status) => MemberView {
             node: endpoint.node.clone(),
             id: status.id,
@@ -113,7 +119,7 @@ pub fn disagreement(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdE
 pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<EtcdCluster> {
     let identity = keyring.identity("etcd-admin")?;
     let tls = Tls { ca: keyring.ca_pem(Ca::Etcd)?.to_owned(), cert: identity.cert, key: identity.key };
-    let member = |node: &ktcw_model::plan::NodePlan| Endpoint {
+    let member = |node: &ktcw_model::plan::NodePlan| MemberUrls {
         node: node.name.clone(),
         client_url: format!("https://{}:2379", node.ip),
         peer_url: format!("https://{}:2380", node.ip),
@@ -162,6 +168,9 @@ pub fn recovery_timeout(etcd_cluster: &EtcdCluster) -> Duration {
 }
 
 /// Waits until every member follows one leader.
+///
+/// # Errors
+/// `Cause::Unhealthy`, with the last [`disagreement`], once `deadline` has passed in cluster time.
 pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), FaultError> {
     let probe = || async {
         match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
@@ -175,6 +184,9 @@ pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Re
 }
 
 /// All active alarms: member ID and kind.
+///
+/// # Errors
+/// `Cause::Unhealthy`, with the error of the last member, if no member answers.
 pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, FaultError> {
     let mut last = "no member".to_owned();
     for i in 0..etcd_cluster.members.len() {

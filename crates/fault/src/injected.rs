@@ -15,10 +15,10 @@ use std::fmt;
 /// A fault as `fault list` and `status` show it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ActiveFault {
-    pub id: String,
-    pub description: String,
+    pub(crate) id: String,
+    pub(crate) description: String,
     /// When it is repaired. `None`: it belongs to a drill.
-    pub until: Option<Timestamp>,
+    pub(crate) until: Option<Timestamp>,
 }
 
 impl From<&Pending> for ActiveFault {
@@ -124,6 +124,7 @@ pub struct Release {
     pub heirs: Vec<Pending>,
 }
 
+/// Splits the repair of `fault` into the acts that can run now, and those that wait for a node that one of `others` has stopped.
 pub fn release(fault: &Pending, others: &[Pending]) -> Release {
     let (mut acts, mut heirs) = (Vec::new(), others.to_vec());
     for act in &fault.repair {

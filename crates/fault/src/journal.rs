@@ -11,8 +11,11 @@ use std::sync::Arc;
 /// Prefix of the keys of drills among the journal's undo records.
 const KEY: &str = "drill ";
 
+/// A [`FaultLog`] that outlives the process: each fault is an undo record in the journal.
 pub struct JournalLog {
+    /// The open journal, to which records are appended.
     pub journal: Arc<Journal>,
+    /// The file of the same journal, from which open faults are read.
     pub path: PathBuf,
 }
 
@@ -42,6 +45,9 @@ impl FaultLog for JournalLog {
 }
 
 /// Open faults in the journal, oldest first.
+///
+/// # Errors
+/// The undo record of an open fault is not a valid [`Pending`], for example because it has an act that this version does not know.
 pub fn open(history: &journal::History) -> Result<Vec<Pending>, serde_json::Error> {
     let undo = |record: &journal::Record| match &record.entry {
         Entry::Undo { key, undo, .. } if key.starts_with(KEY) => Some(serde_json::from_value(undo.clone())),

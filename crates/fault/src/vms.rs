@@ -21,31 +21,31 @@ use tokio::sync::OwnedMutexGuard;
 /// Directory for files of faults on a node. Lost at a reboot.
 pub(crate) const STATE_DIR: &str = "/run/ktcw-drill";
 /// Mount point of etcd's disk.
-pub const ETCD_DIR: &str = "/var/lib/etcd";
+pub(crate) const ETCD_DIR: &str = "/var/lib/etcd";
 
 /// etcd's data directory. If it is missing, etcd starts with an empty database.
-pub const DATA_DIR: &str = "/var/lib/etcd/data";
+pub(crate) const DATA_DIR: &str = "/var/lib/etcd/data";
 
 /// Marks data that must not be used. Exists from the wipe until the member has restored data, because a VM that boots in
 /// between starts etcd, which creates an empty database.
-pub const WIPED_MARKER: &str = "/var/lib/etcd/ktcw-wiped";
+pub(crate) const WIPED_MARKER: &str = "/var/lib/etcd/ktcw-wiped";
 
 /// Whether the member has valid data.
-pub const HAS_DATA: &str = "[ -e /var/lib/etcd/data/member ] && [ ! -e /var/lib/etcd/ktcw-wiped ]";
+pub(crate) const HAS_DATA: &str = "[ -e /var/lib/etcd/data/member ] && [ ! -e /var/lib/etcd/ktcw-wiped ]";
 
 /// Quadlet prefers a unit definition at this path. Lost at a reboot.
-pub const OVERRIDE: &str = "/run/containers/systemd/etcd.container";
+pub(crate) const OVERRIDE: &str = "/run/containers/systemd/etcd.container";
 
 pub(crate) const DEFINITION: &str = "/etc/containers/systemd/etcd.container";
 
 /// Whether the override makes a member join a cluster, rather than change its quota. Members added by `node add` have this flag
 /// in their normal definition, too.
-pub const JOINING: &str = "grep -qs -e --initial-cluster-state=existing /run/containers/systemd/etcd.container && \
+pub(crate) const JOINING: &str = "grep -qs -e --initial-cluster-state=existing /run/containers/systemd/etcd.container && \
      { ! grep -qs -e --initial-cluster-state=existing /etc/containers/systemd/etcd.container || \
      [ \"$(cat /run/containers/systemd/etcd.container)\" = \"$(cat /etc/containers/systemd/etcd.container)\" ]; }";
 
 /// Lists the processes of a unit as `pid state`, without podman's own helpers.
-pub const PROCESSES: &str = r#"processes() {
+pub(crate) const PROCESSES: &str = r#"processes() {
   find "/sys/fs/cgroup/system.slice/$1.service" -name cgroup.procs -exec cat {} + 2>/dev/null | while read -r pid; do
     sed -nE 's/^([0-9]+) \((.*)\) (.) .*/\1 \3 \2/p' "/proc/$pid/stat" 2>/dev/null
   done | grep -vE ' (conmon|catatonit|crun|podman)$' || true
@@ -54,12 +54,17 @@ pub const PROCESSES: &str = r#"processes() {
 
 /// The VMs of a cluster, as targets of faults.
 pub struct Vms {
+    /// Provides the nodes, their addresses, and the timers from which timeouts derive.
     pub plan: Arc<Plan>,
+    /// libvirt, to suspend VMs and to switch them off and on.
     pub host: Arc<dyn Host>,
+    /// SSH, to run scripts on the nodes.
     pub guest: Arc<dyn Guest>,
     /// Only faults on pods need it.
     pub api: Option<Api>,
+    /// Checked before a VM is changed, so that a fault never hits another cluster.
     pub owner: Owner,
+    /// Issues the short-lived certificate of `expire-cert`, and has the normal one for its repair.
     pub keyring: Arc<Keyring>,
     /// Clock of the host. Guest clocks are set to it.
     pub clock: fn() -> Timestamp,

@@ -15,7 +15,7 @@ use std::fmt;
 /// The replies of all targets to one node.
 type Row<'a> = Result<&'a Replies, String>;
 
-pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     // Only nodes with the CA certificate can verify TLS.
     let probers = plan.nodes.iter().filter(|node| script::ca_file(node, Ca::Kubernetes).is_some());
     let rows: Vec<(&NodePlan, Row)> = probers.map(|node| (node, seen.answers(&node.name, MATRIX))).collect();

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 /// A problem with a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct TrustProblem {
+    /// The problem as text for the user. The check puts the certificate's name before it.
     pub what: String,
     /// The certificate still works: this is shown, but the check passes.
     pub warning: bool,
@@ -22,7 +23,7 @@ pub struct Problem {
 #[derive(Clone, Copy)]
 pub struct Trust<'a> {
     /// Returns the problems of a certificate (PEM), given the CA certificate on the same node (PEM). Empty if it is valid.
-    pub judge: &'a (dyn Fn(&CertPlan, &str, &str) -> Vec<Problem> + Send + Sync),
+    pub judge: &'a (dyn Fn(&CertPlan, &str, &str) -> Vec<TrustProblem> + Send + Sync),
     /// The cluster's certificate of a CA (PEM).
     pub ca: &'a (dyn Fn(Ca) -> Option<String> + Send + Sync),
 }
@@ -34,7 +35,7 @@ struct Found<'a> {
     kubeconfigs: BTreeMap<&'a str, String>,
 }
 
-pub fn judge(plan: &Plan, seen: &Observed, trust: Trust<'_>) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed, trust: Trust<'_>) -> Vec<Check> {
     let found: Vec<(&NodePlan, Result<Found, String>)> = plan.nodes.iter().map(|node| (node, read(plan, node, seen))).collect();
     let mut checks = Vec::new();
     for (node, found) in &found {
@@ -114,7 +115,7 @@ fn of_node(plan: &Plan, node: &NodePlan, found: &Found, trust: Trust<'_>) -> Fin
                 let trusted = script::ca_file(node, cert.ca).and_then(|path| found.files.get(path));
                 if trusted.is_some_and(|trusted| certificate(trusted) != certificate(&ca)) {
                     let what = format!("its {} differs from the one on the node", cert.ca);
-                    problems.push(Problem { what, warning: false });
+                    problems.push(TrustProblem { what, warning: false });
                 }
                 if problems.is_empty() {
                     facts.push(named("valid"));

@@ -24,7 +24,7 @@ struct Lease {
 
 /// A lease as seen through one control plane.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ObservedLease {
+pub(crate) struct ObservedLease {
     pub via: NodeName,
     pub spec: LeaseSpec,
     /// Seconds of cluster time since the last renewal, by that node's clock.
@@ -32,7 +32,7 @@ pub struct ObservedLease {
 }
 
 /// A lease as each control plane node returns it, or why it could not.
-pub fn leases<'a>(
+pub(crate) fn leases<'a>(
     plan: &'a Plan,
     seen: &'a Observed,
     name: &'a str,
@@ -59,11 +59,11 @@ fn spec(replies: &Replies, name: &str) -> Result<LeaseSpec, String> {
 }
 
 /// Whether all leaders have renewed their leases since then.
-pub fn renewed(replies: &Replies, since: Timestamp) -> bool {
+pub(crate) fn renewed(replies: &Replies, since: Timestamp) -> bool {
     ELECTIONS.iter().all(|name| spec(replies, name).is_ok_and(|spec| spec.renew_time >= since))
 }
 
-pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let one = |name: &&'static str| one(plan, seen, name).into_check(Group::LeaderElection, format!("lease.{name}"), None);
     ELECTIONS.iter().map(one).collect()
 }

@@ -100,7 +100,7 @@ impl MemberAnswers<'_> {
     }
 }
 
-pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let all: Vec<MemberAnswers> = plan.controllers().map(|node| read_answers(node, seen)).collect();
     let names = member_names(&all);
     let mut checks = Vec::new();

@@ -34,32 +34,32 @@ const AGENT: &str = "ktcw-verify";
 
 /// One request: a POST if it has a `body` (JSON), else a GET.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub(crate) struct HttpsRequest {
     /// The key of the reply in `Replies`.
     pub name: String,
     pub path: String,
     pub body: Option<String>,
 }
 
-impl Request {
-    pub fn get(name: impl Into<String>, path: impl Into<String>) -> Self {
+impl HttpsRequest {
+    pub(crate) fn get(name: impl Into<String>, path: impl Into<String>) -> Self {
         Self { name: name.into(), path: path.into(), body: None }
     }
-    pub fn post(name: impl Into<String>, path: impl Into<String>, body: impl Into<String>) -> Self {
+    pub(crate) fn post(name: impl Into<String>, path: impl Into<String>, body: impl Into<String>) -> Self {
         Self { name: name.into(), path: path.into(), body: Some(body.into()) }
     }
 }
 
 /// Limits for the connection, including TLS, and for each response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timeouts {
+pub(crate) struct Timeouts {
     pub connect: Duration,
     pub answer: Duration,
 }
 
 /// A server, as seen from a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct HttpsEndpoint {
     pub to: SocketAddr,
     /// Signs both the server's certificate and ours.
     pub ca: Ca,
@@ -70,14 +70,15 @@ pub struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestBatch {
     /// The topic, under which the replies are stored.
-    pub about: &'static str,
-    pub endpoint: Endpoint,
-    pub requests: Vec<Request>,
+    pub(crate) about: &'static str,
+    pub(crate) endpoint: HttpsEndpoint,
+    pub(crate) requests: Vec<HttpsRequest>,
 }
 
 /// The result of one request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reply {
+    /// How long it took until the response or the failure, in cluster time. A successful connection setup is not included.
     pub seconds: f64,
     /// HTTP status and body, or why there was no response.
     pub answer: Result<(u16, String), String>,
@@ -85,7 +86,7 @@ pub struct Reply {
 
 impl Reply {
     /// The body of a 200 response, or an error message.
-    pub fn ok(&self) -> Result<&str, String> {
+    pub(crate) fn ok(&self) -> Result<&str, String> {
         match &self.answer {
             Ok((200, body)) => Ok(body),
             Ok((status, body)) => Err(match message(body) {
@@ -119,7 +120,7 @@ pub(super) fn body<'a>(replies: &'a Replies, name: &str) -> Result<&'a str, Stri
 }
 
 /// Parses the JSON of a reply.
-pub fn read<T: DeserializeOwned>(replies: &Replies, name: &str) -> Result<T, String> {
+pub(crate) fn read<T: DeserializeOwned>(replies: &Replies, name: &str) -> Result<T, String> {
     serde_json::from_str(body(replies, name)?).map_err(|error| format!("invalid reply to {name}: {error}"))
 }
 
@@ -144,7 +145,7 @@ impl<'a> Tunnels<'a> {
         Self { guest, connectors: identities.into_iter().map(|(ca, tls)| (ca, connector(tls))).collect() }
     }
 
-    async fn open(&self, node: &NodeName, endpoint: &Endpoint) -> Result<TlsStream<Tunnel>, ConnectError> {
+    async fn open(&self, node: &NodeName, endpoint: &HttpsEndpoint) -> Result<TlsStream<Tunnel>, ConnectError> {
         let connector = match self.connectors.get(&endpoint.ca) {
             Some(Ok(connector)) => connector,
             Some(Err(why)) => return Err(ConnectError::Local(why.clone())),
@@ -196,7 +197,7 @@ enum ConnectError {
 }
 
 /// The same error for all requests.
-fn fail_all(requests: &[Request], took: Duration, why: &str) -> impl Iterator<Item = (String, Reply)> {
+fn fail_all(requests: &[HttpsRequest], took: Duration, why: &str) -> impl Iterator<Item = (String, Reply)> {
     let reply = Reply { seconds: took.as_secs_f64(), answer: Err(why.to_owned()) };
     requests.iter().map(move |request| (request.name.clone(), reply.clone()))
 }
@@ -234,7 +235,11 @@ async fn send_batch(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     }
 }
 
-async fn send_request(sender: &mut SendRequest<Full<Bytes>>, to: SocketAddr, request: &Request) -> Result<(u16, String), String> {
+async fn send_request(
+    sender: &mut SendRequest<Full<Bytes>>,
+    to: SocketAddr,
+    request: &HttpsRequest,
+) -> Result<(u16, String), String> {
     let mut message = hyper::Request::builder().uri(&request.path).header(HOST, to.to_string()).header(USER_AGENT, AGENT);
     if request.body.is_some() {
         message = message.method(hyper::Method::POST).header(CONTENT_TYPE, "application/json");

@@ -5,8 +5,8 @@
 
 mod apiserver;
 pub mod certs;
-pub mod election;
-pub mod etcd;
+mod election;
+mod etcd;
 pub mod https;
 mod members;
 pub mod observe;
@@ -23,10 +23,10 @@ pub mod vms;
 mod workers;
 
 pub use https::exec::{Exec, ExecResult};
-pub use https::{BatchReply, Endpoint, NodeHttp, Replies, Reply, Request, RequestBatch, Timeouts, Tunnels};
+pub use https::{BatchReply, NodeHttp, Replies, Reply, RequestBatch, Tunnels};
 pub use ktcw_clients::ssh::clock::Clock;
 pub use members::{ObservedMember, members};
-pub use observe::observe;
+pub(crate) use observe::observe;
 pub use observed::{Observed, Since};
 pub use report::{Check, Group, Report};
 

@@ -12,12 +12,17 @@ use std::collections::BTreeMap;
 /// State of one member. IDs are hexadecimal, as in the output of etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedMember {
+    /// The member's own ID, without leading zeros.
     pub id: String,
+    /// The ID of the leader that it follows; `0` if it has none.
     pub leader: String,
+    /// The Raft term, which increases with every election.
     pub term: u64,
+    /// The latest revision of its key-value store.
     pub revision: i64,
     /// The revision that `hash` covers.
     pub hashed: i64,
+    /// etcd's 32-bit checksum of the key history between `compacted` and `hashed`.
     pub hash: u64,
     /// The compaction revision. Hashes can only be compared if it is the same.
     pub compacted: i64,

@@ -6,7 +6,7 @@ use super::script::{self, Deadlines};
 use super::sections::Sections;
 use super::{election, etcd, requests, workers};
 use crate::Tunnels;
-use crate::observed::{Answer, BOOTED, Link, Observed, ObservedNode, ObservedPod, Resumed, Since, TIME_DAEMON};
+use crate::observed::{Answer, BOOTED, Observed, ObservedNode, ObservedPod, Resumed, Since, SshLink, TIME_DAEMON};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use jiff::Timestamp;
@@ -32,7 +32,7 @@ const ROUNDS: usize = 3;
 
 /// Collects all data. Takes at most three times `Deadlines::script`. After VMs were resumed, it also waits for the leaders to renew
 /// their leases, at most until their renewal deadline.
-pub async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, clock: Clock<'_>, since: Since) -> Observed {
+pub(crate) async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, clock: Clock<'_>, since: Since) -> Observed {
     let token = format!("{:x}", clock().as_nanosecond());
     let run = Run { plan, guest, web, clock, token: &token };
     // Pods can be tested as soon as the API has answered, while the probes still run.
@@ -55,7 +55,7 @@ pub async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, clock: 
     Observed { token, nodes, rounds, pods, resumed, restored: since.restored }
 }
 
-/// The part of [`observe`] that reads one node's operating system. It sends no HTTPS request, so it does not depend on etcd.
+/// The part of `observe` that reads one node's operating system. It sends no HTTPS request, so it does not depend on etcd.
 pub async fn observe_system(plan: &Plan, node: &NodePlan, guest: &dyn Guest, clock: Clock<'_>) -> ObservedNode {
     let token = format!("{:x}", clock().as_nanosecond());
     Run { plan, guest, web: &Tunnels::new(guest, []), clock, token: &token }.node(node, async { BTreeMap::new() }).await.1
@@ -79,7 +79,7 @@ impl Run<'_> {
         node: &NodePlan,
         answers: impl Future<Output = BTreeMap<&'static str, BatchReply>>,
     ) -> (NodeName, ObservedNode) {
-        let unreachable = |link: Link, why: &str| {
+        let unreachable = |link: SshLink, why: &str| {
             let (clock, probe) = (Err("no SSH connection".to_owned()), Err(why.to_owned()));
             ObservedNode { link, clock, probe, units: Err(why.to_owned()), asked: (self.clock)(), answers: BTreeMap::new() }
         };
@@ -89,12 +89,12 @@ impl Run<'_> {
                 let clock = observe_clock(self.plan, &mut shell, self.clock).await;
                 let asked = (self.clock)();
                 let (probe, units, answers) = futures::join!(self.probe(node, shell), self.units(node), answers);
-                ObservedNode { link: Link::Up, clock, probe, units, asked, answers }
+                ObservedNode { link: SshLink::Up, clock, probe, units, asked, answers }
             }
             Err(GuestError::HostKey { addr, seen, pinned, .. }) => {
-                unreachable(Link::HostKey { addr, seen, pinned }, "not checked: wrong host key")
+                unreachable(SshLink::HostKey { addr, seen, pinned }, "not checked: wrong host key")
             }
-            Err(error) => unreachable(Link::Down(error.to_string()), "no SSH connection"),
+            Err(error) => unreachable(SshLink::Down(error.to_string()), "no SSH connection"),
         };
         (node.name.clone(), seen)
     }

@@ -20,22 +20,30 @@ pub(super) const BOOTED: &str = "multi-user.target";
 
 /// The SSH connection to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Link {
+pub enum SshLink {
+    /// The node has the pinned key and has accepted the login.
     Up,
     /// The host key differs from the pinned one.
     HostKey {
+        /// The server's `IP:PORT`.
         addr: String,
+        /// The fingerprint (`SHA256:…`) of the key that the server presented.
         seen: String,
+        /// The fingerprint of the expected key.
         pinned: String,
     },
+    /// The connection failed for another reason. Holds the error message.
     Down(String),
 }
 
 /// The answers of one node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedNode {
-    pub link: Link,
+    /// Whether SSH has reached the node, which all other answers depend on.
+    pub link: SshLink,
+    /// The offset of its clock from the host's, or why it was not measured.
     pub clock: Result<ClockOffset, String>,
+    /// The sections that the probe script has printed, or why there are none.
     pub probe: Answer,
     /// The state of the plan's units, `TIME_DAEMON`, `BOOTED` and all failed units.
     pub units: Result<Units, String>,
@@ -50,9 +58,11 @@ pub struct ObservedNode {
 pub struct ObservedPod {
     /// The control plane node whose API server was used.
     pub via: NodeName,
+    /// The pod's name, without its namespace.
     pub pod: String,
     /// Its log, and its page.
     pub log: BatchReply,
+    /// The result of the tests inside the pod. `Err`: the request could not be sent from `via`.
     pub exec: Result<ExecResult, String>,
 }
 
@@ -61,6 +71,7 @@ pub struct ObservedPod {
 pub struct Observed {
     /// Unique for this run: marks the sections of the probe output, and is the value written to etcd.
     pub token: String,
+    /// The answers of each checked node, with an entry also for one that was not reached.
     pub nodes: BTreeMap<NodeName, ObservedNode>,
     /// Rounds of reading etcd hashes: the revision, and the answer of each member.
     pub rounds: Vec<(i64, BTreeMap<NodeName, BatchReply>)>,
@@ -86,6 +97,7 @@ impl Since {
     pub fn resumed(at: Timestamp) -> Since {
         Since { leases: Some(at), restored: None }
     }
+    /// All VMs were restored from a memory image, which also counts as being resumed.
     pub fn restored(at: Timestamp) -> Since {
         Since { leases: Some(at), restored: Some(at) }
     }
@@ -95,13 +107,16 @@ impl Since {
 /// later. Only a lease renewed since then proves that its holder keeps running.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Resumed {
-    pub since: Timestamp,
+    pub(crate) since: Timestamp,
     /// The leases after both were renewed, with the queried node and the time of the request. `None`: they were not renewed in time.
-    pub leases: Option<(NodeName, Timestamp, Replies)>,
+    pub(crate) leases: Option<(NodeName, Timestamp, Replies)>,
 }
 
 impl Observed {
-    /// The probe output of a node, or why there is none.
+    /// The sections that the probe script has printed on a node.
+    ///
+    /// # Errors
+    /// The reason, as text for the user, if the node was not checked or the script gave no result.
     pub fn probe(&self, node: &NodeName) -> Result<&Sections, String> {
         match self.nodes.get(node) {
             Some(seen) => seen.probe.as_ref().map_err(Clone::clone),
@@ -110,7 +125,7 @@ impl Observed {
     }
 
     /// The replies to a node's HTTPS requests about a topic, or why it could not send them.
-    pub fn answers(&self, node: &NodeName, about: &str) -> Result<&Replies, String> {
+    pub(crate) fn answers(&self, node: &NodeName, about: &str) -> Result<&Replies, String> {
         let seen = self.nodes.get(node).ok_or("the node was not checked")?;
         match (seen.answers.get(about), &seen.probe) {
             (Some(answer), _) => answer.as_ref().map_err(Clone::clone),

@@ -12,11 +12,17 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
+    /// The operating system of each node: SSH, boot, systemd units, clock and files.
     Vms,
+    /// Members, leader, reads and writes, data hashes and alarms.
     Etcd,
+    /// Whether each API server is ready and reachable, and the virtual IP.
     Apiserver,
+    /// The leases of the controller manager and the scheduler.
     LeaderElection,
+    /// Kubernetes nodes and the pods on them.
     Workers,
+    /// The certificates and CA certificates on the nodes.
     Certificates,
 }
 
@@ -38,9 +44,11 @@ impl fmt::Display for Group {
 pub struct Check {
     /// Stable name, such as `etcd.members`; the same on every node.
     pub id: String,
+    /// The heading under which the check is shown.
     pub group: Group,
     /// The checked node; `None`: the cluster.
     pub node: Option<NodeName>,
+    /// `unknown` if the data for a decision is missing. That never counts as a pass.
     pub verdict: Verdict,
     /// One line.
     pub summary: String,
@@ -53,7 +61,9 @@ pub struct Check {
 /// All checks of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Report {
+    /// The name of the checked cluster.
     pub cluster: String,
+    /// Every check of the run, including those that passed.
     pub checks: Vec<Check>,
     /// How long the run took, in milliseconds.
     #[serde(rename = "elapsed_ms", with = "millis")]
@@ -67,7 +77,7 @@ impl Report {
         verdict_of(self.checks.iter().map(|check| check.verdict))
     }
     /// Number of checks with this verdict.
-    pub fn count(&self, verdict: Verdict) -> usize {
+    pub(crate) fn count(&self, verdict: Verdict) -> usize {
         self.checks.iter().filter(|check| check.verdict == verdict).count()
     }
     /// Checks that did not pass, in display order.
@@ -94,10 +104,10 @@ mod millis {
     use serde::{Deserialize, Deserializer, Serializer};
     use std::time::Duration;
 
-    pub fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_u64(u64::try_from(value.as_millis()).unwrap_or(u64::MAX))
     }
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         u64::deserialize(from).map(Duration::from_millis)
     }
 }
@@ -114,25 +124,25 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub fn new(verdict: Verdict, summary: impl Into<String>) -> Self {
+    pub(crate) fn new(verdict: Verdict, summary: impl Into<String>) -> Self {
         Self { verdict, summary: one_line(&summary.into()), evidence: Vec::new(), hint: None, notice: false }
     }
-    pub fn pass(summary: impl Into<String>) -> Self {
+    pub(crate) fn pass(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Pass, summary)
     }
-    pub fn fail(summary: impl Into<String>) -> Self {
+    pub(crate) fn fail(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Fail, summary)
     }
-    pub fn unknown(summary: impl Into<String>) -> Self {
+    pub(crate) fn unknown(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Unknown, summary)
     }
-    pub fn evidence(mut self, facts: impl IntoIterator<Item = String>) -> Self {
+    pub(crate) fn evidence(mut self, facts: impl IntoIterator<Item = String>) -> Self {
         self.evidence.extend(facts);
         self
     }
     /// Marks a pass that needs attention, because the problem cannot be distinguished from normal operation. It stays a pass, but is
     /// shown on its own line with its hint.
-    pub fn with_notice(mut self, what: &str) -> Self {
+    pub(crate) fn with_notice(mut self, what: &str) -> Self {
         if self.verdict == Verdict::Pass {
             self.summary = one_line(&format!("{}: {what}", self.summary));
             self.notice = true;
@@ -140,13 +150,13 @@ impl Finding {
         self
     }
     /// Ignored for a pass without a notice.
-    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         if self.verdict != Verdict::Pass || self.notice {
             self.hint = Some(hint.into());
         }
         self
     }
-    pub fn into_check(self, group: Group, id: impl Into<String>, node: Option<&NodeName>) -> Check {
+    pub(crate) fn into_check(self, group: Group, id: impl Into<String>, node: Option<&NodeName>) -> Check {
         Check {
             id: id.into(),
             group,

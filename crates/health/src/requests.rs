@@ -1,7 +1,7 @@
 //! Builds all HTTPS requests: to the etcd members, to every API server from every node, and for Kubernetes objects.
 //! The checks find the replies by the names defined here.
 
-use super::https::{Endpoint, Request, RequestBatch, Timeouts};
+use super::https::{HttpsEndpoint, HttpsRequest, RequestBatch, Timeouts};
 use super::script::{self, Deadlines};
 use crate::https::exec::Exec;
 use ktcw_clients::kube::objects::LEASES;
@@ -11,31 +11,31 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// Namespace of the smoke-test pods and their Service.
-pub const NAMESPACE: &str = "ktcw-system";
-pub const WITNESS: &str = "witness";
+pub(crate) const NAMESPACE: &str = "ktcw-system";
+pub(crate) const WITNESS: &str = "witness";
 /// DNS name of the smoke-test Service.
-pub const WITNESS_NAME: &str = "witness.ktcw-system.svc.cluster.local";
+pub(crate) const WITNESS_NAME: &str = "witness.ktcw-system.svc.cluster.local";
 /// The VIP as a target of `MATRIX`.
-pub const VIP: &str = "vip";
+pub(crate) const VIP: &str = "vip";
 
 /// Topics of request batches. `MATRIX`: readiness of every API server, from every node.
-pub const MATRIX: &str = "matrix";
-pub const ETCD: &str = "etcd";
-pub const ETCD_WRITE: &str = "etcd-write";
-pub const HASH: &str = "hash";
-pub const API: &str = "api";
-pub const LOG: &str = "log";
+pub(crate) const MATRIX: &str = "matrix";
+pub(crate) const ETCD: &str = "etcd";
+pub(crate) const ETCD_WRITE: &str = "etcd-write";
+pub(crate) const HASH: &str = "hash";
+pub(crate) const API: &str = "api";
+pub(crate) const LOG: &str = "log";
 /// A request in the batch `LOG`.
-pub const PAGE: &str = "page";
+pub(crate) const PAGE: &str = "page";
 
-fn endpoint(plan: &Plan, ca: Ca, ip: Ipv4Addr) -> Endpoint {
+fn endpoint(plan: &Plan, ca: Ca, ip: Ipv4Addr) -> HttpsEndpoint {
     let Deadlines { connect, answer, .. } = Deadlines::of(plan);
     let port = if ca == Ca::Etcd { 2379 } else { 6443 };
-    Endpoint { to: (IpAddr::V4(ip), port).into(), ca, timeouts: Timeouts { connect, answer } }
+    HttpsEndpoint { to: (IpAddr::V4(ip), port).into(), ca, timeouts: Timeouts { connect, answer } }
 }
 
 /// The requests of one node. Batches run concurrently, so that one that hangs does not delay the others.
-pub fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<RequestBatch> {
+pub(crate) fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<RequestBatch> {
     let mut all = Vec::new();
     // Nodes without the cluster's CA certificate do not use the API.
     if script::ca_file(node, Ca::Kubernetes).is_some() {
@@ -43,7 +43,7 @@ pub fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<RequestBatch> 
         all.extend(servers.chain([(VIP.to_owned(), plan.network.vip)]).map(|(name, ip)| RequestBatch {
             about: MATRIX,
             endpoint: endpoint(plan, Ca::Kubernetes, ip),
-            requests: vec![Request::get(name, "/readyz")],
+            requests: vec![HttpsRequest::get(name, "/readyz")],
         }));
     }
     if plan.controllers().any(|member| member.name == node.name) {
@@ -54,75 +54,75 @@ pub fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<RequestBatch> 
 }
 
 /// Requests that a member answers without a quorum.
-fn local_requests() -> Vec<Request> {
+fn local_requests() -> Vec<HttpsRequest> {
     vec![
-        Request::post("status", "/v3/maintenance/status", "{}"),
-        Request::post("members", "/v3/cluster/member/list", "{\"linearizable\": false}"),
+        HttpsRequest::post("status", "/v3/maintenance/status", "{}"),
+        HttpsRequest::post("members", "/v3/cluster/member/list", "{\"linearizable\": false}"),
     ]
 }
 
 /// Requests that need a quorum: a put, a linearizable read of the same key, and the list of alarms.
-fn quorum_requests(node: &NodePlan, token: &str) -> Vec<Request> {
+fn quorum_requests(node: &NodePlan, token: &str) -> Vec<HttpsRequest> {
     let key = base64(&format!("/ktcw/verify/{}", node.name));
     vec![
-        Request::post("put", "/v3/kv/put", format!("{{\"key\": \"{key}\", \"value\": \"{}\"}}", base64(token))),
-        Request::post("range", "/v3/kv/range", format!("{{\"key\": \"{key}\"}}")),
-        Request::post("alarms", "/v3/maintenance/alarm", "{\"action\": \"GET\"}"),
+        HttpsRequest::post("put", "/v3/kv/put", format!("{{\"key\": \"{key}\", \"value\": \"{}\"}}", base64(token))),
+        HttpsRequest::post("range", "/v3/kv/range", format!("{{\"key\": \"{key}\"}}")),
+        HttpsRequest::post("alarms", "/v3/maintenance/alarm", "{\"action\": \"GET\"}"),
     ]
 }
 
 /// Reads the hash of a member's data at a revision that all members have.
-pub fn hash(plan: &Plan, node: &NodePlan, revision: i64) -> RequestBatch {
+pub(crate) fn hash(plan: &Plan, node: &NodePlan, revision: i64) -> RequestBatch {
     let requests = vec![
-        Request::post("hashkv", "/v3/maintenance/hashkv", format!("{{\"revision\": {revision}}}")),
-        Request::post("status", "/v3/maintenance/status", "{}"),
+        HttpsRequest::post("hashkv", "/v3/maintenance/hashkv", format!("{{\"revision\": {revision}}}")),
+        HttpsRequest::post("status", "/v3/maintenance/status", "{}"),
     ];
     RequestBatch { about: HASH, endpoint: endpoint(plan, Ca::Etcd, node.ip), requests }
 }
 
 /// Reads the leader leases from the API server on a control plane node.
-pub fn leases(plan: &Plan) -> RequestBatch {
+pub(crate) fn leases(plan: &Plan) -> RequestBatch {
     let leases = ELECTIONS.map(|name| {
         let path = format!("{LEASES}/{name}");
-        Request::get(format!("lease/{name}"), path)
+        HttpsRequest::get(format!("lease/{name}"), path)
     });
     RequestBatch { about: API, endpoint: endpoint(plan, Ca::Kubernetes, Ipv4Addr::LOCALHOST), requests: leases.to_vec() }
 }
 
 /// Reads the leases and, if there are workers, nodes and smoke-test pods.
-pub fn api(plan: &Plan) -> RequestBatch {
+pub(crate) fn api(plan: &Plan) -> RequestBatch {
     let RequestBatch { about, endpoint, mut requests } = leases(plan);
     if plan.kubelets().next().is_some() {
         let namespace = format!("/api/v1/namespaces/{NAMESPACE}");
-        requests.push(Request::get("pods", format!("{namespace}/pods?labelSelector=app%3D{WITNESS}")));
-        requests.push(Request::get("service", format!("{namespace}/services/{WITNESS}")));
-        requests.push(Request::get("nodes", "/api/v1/nodes"));
+        requests.push(HttpsRequest::get("pods", format!("{namespace}/pods?labelSelector=app%3D{WITNESS}")));
+        requests.push(HttpsRequest::get("service", format!("{namespace}/services/{WITNESS}")));
+        requests.push(HttpsRequest::get("nodes", "/api/v1/nodes"));
         let workloads = plan.addons.iter().flat_map(|addon| &addon.workloads);
-        requests.extend(workloads.map(|workload| Request::get(request_name(workload), workload.path())));
+        requests.extend(workloads.map(|workload| HttpsRequest::get(request_name(workload), workload.path())));
     }
     RequestBatch { about, endpoint, requests }
 }
 
 /// The name of the request for an add-on's workload.
-pub fn request_name(workload: &Workload) -> String {
+pub(crate) fn request_name(workload: &Workload) -> String {
     format!("workload/{}", workload.name)
 }
 
 /// Whether API servers have a route to pods. A pod network of the user's own needs a kubelet on their nodes for that.
-pub fn apiservers_reach_pods(plan: &Plan) -> bool {
+pub(crate) fn apiservers_reach_pods(plan: &Plan) -> bool {
     plan.spec.network.cni.is_built_in() || plan.spec.settings.controller_kubelet
 }
 
 /// Reads the first 4 KiB of a smoke-test pod's log. Then the API server fetches the pod's page, on the path that its calls to webhooks take.
-pub fn log_and_page(plan: &Plan, pod: &str) -> RequestBatch {
+pub(crate) fn log_and_page(plan: &Plan, pod: &str) -> RequestBatch {
     let pod = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}");
-    let mut requests = vec![Request::get(LOG, format!("{pod}/log?container={WITNESS}&limitBytes=4096"))];
-    requests.extend(apiservers_reach_pods(plan).then(|| Request::get(PAGE, format!("{pod}:8080/proxy/"))));
+    let mut requests = vec![HttpsRequest::get(LOG, format!("{pod}/log?container={WITNESS}&limitBytes=4096"))];
+    requests.extend(apiservers_reach_pods(plan).then(|| HttpsRequest::get(PAGE, format!("{pod}:8080/proxy/"))));
     RequestBatch { about: LOG, endpoint: endpoint(plan, Ca::Kubernetes, Ipv4Addr::LOCALHOST), requests }
 }
 
 /// A command in a smoke-test pod that requests all targets (name, URL) concurrently and prints `@ <name> <exit status> <output>` for each.
-pub fn exec(plan: &Plan, pod: &str, targets: &[(String, String)]) -> Exec {
+pub(crate) fn exec(plan: &Plan, pod: &str, targets: &[(String, String)]) -> Exec {
     let Deadlines { exec: deadline, wget_s, .. } = Deadlines::of(plan);
     let mut inner =
         format!("echo @ self 0 $NODE_NAME; g() {{ a=$(wget -q -T {wget_s} -O - \"$2\" 2>&1); c=$?; echo @ $1 $c $a; }}; ");

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Time limits for the parts of a run. They are generous: a probe that takes three seconds elsewhere needs fifteen if five VMs share two
 /// busy cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deadlines {
+pub(crate) struct Deadlines {
     /// The probe script, and every other query of a node.
     pub script: Duration,
     /// A connection to a server, including TLS.
@@ -29,7 +29,7 @@ pub struct Deadlines {
 const MIN_SCRIPT_S: u32 = 60;
 
 impl Deadlines {
-    pub fn of(plan: &Plan) -> Self {
+    pub(crate) fn of(plan: &Plan) -> Self {
         let all = plan.timers.probe_deadline_s.max(MIN_SCRIPT_S);
         let part = |of: u32| Duration::from_secs((all / of).into());
         Self {
@@ -47,7 +47,7 @@ impl Deadlines {
 
 /// The script. Bash parses all of it before `main` runs, so an interrupted connection runs nothing, and no command can consume the
 /// script from standard input.
-pub fn probe(node: &NodePlan, token: &str) -> String {
+pub(crate) fn probe(node: &NodePlan, token: &str) -> String {
     let files = quoted(node.files.iter().map(|file| &file.path));
     let certs = quoted(public_files(node));
     let kubeconfigs = quoted(kubeconfig_files(node));
@@ -85,7 +85,7 @@ pub fn probe(node: &NodePlan, token: &str) -> String {
 }
 
 /// Path of a CA's certificate on a node, if it has one.
-pub fn ca_file(node: &NodePlan, wanted: Ca) -> Option<&str> {
+pub(crate) fn ca_file(node: &NodePlan, wanted: Ca) -> Option<&str> {
     node.files.iter().find_map(|file| match &file.content {
         Content::Pki { item: PkiItem::CaCert { ca } } if *ca == wanted => Some(file.path.as_str()),
         _ => None,

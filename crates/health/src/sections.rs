@@ -5,13 +5,14 @@ use ktcw_model::sanitize::one_line;
 use std::collections::BTreeMap;
 
 /// Largest accepted section, in bytes. Larger ones are an error.
-pub const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// The output and exit status of one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Section {
+    /// The text between the markers, without the last newline.
     pub body: String,
-    pub exit: u32,
+    pub(crate) exit: u32,
 }
 
 /// Sections by name. One that is truncated, duplicated or too long is stored as an error.
@@ -75,7 +76,10 @@ impl Sections {
         self.found.insert(name, if duplicate { Err("duplicate".to_owned()) } else { section });
     }
 
-    /// A complete section, or why there is none.
+    /// A complete section, whatever the exit status of its command.
+    ///
+    /// # Errors
+    /// The reason, as text for the user, if the section is missing, truncated, malformed, duplicated or longer than 1 MiB.
     pub fn get(&self, name: &str) -> Result<&Section, String> {
         match self.found.get(name) {
             Some(Ok(section)) => Ok(section),
@@ -84,7 +88,10 @@ impl Sections {
         }
     }
 
-    /// The body of a section whose command succeeded, else an error.
+    /// The body of a section whose command succeeded.
+    ///
+    /// # Errors
+    /// A message with the exit status and the output if the status is not 0, and those of [`Sections::get`].
     pub fn ok(&self, name: &str) -> Result<&str, String> {
         let section = self.get(name)?;
         if section.exit == 0 {

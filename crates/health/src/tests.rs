@@ -5,7 +5,7 @@ mod hostile;
 mod resumed;
 mod tls;
 
-use super::certs::{Problem, Trust};
+use super::certs::{Trust, TrustProblem};
 use super::render::{self, Show};
 use super::{BatchReply, Exec, ExecResult, NodeHttp, Replies, Reply, Report, RequestBatch, Since, verify};
 use crate::vms::{self, may_be_crash_looping};
@@ -167,7 +167,7 @@ impl Cluster {
     async fn report(&self) -> Report {
         let now = self.now;
         let good = |_: &CertPlan, pem: &str, ca: &str| match pem.contains("EXPIRED") {
-            true => vec![Problem { what: "expired".to_owned(), warning: false }],
+            true => vec![TrustProblem { what: "expired".to_owned(), warning: false }],
             false => {
                 assert!(pem.contains("BEGIN CERTIFICATE") && ca.contains("BEGIN CERTIFICATE"), "{pem}{ca}");
                 vec![]

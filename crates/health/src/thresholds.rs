@@ -5,22 +5,30 @@ use ktcw_model::dilation::Dilation;
 use serde::Serialize;
 
 /// The difference between a node's clock and the host's, in seconds. `up` corrects a clock that causes a warning.
-pub const CLOCK_OFFSET_S: Threshold = Threshold { warn: 0.5, fail: 1.0 };
+pub(crate) const CLOCK_OFFSET_S: Threshold = Threshold { warn: 0.5, fail: 1.0 };
 /// Available memory includes the cached code of running programs, so a node slows down long before all of it is used.
 pub const NODE_MEMORY_PERCENT: Threshold = Threshold { warn: 80.0, fail: 95.0 };
+/// The used share of a file system on a node.
 pub const NODE_DISK_PERCENT: Threshold = Threshold { warn: 80.0, fail: 95.0 };
+/// The size of etcd's database as a share of its quota. Above the quota, etcd raises an alarm and accepts only reads and deletions.
 pub const ETCD_QUOTA_PERCENT: Threshold = Threshold { warn: 70.0, fail: 95.0 };
+/// The share of the host's memory that is not available to new programs.
 pub const HOST_MEMORY_PERCENT: Threshold = Threshold { warn: 90.0, fail: 97.0 };
 
+/// How serious a measurement is. Ordered from best to worst, so `max` gives the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
+    /// Nothing needs to be done.
     Pass,
+    /// Needs attention, but does not count as a failure.
     Warn,
+    /// Broken, or about to break.
     Fail,
 }
 
 impl Severity {
+    /// The worst severity whose condition holds: `fail` takes precedence over `warn`.
     pub fn of(warn: bool, fail: bool) -> Severity {
         match (warn, fail) {
             (_, true) => Severity::Fail,
@@ -32,12 +40,12 @@ impl Severity {
 
 /// The smallest values that are a warning and a failure.
 pub struct Threshold {
-    pub warn: f64,
-    pub fail: f64,
+    pub(crate) warn: f64,
+    pub(crate) fail: f64,
 }
 
 impl Threshold {
-    pub fn judge(&self, value: f64) -> Severity {
+    pub(crate) fn judge(&self, value: f64) -> Severity {
         Severity::of(value >= self.warn, value >= self.fail)
     }
 

@@ -3,7 +3,7 @@
 use super::hint;
 use super::report::{Check, Finding, Group, Report, count, list};
 use super::sections::Sections;
-use crate::observed::{BOOTED, Link, Observed, ObservedNode, TIME_DAEMON};
+use crate::observed::{BOOTED, Observed, ObservedNode, SshLink, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
 use ktcw_clients::ssh::clock::ClockOffset;
 use ktcw_clients::ssh::reseed::{self, Reseeded};
@@ -22,7 +22,7 @@ const RESTORE_SLACK_S: f64 = 5.0;
 /// `drivers/char/random.c`.
 const RESEED_INTERVAL_S: f64 = 120.0;
 
-pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let mut checks = Vec::new();
     for node in &plan.nodes {
         let name = Some(&node.name);
@@ -51,7 +51,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         };
         checks.push(present.into_check(Group::Vms, "files.seed", name));
         checks.push(private.into_check(Group::Vms, "files.secret", name));
-        if node.has_kubelet() && plan.spec.vms.volume_disk_gib.is_some() {
+        if node.has_kubelet() {
             let finding = probe.clone().and_then(|probe| Ok(volume_disk(plan, node, &probe.get("volume-disk")?.body)));
             checks.push(finding.unwrap_or_else(unknown).into_check(Group::Vms, "disk.volumes", name));
         }
@@ -109,11 +109,11 @@ fn short_name(unit: &str) -> &str {
 
 fn ssh_link(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> (&'static str, Finding) {
     match &seen.link {
-        Link::Up => {
+        SshLink::Up => {
             let finding = Finding::pass(format!("SSH to {} works and the host key matches", node.ip));
             ("ssh.reachable", finding)
         }
-        Link::HostKey { addr, seen, pinned } => {
+        SshLink::HostKey { addr, seen, pinned } => {
             let finding = Finding::fail(format!("the host key at {addr} is {seen}, expected {pinned}"))
                 .evidence([
                     format!("received {seen}"),
@@ -123,7 +123,7 @@ fn ssh_link(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> (&'static str,
                 .hint(hint(plan, &format!("console {}", node.name)));
             ("ssh.host-key", finding)
         }
-        Link::Down(why) => {
+        SshLink::Down(why) => {
             let finding = Finding::fail(one_line(why)).hint(hint(plan, &format!("console {}", node.name)));
             ("ssh.reachable", finding)
         }

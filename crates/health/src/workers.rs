@@ -94,14 +94,14 @@ struct ServiceSpec {
 
 /// A running smoke-test pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Witness {
+pub(crate) struct Witness {
     pub name: String,
     pub ip: Ipv4Addr,
 }
 
 /// The pods that run the network tests, and what they must reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Targets {
+pub(crate) struct Targets {
     /// By worker.
     pub pods: BTreeMap<NodeName, Witness>,
     pub service: Option<Ipv4Addr>,
@@ -109,7 +109,7 @@ pub struct Targets {
 
 impl Targets {
     /// What the pod on `worker` must reach: (name, URL).
-    pub fn urls_for(&self, worker: &NodeName) -> Vec<(String, String)> {
+    pub(crate) fn urls_for(&self, worker: &NodeName) -> Vec<(String, String)> {
         let others = self.pods.iter().filter(|(other, _)| *other != worker);
         let mut all: Vec<_> = others.map(|(other, pod)| (other.to_string(), format!("http://{}:8080/", pod.ip))).collect();
         if let Some(ip) = self.service {
@@ -168,7 +168,7 @@ fn running(pod: &Pod) -> bool {
         && find_ready(&pod.status.conditions).is_some_and(Condition::is_true)
 }
 
-pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let mut checks = Vec::new();
     let workers: Vec<&NodePlan> = plan.kubelets().collect();
     if workers.is_empty() {

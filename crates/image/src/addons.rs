@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// File in an add-on's directory with the CustomResourceDefinitions of the standard API that it implements, if there is one.
 pub const DEFINITIONS: &str = "definitions.yaml";
 
-/// The directory that an add-on of [`ON_DEMAND`] has once it is built.
+/// The directory that an add-on of [`ON_DEMAND`](crate::addon_programs::ON_DEMAND) has once it is built.
 pub fn directory(cache: &Path, addon: &'static str) -> PathBuf {
     cache::stage_dir(cache, &stage_name(addon), &key(addon))
 }

@@ -26,20 +26,53 @@ pub struct ArchivedImage {
     pub digests: Vec<String>,
 }
 
+/// Why an archive of container images cannot be loaded onto the nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
+    /// The file cannot be opened.
     #[error("could not read {path}: {source}")]
-    Io { path: String, source: io::Error },
+    Io {
+        /// The archive's file.
+        path: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The file is not a tar archive, or it describes no image.
     #[error("{path} is not an archive of container images: {reason}")]
-    Foreign { path: String, reason: String },
+    Foreign {
+        /// The rejected file.
+        path: String,
+        /// What was expected, in printable ASCII.
+        reason: String,
+    },
+    /// The archive is truncated, lacks a part of an image, or has a wrong digest or an invalid name.
     #[error("{path} is damaged: {reason}")]
-    Damaged { path: String, reason: String },
+    Damaged {
+        /// The archive's file.
+        path: String,
+        /// The first defect found, in printable ASCII.
+        reason: String,
+    },
+    /// Neither the archive nor the caller gives an image a name by which pods could use it.
     #[error("{path} contains an image without a name")]
-    Unnamed { path: String },
+    Unnamed {
+        /// The archive's file.
+        path: String,
+    },
+    /// The caller gave a name, but the archive has more than one image.
     #[error("{path} contains several images, which cannot share a name")]
-    Several { path: String },
+    Several {
+        /// The archive's file.
+        path: String,
+    },
+    /// An image is not built for `linux/amd64`.
     #[error("image {name} is for {platform}; the nodes need linux/amd64")]
-    Platform { name: String, platform: String },
+    Platform {
+        /// The image's name, from the archive or the caller.
+        name: String,
+        /// Such as `linux/arm64`, or `other platforms` for a multi-platform image.
+        platform: String,
+    },
 }
 
 /// The content of a stream that may be compressed with gzip or zstd.

@@ -7,7 +7,7 @@ use super::command::{Namespaces, Tool};
 use super::go::{self, PINNED};
 use super::inputs::{DISK_SIZE, GoModule, Inputs, Keys};
 use super::preflight::{keyring, preflight};
-use super::steps::{self, Step};
+use super::steps::{self, BuildStep};
 use super::{
     BuildOptions, ContainerImage, FileRecord, Image, ImageError, ImageEvent, Versions, addons, container, mirror, recipes,
     release, toolchain,
@@ -86,7 +86,7 @@ pub fn build_release(
     let cache = Cache::open(&opts.cache, on)?;
     cache::check_disk_space(&opts.cache, ROOM_MIB)?;
     let seconds = if product == Product::Kubernetes { 480 } else { 60 };
-    let steps = vec![Step::new("container base", 20), Step::new(format!("building {product} {version}"), seconds)];
+    let steps = vec![BuildStep::new("container base", 20), BuildStep::new(format!("building {product} {version}"), seconds)];
     let mut run = Run { force: false, ..Run::new(&cache, &inputs, steps, opts, on) };
     let base = run.container_os()?.join("rootfs.tar");
     run.force = opts.force;
@@ -106,7 +106,7 @@ pub fn build_release(
     })
 }
 
-/// Builds the container images of an add-on of [`addons::ON_DEMAND`], unless they are in the cache. Returns their directory.
+/// Builds the container images of an add-on of [`addon_programs::ON_DEMAND`], unless they are in the cache. Returns their directory.
 ///
 /// # Errors
 /// Go is missing, the disk is full, or a step fails.
@@ -119,7 +119,7 @@ pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(
     let cache = Cache::open(&opts.cache, on)?;
     cache::check_disk_space(&opts.cache, ROOM_MIB)?;
     let seconds = if addon == "ingress" { 480 } else { 170 };
-    let mut run = Run::new(&cache, &inputs, vec![Step::new(title, seconds)], opts, on);
+    let mut run = Run::new(&cache, &inputs, vec![BuildStep::new(title, seconds)], opts, on);
     run.stage(&addons::stage_name(addon), &inputs.addon_key(addon), |run, step, fresh| {
         run.compile(&go_module(addon), PINNED, step, fresh)?;
         let mut modules = BTreeMap::new();
@@ -162,7 +162,7 @@ struct Run<'a> {
     cache: &'a Cache,
     inputs: &'a Inputs,
     keys: Keys,
-    steps: Vec<Step>,
+    steps: Vec<BuildStep>,
     /// Total time of the finished steps.
     elapsed: Duration,
     next: usize,
@@ -178,7 +178,7 @@ impl<'a> Run<'a> {
     fn new(
         cache: &'a Cache,
         inputs: &'a Inputs,
-        steps: Vec<Step>,
+        steps: Vec<BuildStep>,
         opts: &BuildOptions,
         on: &'a mut dyn FnMut(ImageEvent),
     ) -> Self {
@@ -207,7 +207,8 @@ impl<'a> Run<'a> {
         let stages = std::thread::scope(|scope| {
             // If a download fails, its stage tries again and reports the error.
             scope.spawn(|| downloads.into_iter().all(|command| command.output().is_ok()));
-            let debian = scope.spawn(|| Run::new(cache, inputs, vec![Step::new("guest OS", 0)], opts, &mut |_| {}).guest_os());
+            let debian =
+                scope.spawn(|| Run::new(cache, inputs, vec![BuildStep::new("guest OS", 0)], opts, &mut |_| {}).guest_os());
             let mut modules = BTreeMap::new();
             for (module, (_, key)) in inputs.go_modules().into_iter().zip(self.keys.modules.clone()) {
                 let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh));
@@ -448,7 +449,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The CustomResourceDefinitions that [`addons::definitions`] names, as one manifest.
+/// The CustomResourceDefinitions that [`addon_programs::definitions`] names, as one manifest.
 fn read_definitions(go: Tool, module: &str, wanted: &str) -> io::Result<String> {
     let directory = go.args(["list", "-m", "-f", "{{.Dir}}/config/crd/standard", module]).output().map_err(io::Error::other)?;
     let mut documents = Vec::new();

@@ -66,7 +66,7 @@ pub fn find(cache: &Path) -> Result<Option<Image>, ImageError> {
 }
 
 /// The key of the image that [`find`] returns or reports as damaged. If there is none, the key that a build would use.
-pub fn current_key(cache: &Path) -> Result<String, ImageError> {
+pub(crate) fn current_key(cache: &Path) -> Result<String, ImageError> {
     match find(cache) {
         Ok(Some(image)) => Ok(image.key),
         Err(ImageError::Damaged { key, .. }) => Ok(key),
@@ -75,7 +75,10 @@ pub fn current_key(cache: &Path) -> Result<String, ImageError> {
     }
 }
 
-/// Finds an image by its key. It may have been built from other sources. Fails like [`find`].
+/// Finds an image by its full key. It may have been built from other sources.
+///
+/// # Errors
+/// [`ImageError::Damaged`] if its `image.json` is unusable, or a file is missing or has the wrong size.
 pub fn find_key(cache: &Path, key: &str) -> Result<Option<Image>, ImageError> {
     if is_digest(key) { load(&cache.join("images").join(key)) } else { Ok(None) }
 }
@@ -109,7 +112,9 @@ pub fn verify_image(image: &Image) -> Result<(), ImageError> {
 /// An image in the cache, possibly damaged.
 #[derive(Debug)]
 pub struct CachedImage {
+    /// The name of its directory, which equals [`Image::key`] if the image is intact.
     pub key: String,
+    /// `images/KEY` in the cache.
     pub dir: PathBuf,
     /// Disk usage, in bytes.
     pub disk_bytes: u64,
@@ -120,6 +125,9 @@ pub struct CachedImage {
 }
 
 /// All images in the cache, the newest first.
+///
+/// # Errors
+/// [`ImageError::Io`] if the cache cannot be listed. A damaged image is reported in [`CachedImage::image`] instead.
 pub fn list(cache: &Path) -> Result<Vec<CachedImage>, ImageError> {
     let current = current_key(cache)?;
     let mut found = Vec::new();
@@ -195,7 +203,7 @@ pub(super) struct Cache {
 
 impl Cache {
     /// Waits for the lock, then removes leftovers of interrupted builds.
-    pub fn open(root: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<Self, ImageError> {
+    pub(crate) fn open(root: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<Self, ImageError> {
         Self::open_until(root, LOCK_DEADLINE, on)
     }
 
@@ -232,27 +240,27 @@ impl Cache {
         Ok(cache)
     }
 
-    pub fn log(&self, name: &str) -> PathBuf {
+    pub(crate) fn log(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.log"))
     }
 
     /// Directory of the image with this key. It may not exist.
-    pub fn image_dir(&self, key: &str) -> PathBuf {
+    pub(crate) fn image_dir(&self, key: &str) -> PathBuf {
         self.root.join("images").join(key)
     }
 
     /// Directory of the stage with this name and key. It may not exist.
-    pub fn stage_dir(&self, name: &str, key: &str) -> PathBuf {
+    pub(crate) fn stage_dir(&self, name: &str, key: &str) -> PathBuf {
         stage_dir(&self.root, name, key)
     }
 
     /// Finds a finished stage. Returns `None` if a file is missing or truncated.
-    pub fn stage(&self, name: &str, key: &str) -> Option<PathBuf> {
+    pub(crate) fn stage(&self, name: &str, key: &str) -> Option<PathBuf> {
         find_stage(&self.root, name, key)
     }
 
     /// Creates a stage; `work` fills its directory. See [`Cache::make`].
-    pub fn make_stage(
+    pub(crate) fn make_stage(
         &self,
         name: &str,
         key: &str,
@@ -267,7 +275,7 @@ impl Cache {
     }
 
     /// Creates or replaces a directory atomically: `work` fills a temporary one, which is flushed to disk and then renamed.
-    pub fn make(&self, dir: &Path, work: impl FnOnce(&Path) -> Result<(), ImageError>) -> Result<PathBuf, ImageError> {
+    pub(crate) fn make(&self, dir: &Path, work: impl FnOnce(&Path) -> Result<(), ImageError>) -> Result<PathBuf, ImageError> {
         let name = dir.file_name().unwrap_or_default();
         let fresh = self.root.join("tmp").join(name);
         fs::create_dir_all(&fresh).map_err(ImageError::io("creating", &fresh))?;
@@ -276,7 +284,7 @@ impl Cache {
     }
 
     /// Flushes a directory below `tmp` to disk, and renames it to `dir`.
-    pub fn move_into_place(&self, fresh: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
+    pub(crate) fn move_into_place(&self, fresh: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
         sync(fresh)?;
         if dir.exists() {
             self.discard(dir)?;
@@ -288,14 +296,14 @@ impl Cache {
     }
 
     /// Creates a directory for temporary files.
-    pub fn scratch(&self, name: &str) -> Result<PathBuf, ImageError> {
+    pub(crate) fn scratch(&self, name: &str) -> Result<PathBuf, ImageError> {
         let path = self.root.join("tmp").join(format!("{name}.work"));
         fs::create_dir_all(&path).map_err(ImageError::io("creating", &path))?;
         Ok(path)
     }
 
     /// Removes a directory. Renames it first, so that other processes never see it incomplete.
-    pub fn discard(&self, dir: &Path) -> Result<(), ImageError> {
+    pub(crate) fn discard(&self, dir: &Path) -> Result<(), ImageError> {
         let mut name = dir.file_name().unwrap_or_default().to_owned();
         name.push(".gone");
         let aside = self.root.join("tmp").join(name);

@@ -18,7 +18,7 @@ const TAIL: usize = 15;
 const OUTER_NETWORK: &str = "/run/libvirt/outer-network";
 
 /// One run of a tool.
-pub struct Tool {
+pub(crate) struct Tool {
     program: OsString,
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
@@ -27,32 +27,32 @@ pub struct Tool {
 }
 
 impl Tool {
-    pub fn new(program: impl Into<OsString>) -> Self {
+    pub(crate) fn new(program: impl Into<OsString>) -> Self {
         Self { program: program.into(), arguments: Vec::new(), environment: Vec::new(), directory: None, namespaces: None }
     }
 
-    pub fn arg(mut self, argument: impl Into<OsString>) -> Self {
+    pub(crate) fn arg(mut self, argument: impl Into<OsString>) -> Self {
         self.arguments.push(argument.into());
         self
     }
 
-    pub fn args<A: Into<OsString>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
+    pub(crate) fn args<A: Into<OsString>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
 
-    pub fn env(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
+    pub(crate) fn env(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.environment.push((name.into(), value.into()));
         self
     }
 
-    pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
+    pub(crate) fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self
     }
 
     /// Runs the tool as root in its own namespaces.
-    pub fn in_namespaces(mut self, namespaces: Namespaces) -> Self {
+    pub(crate) fn in_namespaces(mut self, namespaces: Namespaces) -> Self {
         self.namespaces = Some(namespaces);
         self
     }
@@ -61,7 +61,7 @@ impl Tool {
     ///
     /// # Errors
     /// [`ImageError::Tool`] when it cannot be started or does not succeed.
-    pub fn run(self, step: &str, log: &Path, on_progress: &mut dyn FnMut(&str)) -> Result<(), ImageError> {
+    pub(crate) fn run(self, step: &str, log: &Path, on_progress: &mut dyn FnMut(&str)) -> Result<(), ImageError> {
         let command_line = self.command_line();
         let failed = |how: String, last: VecDeque<String>| ImageError::Tool {
             step: step.to_owned(),
@@ -113,7 +113,7 @@ impl Tool {
     ///
     /// # Errors
     /// Why it could not be started, or the last line of its standard error.
-    pub fn output(self) -> Result<String, String> {
+    pub(crate) fn output(self) -> Result<String, String> {
         let output = self.command().stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
@@ -149,7 +149,7 @@ impl Tool {
 
 /// The namespaces in which a tool can mount file systems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Namespaces {
+pub(crate) enum Namespaces {
     /// For root: mount and PID namespaces.
     Root,
     /// For unprivileged users: also a user namespace. It maps the user to root, and the user's ids in /etc/subuid to all other
@@ -158,7 +158,7 @@ pub enum Namespaces {
 }
 
 impl Namespaces {
-    pub fn for_current_user() -> Self {
+    pub(crate) fn for_current_user() -> Self {
         if nix::unistd::geteuid().is_root() { Self::Root } else { Self::User }
     }
 
@@ -166,7 +166,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`ImageError::Namespaces`]
-    pub fn check(self) -> Result<(), ImageError> {
+    pub(crate) fn check(self) -> Result<(), ImageError> {
         let tool = Tool::new("sh").args(["-c", "mount -t tmpfs tmpfs /mnt && chown 1:1 /mnt"]).in_namespaces(self);
         tool.output().map(drop).map_err(|reason| {
             let program = std::env::current_exe().unwrap_or_else(|_| "ktcw-vm".into());
@@ -176,7 +176,7 @@ impl Namespaces {
     }
 
     /// Removes a directory, including files owned by the user's ids in /etc/subuid.
-    pub fn remove(self, directory: &Path) -> Result<(), String> {
+    pub(crate) fn remove(self, directory: &Path) -> Result<(), String> {
         Tool::new("rm").args(["-rf", "--"]).arg(directory).in_namespaces(self).output().map(drop)
     }
 

@@ -13,7 +13,7 @@ use super::{ContainerImage, ImageError, Store};
 use ktcw_model::digest::hex;
 
 /// An entry of the image's own layer.
-pub enum Entry {
+pub(crate) enum Entry {
     Directory {
         path: &'static str,
         mode: u32,
@@ -36,7 +36,7 @@ pub enum Entry {
 }
 
 /// Describes a container image to be written.
-pub struct Recipe {
+pub(crate) struct Recipe {
     pub name: String,
     pub store: Store,
     /// Root file system of the base layer, as an uncompressed tar archive.
@@ -47,7 +47,7 @@ pub struct Recipe {
 }
 
 /// Writes the archive and returns its description.
-pub fn write(recipe: &Recipe, archive: &Path) -> Result<ContainerImage, ImageError> {
+pub(crate) fn write(recipe: &Recipe, archive: &Path) -> Result<ContainerImage, ImageError> {
     let failed = || ImageError::io("writing", archive);
     let layer = archive.with_extension("layer");
     write_layer(recipe, &layer)?;
@@ -117,7 +117,7 @@ fn write_layer(recipe: &Recipe, layer: &Path) -> Result<(), ImageError> {
 }
 
 /// Appends a regular file.
-pub fn append(to: &mut Builder<impl Write>, path: &str, mode: u32, size: u64, from: &mut dyn Read) -> io::Result<()> {
+pub(crate) fn append(to: &mut Builder<impl Write>, path: &str, mode: u32, size: u64, from: &mut dyn Read) -> io::Result<()> {
     let mut header = header(mode, EntryType::Regular);
     header.set_size(size);
     to.append_data(&mut header, path, from)
@@ -144,7 +144,7 @@ fn header(mode: u32, kind: EntryType) -> Header {
 }
 
 /// Extracts one file from a tar archive.
-pub fn extract(archive: &Path, path: &str, to: &Path) -> Result<(), ImageError> {
+pub(crate) fn extract(archive: &Path, path: &str, to: &Path) -> Result<(), ImageError> {
     let failed = || ImageError::io("unpacking", archive);
     let mut tar = tar::Archive::new(io::BufReader::new(File::open(archive).map_err(failed())?));
     for entry in tar.entries().map_err(failed())? {

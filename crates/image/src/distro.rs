@@ -7,10 +7,13 @@ use std::fmt::Write as _;
 pub enum Family {
     /// Debian, Ubuntu and their derivatives.
     Debian,
+    /// Fedora and its derivatives, except those of [`Family::Rhel`].
     Fedora,
     /// Red Hat Enterprise Linux and its rebuilds. They use Fedora's package names, but lack some packages.
     Rhel,
+    /// Arch Linux and its derivatives.
     Arch,
+    /// openSUSE and SUSE Linux Enterprise.
     Suse,
     /// Unknown. Hints name the programs instead of packages.
     Other,
@@ -30,6 +33,7 @@ pub fn current() -> Family {
 /// The host's service manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Init {
+    /// systemd is running, so `systemctl` can start services.
     Systemd,
     /// None, as in most containers. `up` then starts libvirt itself.
     None,
@@ -71,7 +75,7 @@ const PACKAGES: &[(&str, [&str; 5])] = &[
 ];
 
 /// The keyring that verifies Debian packages.
-pub const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+pub(crate) const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 impl Family {
     /// Parses an os-release file. Uses `ID`, or the first known distribution in `ID_LIKE`.
@@ -97,7 +101,7 @@ impl Family {
     }
 
     /// The package that contains the program, if known.
-    pub fn package(self, program: &str) -> Option<&'static str> {
+    pub(crate) fn package(self, program: &str) -> Option<&'static str> {
         let column = self.column()?;
         let (_, names) = PACKAGES.iter().find(|(name, _)| *name == program)?;
         names.get(column).copied().filter(|name| !name.is_empty())

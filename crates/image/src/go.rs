@@ -6,10 +6,10 @@ use crate::toolchain;
 use std::path::Path;
 
 /// Makes Go use exactly the modules in go.mod and go.sum.
-pub const PINNED: &str = "-mod=readonly";
+pub(crate) const PINNED: &str = "-mod=readonly";
 
 /// The `go` command of this version, for the module in `directory`.
-pub fn command(go_version: &str, directory: &Path) -> Tool {
+pub(crate) fn command(go_version: &str, directory: &Path) -> Tool {
     Tool::new("go")
         .directory(directory)
         .env("CGO_ENABLED", "0")
@@ -24,7 +24,7 @@ pub fn command(go_version: &str, directory: &Path) -> Tool {
 }
 
 /// Makes a [`command`] write one program to the directory `output`. `mode`: the option `-mod`.
-pub fn build(go: Tool, module: &GoModule, target: &Target, mode: &str, output: &Path) -> Tool {
+pub(crate) fn build(go: Tool, module: &GoModule, target: &Target, mode: &str, output: &Path) -> Tool {
     let variables: String = module.variables.iter().map(|variable| format!(" -X {variable}")).collect();
     go.args(["build", "-trimpath", "-buildvcs=false", mode, "-tags", target.tags, "-ldflags"])
         .arg(format!("-s -w -buildid={variables}"))

@@ -22,17 +22,17 @@ const CODE: [Source; 4] = [
 const PACKAGING: [&str; 3] = ["build.rs", "container.rs", "recipes.rs"];
 
 /// Name prefix of our container images. They are preloaded, and never pulled from a registry.
-pub const IMAGE_PREFIX: &str = "localhost/ktcw";
+pub(crate) const IMAGE_PREFIX: &str = "localhost/ktcw";
 
 /// Version of our own pause image. The other images have the version of their program.
-pub const PAUSE_VERSION: &str = "1.0";
+pub(crate) const PAUSE_VERSION: &str = "1.0";
 
 /// Virtual size of a node's root disk, in bytes. The disk is sparse.
-pub const DISK_SIZE: u64 = ktcw_model::spec::BASE_DISK_GIB << 30;
+pub(crate) const DISK_SIZE: u64 = ktcw_model::spec::BASE_DISK_GIB << 30;
 
 /// An embedded source file: its path below `images/`, and its text.
 #[derive(Clone, Copy)]
-pub struct Source {
+pub(crate) struct Source {
     pub path: &'static str,
     pub text: &'static str,
 }
@@ -47,11 +47,11 @@ macro_rules! sources {
 }
 
 /// Every file below `images/`, as listed by the build script.
-pub const SOURCES: &[Source] = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
+pub(crate) const SOURCES: &[Source] = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
 
 /// A Go module below `images/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GoModule {
+pub(crate) struct GoModule {
     pub name: &'static str,
     pub targets: Vec<Target>,
     /// `-X` options of the linker, which set the version that the programs report.
@@ -60,7 +60,7 @@ pub struct GoModule {
 
 /// One program of a module.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     pub package: &'static str,
     pub binary: &'static str,
     /// Build tags, comma separated.
@@ -70,19 +70,19 @@ pub struct Target {
 /// Everything that a key depends on.
 #[derive(Clone)]
 pub struct Inputs {
-    pub sources: Vec<Source>,
+    pub(crate) sources: Vec<Source>,
     code: [Source; 4],
     /// Output of `go env GOVERSION`; empty if Go is not installed.
-    pub go_version: String,
+    pub(crate) go_version: String,
 }
 
 /// The keys of all stages. Each is the SHA-256 of the stage's inputs, in hex.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keys {
     /// In the order of [`Inputs::go_modules`].
-    pub modules: Vec<(&'static str, String)>,
-    pub container_os: String,
-    pub guest_os: String,
+    pub(crate) modules: Vec<(&'static str, String)>,
+    pub(crate) container_os: String,
+    pub(crate) guest_os: String,
     /// Key of the complete image. Depends on all of the above.
     pub image: String,
     /// Like `image`, but without the Go version. Finds an image on hosts without Go.
@@ -97,18 +97,18 @@ impl Inputs {
     }
 
     /// The text of a source file; empty if it does not exist.
-    pub fn text(&self, path: &str) -> &'static str {
+    pub(crate) fn text(&self, path: &str) -> &'static str {
         self.sources.iter().find(|source| source.path == path).map_or("", |source| source.text)
     }
 
     /// The source files below a directory of `images/`.
-    pub fn below(&self, directory: &str) -> Vec<Source> {
+    pub(crate) fn below(&self, directory: &str) -> Vec<Source> {
         let inside = |source: &&Source| source.path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'));
         self.sources.iter().filter(inside).copied().collect()
     }
 
     /// The Go modules of the node image, the slowest to build first.
-    pub fn go_modules(&self) -> Vec<GoModule> {
+    pub(crate) fn go_modules(&self) -> Vec<GoModule> {
         let containerd = self.version_of("runtime", "github.com/containerd/containerd/v2");
         vec![
             self.module_of(Product::Kubernetes),
@@ -147,7 +147,7 @@ impl Inputs {
     }
 
     /// The full names of the container images, as used in systemd units and manifests.
-    pub fn image_names(&self) -> ImageNames {
+    pub(crate) fn image_names(&self) -> ImageNames {
         let versions = self.versions();
         ImageNames {
             hyperkube: format!("{IMAGE_PREFIX}/hyperkube:{}", versions.kubernetes),
@@ -157,6 +157,7 @@ impl Inputs {
         }
     }
 
+    /// Hashes the inputs into the cache keys of the image and of each of its stages.
     pub fn keys(&self) -> Keys {
         let modules: Vec<_> =
             self.go_modules().into_iter().map(|module| (module.name, self.module_key(&module, &self.go_version))).collect();
@@ -281,7 +282,7 @@ fn runtime(binary: &'static str) -> Target {
 
 /// Full names of the container images, with tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ImageNames {
+pub(crate) struct ImageNames {
     pub hyperkube: String,
     pub etcd: String,
     pub pause: String,
@@ -289,12 +290,12 @@ pub struct ImageNames {
 }
 
 /// Parses a package list: one package per line, `#` starts a comment.
-pub fn package_list(text: &str) -> Vec<&str> {
+pub(crate) fn package_list(text: &str) -> Vec<&str> {
     text.lines().map(|line| line.split('#').next().unwrap_or("").trim()).filter(|name| !name.is_empty()).collect()
 }
 
 /// The version of a module that a `go.mod` requires, such as `v1.36.3`.
-pub fn module_version<'a>(go_mod: &'a str, module: &str) -> Option<&'a str> {
+pub(crate) fn module_version<'a>(go_mod: &'a str, module: &str) -> Option<&'a str> {
     go_mod.lines().filter(|line| line.contains(module)).find_map(|line| {
         let mut words = line.trim().trim_start_matches("require").split_whitespace();
         (words.next() == Some(module)).then(|| words.next()).flatten()

@@ -10,8 +10,8 @@ use crate::distro::{self, Family};
 /// A missing program or file, and the package of this distribution that contains it, if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingTool {
-    pub program: &'static str,
-    pub package: Option<&'static str>,
+    pub(crate) program: &'static str,
+    pub(crate) package: Option<&'static str>,
 }
 
 impl fmt::Display for MissingTool {

@@ -10,13 +10,19 @@ use std::path::{Path, PathBuf};
 /// What [`prune`] removed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
 pub struct Pruned {
+    /// The deleted directories of images, stages and memory images. Downloads only count towards `bytes`.
     pub directories: Vec<PathBuf>,
     /// Freed disk space, in bytes.
     pub bytes: u64,
 }
 
-/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
-/// and the stages that the next build can reuse. Does not affect running clusters: their disks are copies in libvirt volumes.
+/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the
+/// image that [`find`](crate::find) returns and the stages that the next build can reuse. Does not affect running clusters: their disks
+/// are copies in libvirt volumes.
+///
+/// # Errors
+/// [`ImageError::Busy`] if another process keeps the cache locked; nothing is removed then. [`ImageError::Io`] if the cache cannot be
+/// read or changed; some directories may be gone already.
 pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
     if !cache.exists() {
         return Ok(Pruned::default());

@@ -23,7 +23,7 @@ fn aliases(product: Product) -> &'static [&'static str] {
 }
 
 /// Links the other names of those products whose binary is in the directory.
-pub fn link_aliases(directory: &Path) -> Result<(), ImageError> {
+pub(crate) fn link_aliases(directory: &Path) -> Result<(), ImageError> {
     for product in Product::ALL.into_iter().filter(|product| directory.join(product.program()).exists()) {
         for path in aliases(product).iter().map(|name| directory.join(name)) {
             symlink(product.program(), &path).map_err(ImageError::io("linking", &path))?;
@@ -32,24 +32,24 @@ pub fn link_aliases(directory: &Path) -> Result<(), ImageError> {
     Ok(())
 }
 
-pub fn addon(name: String, binary: PathBuf) -> Recipe {
+pub(crate) fn addon(name: String, binary: PathBuf) -> Recipe {
     single_program(name, "/program", binary)
 }
 
 /// `base`: a Debian root file system.
-pub fn hyperkube(name: String, binary: PathBuf, base: PathBuf) -> Recipe {
+pub(crate) fn hyperkube(name: String, binary: PathBuf, base: PathBuf) -> Recipe {
     let mut entries = vec![executable("hyperkube", binary)];
     entries.extend(links("usr/local/bin", aliases(Product::Kubernetes), "/hyperkube"));
     Recipe { name, store: Store::Podman, base: Some(base), entries, entrypoint: vec![], command: vec!["/hyperkube"] }
 }
 
-pub fn etcd(name: String, binary: PathBuf) -> Recipe {
+pub(crate) fn etcd(name: String, binary: PathBuf) -> Recipe {
     let mut entries = vec![executable("usr/local/bin/etcd", binary), TMP, PASSWD, GROUP];
     entries.extend(links("usr/local/bin", aliases(Product::Etcd), "etcd"));
     Recipe { name, store: Store::Podman, base: None, entries, entrypoint: vec![], command: vec!["/usr/local/bin/etcd"] }
 }
 
-pub fn pause(name: String, binary: PathBuf, busybox: PathBuf) -> Recipe {
+pub(crate) fn pause(name: String, binary: PathBuf, busybox: PathBuf) -> Recipe {
     let mut recipe = single_program(name, "/pause", binary);
     let directory = |path| Entry::Directory { path, mode: 0o755 };
     recipe.entries.extend([directory("bin"), executable("bin/busybox", busybox), TMP, directory("www")]);
@@ -58,7 +58,7 @@ pub fn pause(name: String, binary: PathBuf, busybox: PathBuf) -> Recipe {
 }
 
 /// An image for pods that runs one static binary. `path`: its absolute path in the image.
-pub fn single_program(name: String, path: &'static str, binary: PathBuf) -> Recipe {
+pub(crate) fn single_program(name: String, path: &'static str, binary: PathBuf) -> Recipe {
     let entries = vec![executable(path.trim_start_matches('/'), binary), PASSWD, GROUP];
     Recipe { name, store: Store::Containerd, base: None, entries, entrypoint: vec![path], command: vec![] }
 }

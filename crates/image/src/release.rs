@@ -71,6 +71,9 @@ pub(crate) fn stage_name(product: Product, version: Version) -> String {
 }
 
 /// The key of a release in the cache. It does not depend on the Go version, so a release can be found without Go.
+///
+/// # Errors
+/// [`ImageError::UnknownVersion`] if the minor version is not pinned.
 pub fn key(product: Product, version: Version) -> Result<String, ImageError> {
     Ok(inputs(product, version, "")?.release_key(product))
 }

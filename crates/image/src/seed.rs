@@ -8,22 +8,34 @@ use ktcw_model::plan::user_data::Seed;
 use std::io::Cursor;
 
 /// The volume label that cloud-init's NoCloud data source looks for.
-pub const LABEL: &str = "cidata";
+pub(crate) const LABEL: &str = "cidata";
 
 /// Maximum total size of the three files, in bytes. They usually have some tens of kB, and are read at every boot.
-pub const LIMIT: usize = 4 << 20;
+pub(crate) const LIMIT: usize = 4 << 20;
 
 const SECTOR: usize = 2048;
 
+/// Why the seed disk of a node could not be created.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SeedDiskError {
+    /// The three files together exceed 4 MiB.
     #[error("the cloud-init seed has {bytes} bytes; the limit is {LIMIT}")]
-    TooLarge { bytes: usize },
+    TooLarge {
+        /// Their total size.
+        bytes: usize,
+    },
+    /// The ISO library failed, or its output has an unexpected layout.
     #[error("failed to create the ISO image of the cloud-init seed: {reason}")]
-    Write { reason: String },
+    Write {
+        /// The library's error, or a note about the layout.
+        reason: String,
+    },
 }
 
 /// Creates the image. The same seed always gives the same bytes.
+///
+/// # Errors
+/// [`SeedDiskError::TooLarge`] if the seed exceeds 4 MiB, [`SeedDiskError::Write`] if it cannot be encoded as ISO 9660.
 pub fn iso(seed: &Seed) -> Result<Vec<u8>, SeedDiskError> {
     let files = [
         ("meta-data", seed.meta_data.as_str()),

@@ -4,20 +4,20 @@ use crate::SUITE;
 use crate::inputs::Inputs;
 use std::time::Duration;
 
-pub struct Step {
+pub(crate) struct BuildStep {
     pub title: String,
     /// Typical duration on two cores, with an empty compiler cache. 0 if the result is in our cache.
     pub seconds: u32,
 }
 
-impl Step {
-    pub fn new(title: impl Into<String>, seconds: u32) -> Self {
+impl BuildStep {
+    pub(crate) fn new(title: impl Into<String>, seconds: u32) -> Self {
         Self { title: title.into(), seconds }
     }
 }
 
 /// The steps of the node image, in order. `is_cached` gets the name and key of a stage.
-pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<Step> {
+pub(crate) fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<BuildStep> {
     let (keys, versions, suite) = (inputs.keys(), inputs.versions(), SUITE);
     let stage = |(name, key): (&str, String)| {
         let (title, seconds) = match name {
@@ -29,15 +29,15 @@ pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<
             "guest-os" => (format!("guest OS (Debian {suite})"), 5),
             small => (small.to_owned(), 5),
         };
-        Step::new(title, if is_cached(name, &key) { 0 } else { seconds })
+        BuildStep::new(title, if is_cached(name, &key) { 0 } else { seconds })
     };
     let stages = keys.modules.into_iter().chain([("container-os", keys.container_os), ("guest-os", keys.guest_os)]);
-    stages.map(stage).chain([Step::new("container images", 5), Step::new("disk", 20)]).collect()
+    stages.map(stage).chain([BuildStep::new("container images", 5), BuildStep::new("disk", 20)]).collect()
 }
 
 /// The expected time for the steps from index `next` on, at the speed of those before it, which took `elapsed`.
 /// `speed` (above 0) scales the typical durations until then.
-pub fn remaining(steps: &[Step], next: usize, elapsed: Duration, speed: f64) -> Duration {
+pub(crate) fn remaining(steps: &[BuildStep], next: usize, elapsed: Duration, speed: f64) -> Duration {
     let done: u32 = steps.iter().take(next).map(|step| step.seconds).sum();
     let left: u32 = steps.iter().skip(next).map(|step| step.seconds).sum();
     // Short steps say little about the host's speed.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_estimate_follows_the_speed_of_the_finished_steps() {
-        let steps = [0, 100, 50].map(|seconds| Step::new("", seconds));
+        let steps = [0, 100, 50].map(|seconds| BuildStep::new("", seconds));
         let estimate = |next, elapsed| remaining(&steps, next, Duration::from_secs(elapsed), 0.25).as_secs();
         assert_eq!([estimate(0, 0), estimate(1, 3), estimate(2, 200), estimate(3, 300)], [600, 600, 100, 0]);
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 ///
 /// # Errors
 /// Why `go` could not be run.
-pub fn version() -> Result<String, String> {
+pub(crate) fn version() -> Result<String, String> {
     // Run it in `/`: a go.mod in the current directory could select another toolchain.
     let installed = Tool::new("go").args(["env", "GOVERSION"]).directory("/").output()?;
     if installed.is_empty() { Err("printed no version".to_owned()) } else { Ok(select(&installed, &required_version())) }
@@ -18,13 +18,13 @@ pub fn version() -> Result<String, String> {
 
 /// The value of `GOTOOLCHAIN` that makes Go use exactly this version. Only releases can be selected by name; for any other
 /// version the installed toolchain is used.
-pub fn gotoolchain(version: &str) -> &str {
+pub(crate) fn gotoolchain(version: &str) -> &str {
     if parse_release(version).is_some() { version } else { "local" }
 }
 
 /// Parses the output of `go version -m`: the path and version of each module that is linked into a program, after replacements.
 /// May be empty, as for pause. Returns `None` if the output does not even name the program's own module.
-pub fn linked_modules(output: &str) -> Option<BTreeMap<String, String>> {
+pub(crate) fn linked_modules(output: &str) -> Option<BTreeMap<String, String>> {
     let lines: Vec<Vec<&str>> = output.lines().map(|line| line.split_whitespace().collect()).collect();
     let has_main_module = lines.iter().any(|words| words.first() == Some(&"mod"));
     let found = lines.iter().filter_map(|words| match words[..] {

@@ -6,15 +6,14 @@ use serde::{Deserialize, Serialize};
 pub struct Addon {
     /// For `--addons`, and in the ids of its checks.
     pub name: &'static str,
-    pub about: &'static str,
     /// Whether the user can leave it out.
-    pub optional: bool,
+    pub(crate) optional: bool,
     /// Whether it is installed unless the user decides otherwise. It must need less than 40 MiB on each worker at rest.
-    pub default: bool,
+    pub(crate) default: bool,
     /// A template. `{{ … }}` stands for a value of `fill`.
     pub(crate) manifest: &'static str,
     /// What must be ready: kind, namespace and name.
-    pub(crate) workloads: &'static [(Kind, &'static str, &'static str)],
+    pub(crate) workloads: &'static [(WorkloadKind, &'static str, &'static str)],
 }
 
 macro_rules! manifest {
@@ -24,72 +23,77 @@ macro_rules! manifest {
 }
 
 /// They are installed at the same time, so one must not need the objects of another.
-pub const ADDONS: &[Addon] = &[
+pub(crate) const ADDONS: &[Addon] = &[
+    // DNS inside the cluster (CoreDNS)
     Addon {
         name: "dns",
-        about: "DNS inside the cluster (CoreDNS)",
         optional: false,
         default: true,
         manifest: manifest!("coredns.yaml"),
-        workloads: &[(Kind::Deployment, "kube-system", "coredns")],
+        workloads: &[(WorkloadKind::Deployment, "kube-system", "coredns")],
     },
+    // Smoke-test pods for `verify`
     Addon {
         name: "witness",
-        about: "smoke-test pods for `verify`",
         optional: false,
         default: true,
         manifest: manifest!("witness.yaml"),
-        workloads: &[(Kind::DaemonSet, "ktcw-system", "witness")],
+        workloads: &[(WorkloadKind::DaemonSet, "ktcw-system", "witness")],
     },
+    // Volumes for PersistentVolumeClaims (local-path-provisioner)
     Addon {
         name: "storage",
-        about: "volumes for PersistentVolumeClaims (local-path-provisioner)",
         optional: true,
         default: true,
         manifest: manifest!("storage.yaml"),
-        workloads: &[(Kind::Deployment, "local-path-storage", "local-path-provisioner")],
+        workloads: &[(WorkloadKind::Deployment, "local-path-storage", "local-path-provisioner")],
     },
+    // `kubectl top` and autoscaling (metrics-server)
     Addon {
         name: "metrics",
-        about: "`kubectl top` and autoscaling (metrics-server)",
         optional: true,
         default: false,
         manifest: manifest!("metrics.yaml"),
-        workloads: &[(Kind::Deployment, "kube-system", "metrics-server")],
+        workloads: &[(WorkloadKind::Deployment, "kube-system", "metrics-server")],
     },
+    // Enforcement of NetworkPolicies (kube-network-policies)
     Addon {
         name: "network-policies",
-        about: "enforcement of NetworkPolicies (kube-network-policies)",
         optional: true,
         default: false,
         manifest: manifest!("network-policies.yaml"),
-        workloads: &[(Kind::DaemonSet, "kube-system", "kube-network-policies")],
+        workloads: &[(WorkloadKind::DaemonSet, "kube-system", "kube-network-policies")],
     },
+    // Addresses for services of type LoadBalancer (MetalLB)
     Addon {
         name: "load-balancer",
-        about: "addresses for services of type LoadBalancer (MetalLB)",
         optional: true,
         default: false,
         manifest: manifest!("load-balancer.yaml"),
-        workloads: &[(Kind::Deployment, "metallb-system", "controller"), (Kind::DaemonSet, "metallb-system", "speaker")],
+        workloads: &[
+            (WorkloadKind::Deployment, "metallb-system", "controller"),
+            (WorkloadKind::DaemonSet, "metallb-system", "speaker"),
+        ],
     },
+    // HTTP routing for Ingresses and the Gateway API (Traefik)
     Addon {
         name: "ingress",
-        about: "HTTP routing for Ingresses and the Gateway API (Traefik)",
         optional: true,
         default: false,
         manifest: manifest!("ingress.yaml"),
-        workloads: &[(Kind::Deployment, "traefik", "traefik")],
+        workloads: &[(WorkloadKind::Deployment, "traefik", "traefik")],
     },
 ];
 
-/// The names of the optional add-ons.
+/// The add-ons that the user can leave out.
 pub fn optional() -> impl Iterator<Item = &'static Addon> {
     ADDONS.iter().filter(|addon| addon.optional)
 }
 
+/// The Kubernetes kind of an add-on's workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum WorkloadKind {
+    /// Runs a fixed number of pods.
     Deployment,
     /// Runs on every Node.
     DaemonSet,

@@ -18,6 +18,7 @@ pub fn set_dilation(dilation: Dilation) {
     *DILATION.write().unwrap_or_else(PoisonError::into_inner) = dilation;
 }
 
+/// How much slower this clock runs than the host's. It is [`Dilation::NONE`] until [`set_dilation`] is called.
 pub fn dilation() -> Dilation {
     *DILATION.read().unwrap_or_else(PoisonError::into_inner)
 }
@@ -42,14 +43,17 @@ pub fn describe(duration: Duration) -> String {
 pub struct Instant(tokio::time::Instant);
 
 impl Instant {
+    /// Reads tokio's monotonic clock, which tests can pause.
     pub fn now() -> Instant {
         Instant(tokio::time::Instant::now())
     }
 
+    /// The cluster time that has passed since this moment.
     pub fn elapsed(&self) -> Duration {
         from_host(self.0.elapsed())
     }
 
+    /// The cluster time from `earlier` to this moment, or zero if `earlier` is later.
     pub fn saturating_duration_since(&self, earlier: Instant) -> Duration {
         from_host(self.0.saturating_duration_since(earlier.0))
     }
@@ -67,14 +71,17 @@ pub fn sleep(duration: Duration) -> Sleep {
     tokio::time::sleep(to_host(duration))
 }
 
+/// Like [`sleep`], but ends at a fixed moment.
 pub fn sleep_until(deadline: Instant) -> Sleep {
     tokio::time::sleep_until(deadline.0)
 }
 
+/// Cancels `future` and yields an error if it takes longer than `duration` in cluster time.
 pub fn timeout<F: IntoFuture>(duration: Duration, future: F) -> Timeout<F::IntoFuture> {
     tokio::time::timeout(to_host(duration), future)
 }
 
+/// Like [`timeout`], but with a deadline that several calls can share.
 pub fn timeout_at<F: IntoFuture>(deadline: Instant, future: F) -> Timeout<F::IntoFuture> {
     tokio::time::timeout_at(deadline.0, future)
 }
@@ -84,6 +91,7 @@ pub fn interval(period: Duration) -> Interval {
     interval_at(Instant::now(), period)
 }
 
+/// Ticks at `start`, and then after each `period`.
 pub fn interval_at(start: Instant, period: Duration) -> Interval {
     tokio::time::interval_at(start.0, to_host(period))
 }

@@ -13,21 +13,25 @@ pub struct Dilation(u8);
 impl Dilation {
     /// Cluster time is host time, as with KVM.
     pub const NONE: Dilation = Dilation(1);
+    /// The slowest clock that a cluster can have.
     pub const MAX: Dilation = Dilation(32);
 
+    /// Seconds of host time for each second of cluster time.
     pub const fn factor(self) -> u32 {
         self.0 as u32
     }
 
+    /// Whether the clocks of the VMs run at the speed of the host's.
     pub fn is_none(&self) -> bool {
         *self == Dilation::NONE
     }
 
+    /// The real time that passes on the host while `cluster_time` passes in a VM.
     pub fn to_host(self, cluster_time: Duration) -> Duration {
         cluster_time.saturating_mul(self.factor())
     }
 
-    pub fn to_cluster(self, host_time: Duration) -> Duration {
+    pub(crate) fn to_cluster(self, host_time: Duration) -> Duration {
         host_time / self.factor()
     }
 
@@ -59,6 +63,7 @@ impl Default for Dilation {
     }
 }
 
+/// The error for a factor of 0 or above [`Dilation::MAX`].
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("a time dilation of {0} is out of range; accepted: 1 to {max}", max = Dilation::MAX)]
 pub struct InvalidFactor(u64);

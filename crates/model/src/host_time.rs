@@ -6,10 +6,12 @@
 use std::time::{Duration, Instant};
 use tokio::time::{Interval, Timeout};
 
+/// Reads the host's monotonic clock.
 pub fn now() -> Instant {
     Instant::now()
 }
 
+/// Cancels `future` and yields an error if it takes longer than `duration` in real time.
 pub fn timeout<F: IntoFuture>(duration: Duration, future: F) -> Timeout<F::IntoFuture> {
     tokio::time::timeout(duration, future)
 }

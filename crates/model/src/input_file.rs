@@ -6,6 +6,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// Opens a regular file for reading. Follows symbolic links.
+///
+/// # Errors
+/// `IsADirectory` for a directory, `InvalidInput` for a pipe or device, or the system's error, such as `NotFound` or `PermissionDenied`.
 pub fn open(path: &Path) -> io::Result<File> {
     // Without `O_NONBLOCK`, opening a pipe blocks until it has a writer. It has no effect on regular files.
     let file = OpenOptions::new().read(true).custom_flags(nix::fcntl::OFlag::O_NONBLOCK.bits()).open(path)?;
@@ -16,7 +19,10 @@ pub fn open(path: &Path) -> io::Result<File> {
     if metadata.is_file() { Ok(file) } else { Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")) }
 }
 
-/// Reads a text file. A file longer than `limit` bytes is an error.
+/// Reads a whole text file.
+///
+/// # Errors
+/// `FileTooLarge` if the file is longer than `limit` bytes, `InvalidData` if the bytes read are not UTF-8, and the errors of [`open`].
 pub fn read_text(path: &Path, limit: u64) -> io::Result<String> {
     let mut text = String::new();
     if open(path)?.take(limit + 1).read_to_string(&mut text)? as u64 > limit {

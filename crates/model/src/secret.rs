@@ -10,6 +10,7 @@ use std::fmt;
 pub struct Secret(String);
 
 impl Secret {
+    /// Takes over a `String` without copying it. A `&str` is copied, and only the copy is overwritten later.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
@@ -21,6 +22,7 @@ impl Secret {
     pub fn len(&self) -> usize {
         self.0.len()
     }
+    /// Tests for empty content without exposing it.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

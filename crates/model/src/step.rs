@@ -7,15 +7,22 @@ use std::fmt;
 
 /// Defines an enum whose members each have a name in the journal.
 macro_rules! words {
-    ($(#[$about:meta])* $name:ident { $($member:ident = $word:literal),* $(,)? }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$remark:meta])* $member:ident = $word:literal),* $(,)? }) => {
         $(#[$about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $name { $($member),* }
+        pub enum $name {
+            $(
+                #[doc = concat!(" Written as `", $word, "` in the journal.")]
+                $(#[$remark])*
+                $member
+            ),*
+        }
 
         impl $name {
+            /// Every step of this kind. The order says nothing about when they run.
             pub const ALL: &[$name] = &[$($name::$member),*];
 
-            pub fn word(self) -> &'static str {
+            pub(crate) fn word(self) -> &'static str {
                 match self { $($name::$member => $word),* }
             }
         }
@@ -33,7 +40,7 @@ words! {
         Leaders = "leaders",
         Addons = "addons",
         Workloads = "workloads",
-        // For one node only if the journal record names a node.
+        /// For one node only if the journal record names a node.
         Pause = "pause",
         Resume = "resume",
         Clocks = "clocks",
@@ -55,7 +62,7 @@ words! {
 words! {
     /// Steps of one node.
     NodeStep {
-        // Until this is done, the VM and its disks may be incomplete, and have no data.
+        /// Until this is done, the VM and its disks may be incomplete, and have no data.
         Memory = "memory",
         Disks = "disks",
         Seed = "seed",
@@ -83,14 +90,14 @@ words! {
         Files = "files",
         Roll = "roll",
         Drain = "drain",
-        // Spans everything from the drain until the larger VM runs.
+        /// Spans everything from the drain until the larger VM runs.
         Resize = "resize",
         UpgradeEtcd = "upgrade etcd",
         UpgradeKubernetes = "upgrade kubernetes",
         Leave = "leave",
         Remove = "remove",
         Unregister = "unregister",
-        // Spans the whole addition, until the node is part of the cluster.
+        /// Spans the whole addition, until the node is part of the cluster.
         Add = "add",
     }
 }
@@ -107,20 +114,25 @@ words! {
 /// Identifies a step.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StepId {
+    /// Written as the step's name alone: `base image`.
     Cluster(ClusterStep),
+    /// Written with the node at the end: `start controller-0`.
     Node(NodeStep, NodeName),
+    /// Written with the name of the snapshot or lab at the end: `save before-upgrade`.
     Named(NamedStep, String),
     /// A step from another version of this program.
     Unknown(String),
 }
 
 impl NodeStep {
+    /// Identifies this step on one node.
     pub fn of(self, node: &NodeName) -> StepId {
         StepId::Node(self, node.clone())
     }
 }
 
 impl NamedStep {
+    /// Identifies this step for the snapshot or lab with this name.
     pub fn of(self, name: &str) -> StepId {
         StepId::Named(self, name.to_owned())
     }
@@ -156,6 +168,7 @@ impl fmt::Display for StepId {
 }
 
 impl StepId {
+    /// The inverse of `Display`. Any other text becomes [`StepId::Unknown`], so that journals of other versions stay readable.
     pub fn parse(text: &str) -> StepId {
         if let Some(step) = ClusterStep::ALL.iter().find(|step| step.word() == text) {
             return StepId::Cluster(*step);

@@ -4,24 +4,30 @@ use crate::event::{Event, Stage};
 use crate::spec::NodeName;
 use std::time::Duration;
 
-/// Duration of a step. `began` counts from the start of the command.
+/// When a step ran, and for how long.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Timing {
+    /// The stage that the step belongs to.
     pub stage: Stage,
+    /// `None`: the step concerns the whole cluster.
     pub node: Option<NodeName>,
+    /// The step's name, such as `start controller-0`.
     pub step: String,
+    /// Real time from the start of the command to the start of the step.
     pub began: Duration,
+    /// Real time until the step finished or failed.
     pub took: Duration,
 }
 
 /// Duration of a stage, from its first start to its last end. `began` counts from the start of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub struct Span {
-    pub stage: Stage,
-    pub began: Duration,
-    pub took: Duration,
+    pub(crate) stage: Stage,
+    pub(crate) began: Duration,
+    pub(crate) took: Duration,
 }
 
+/// The steps and stages of one command that have ended so far, with their durations in real time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Timings {
     steps: Vec<Timing>,

@@ -8,11 +8,14 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Product {
+    /// All Kubernetes components, which share one binary.
     Kubernetes,
+    /// etcd, whose version is chosen separately from that of Kubernetes.
     Etcd,
 }
 
 impl Product {
+    /// Both products, Kubernetes first.
     pub const ALL: [Product; 2] = [Product::Kubernetes, Product::Etcd];
 
     /// Name of its binary, of its container image, and of its directory in `images/`.
@@ -31,6 +34,7 @@ impl Product {
         }
     }
 
+    /// The name of its container image on the nodes, such as `localhost/ktcw/etcd:v3.6.16`.
     pub fn container_image(self, version: Version) -> String {
         format!("localhost/ktcw/{}:v{version}", self.program())
     }
@@ -50,6 +54,7 @@ impl fmt::Display for Product {
 pub struct Minor(pub u16, pub u16);
 
 impl Minor {
+    /// The following minor version of the same major version: 1.38 after 1.37.
     pub fn next(self) -> Minor {
         Minor(self.0, self.1.saturating_add(1))
     }
@@ -65,7 +70,9 @@ impl fmt::Display for Minor {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Version {
+    /// The first two numbers.
     pub minor: Minor,
+    /// The third number.
     pub patch: u16,
 }
 
@@ -99,11 +106,14 @@ impl From<Version> for String {
 /// A version as the user types it: `1.37`, `1.37.2` or `v1.37.2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VersionRequest {
+    /// The first two numbers.
     pub minor: Minor,
+    /// The third number. `None`: any release of the minor version matches.
     pub patch: Option<u16>,
 }
 
 impl VersionRequest {
+    /// Whether `version` has all the numbers that the user gave.
     pub fn matches(self, version: Version) -> bool {
         self.minor == version.minor && self.patch.is_none_or(|patch| patch == version.patch)
     }
@@ -124,11 +134,14 @@ impl FromStr for VersionRequest {
 /// One version of each product.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Releases {
+    /// The version of the control plane, the kubelet and kube-proxy.
     pub kubernetes: Version,
+    /// The version of the etcd server.
     pub etcd: Version,
 }
 
 impl Releases {
+    /// The version of one product, for code that treats both alike.
     pub fn get(self, product: Product) -> Version {
         match product {
             Product::Kubernetes => self.kubernetes,
@@ -136,6 +149,7 @@ impl Releases {
         }
     }
 
+    /// A copy in which only the version of `product` is replaced.
     pub fn with(self, product: Product, version: Version) -> Releases {
         match product {
             Product::Kubernetes => Releases { kubernetes: version, ..self },
@@ -153,12 +167,16 @@ impl fmt::Display for Releases {
 /// Why a running cluster cannot be upgraded to a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Skew {
+    /// The wanted minor version is older than the current one.
     Downgrade,
     /// The cluster needs this version first.
     Skips(Minor),
 }
 
 /// Servers of one cluster may differ by one minor version. Sources: Kubernetes' version skew policy, and etcd's upgrade guide.
+///
+/// # Errors
+/// [`Skew::Downgrade`] if `to` is older than `from`, and [`Skew::Skips`] if it is newer than the next minor version.
 pub fn check_skew(from: Minor, to: Minor) -> Result<(), Skew> {
     if to < from {
         Err(Skew::Downgrade)

@@ -9,6 +9,7 @@ use std::time::Duration;
 /// Result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness<T> {
+    /// The condition holds, and the wait returns this value.
     Ready(T),
     /// Not ready, with the current status.
     NotYet(String),
@@ -21,11 +22,15 @@ impl<T, E: Display> From<Result<T, E>> for Readiness<T> {
     }
 }
 
+/// A condition did not hold before its deadline.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("timed out after {} waiting for {what}; last status: {last}", cluster_time::describe(*.after))]
 pub struct TimedOut {
+    /// The condition. It completes the words "waiting for".
     pub what: String,
+    /// How long the wait took, in cluster time. It can be up to one interval less than the deadline.
     pub after: Duration,
+    /// The status from the last probe that finished, or `unknown`. A remark follows if a probe was cancelled.
     pub last: String,
 }
 
@@ -33,6 +38,9 @@ pub struct TimedOut {
 /// Both are cluster time. Cancels a probe that is still running at the deadline. Calls `status` whenever the status changes.
 ///
 /// `what` completes the words "waiting for" in the error, for example "worker-0 to be Ready".
+///
+/// # Errors
+/// [`TimedOut`] as soon as no further probe can start before the deadline. A probe's own error only becomes the status.
 pub async fn until<T, F, Fut>(
     what: impl Display,
     deadline: Duration,
@@ -67,6 +75,9 @@ where
 }
 
 /// Like [`until`], twice a second and without progress.
+///
+/// # Errors
+/// [`TimedOut`], with the last status or error, if no attempt succeeds within `deadline` in cluster time.
 pub async fn retry<T, Fut>(what: impl Display, deadline: Duration, attempt: impl FnMut() -> Fut) -> Result<T, TimedOut>
 where
     Fut: Future<Output: Into<Readiness<T>>>,

@@ -13,15 +13,16 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 /// A certificate that expires in fewer days than this causes a warning.
-pub const SOON_DAYS: i64 = 30;
+pub(crate) const SOON_DAYS: i64 = 30;
 
 /// A problem with one certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// Id of the `CertPlan`, or name of the CA.
     pub cert: String,
+    /// What is wrong. A certificate with several problems has one finding for each.
     #[serde(flatten)]
-    pub problem: Problem,
+    pub problem: CertificateProblem,
 }
 
 impl fmt::Display for Finding {
@@ -30,44 +31,92 @@ impl fmt::Display for Finding {
     }
 }
 
+/// A way in which a certificate differs from its plan, or does not work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
 #[serde(tag = "problem", rename_all = "kebab-case")]
-pub enum Problem {
+pub enum CertificateProblem {
+    /// A planned certificate or private key does not exist.
     #[error("missing")]
     Missing,
+    /// The text is not exactly one X.509 certificate in PEM.
     #[error("not a certificate: {reason}")]
-    Unreadable { reason: String },
+    Unreadable {
+        /// What the parser found, such as `no PEM block`.
+        reason: String,
+    },
+    /// A peer that trusts the planned CA would reject it. This includes a CA certificate that is unreadable or expired.
     #[error("not signed by {ca}: {reason}")]
-    Chain { ca: Ca, reason: String },
+    Chain {
+        /// The CA that should have signed it.
+        ca: Ca,
+        /// Why the verification failed.
+        reason: String,
+    },
+    /// The subject, from which Kubernetes takes the user and groups, differs from the plan. The order of its parts is ignored.
     #[error("subject is {seen}, expected {planned}")]
-    Subject { planned: String, seen: String },
+    Subject {
+        /// The expected attributes, sorted: `CN=system:node:worker-0, O=system:nodes`.
+        planned: String,
+        /// The certificate's attributes, in its own order.
+        seen: String,
+    },
+    /// The subject alternative names differ from the plan.
     #[error("wrong subject alternative names:{}{}", listed(" missing", .missing), listed(" unexpected", .unplanned))]
-    Names { missing: Vec<String>, unplanned: Vec<String> },
+    Names {
+        /// Planned DNS names and IP addresses that the certificate lacks.
+        missing: Vec<String>,
+        /// Names in the certificate that the plan does not have.
+        unplanned: Vec<String>,
+    },
+    /// The extended key usages differ from the plan.
     #[error("extended key usage is {seen}, expected {planned}")]
-    Usages { planned: String, seen: String },
+    Usages {
+        /// The expected usages, such as `client and server`.
+        planned: String,
+        /// The certificate's usages in the same form, or `no usage`.
+        seen: String,
+    },
+    /// A leaf certificate has the CA flag or the key usage `keyCertSign`.
     #[error("leaf certificate that can sign other certificates")]
     Authority,
+    /// A CA certificate lacks the CA flag or the key usage `keyCertSign`.
     #[error("CA certificate that cannot sign other certificates")]
     NotAuthority,
+    /// A leaf certificate lacks the key usage `digitalSignature`.
     #[error("key usage lacks digitalSignature, which TLS requires")]
     KeyUsage,
+    /// The public key is not on the curve P-256, which all planned certificates use.
     #[error("key is not ECDSA P-256")]
     KeyType,
+    /// The stored private key cannot be parsed, or belongs to another public key.
     #[error("does not match its private key")]
     KeyMismatch,
+    /// The validity starts after the time of the check.
     #[error("not valid before {from}")]
-    NotYetValid { from: Timestamp },
+    NotYetValid {
+        /// The certificate's `notBefore`.
+        from: Timestamp,
+    },
+    /// The validity ended before the time of the check.
     #[error("expired at {at}")]
-    Expired { at: Timestamp },
-    /// Only a warning.
+    Expired {
+        /// The certificate's `notAfter`.
+        at: Timestamp,
+    },
+    /// The validity ends in less than 30 days. This is only a warning.
     #[error("expires at {at}, in {days_left} days")]
-    ExpiresSoon { at: Timestamp, days_left: i64 },
+    ExpiresSoon {
+        /// The certificate's `notAfter`.
+        at: Timestamp,
+        /// Full days until then, 0 to 29.
+        days_left: i64,
+    },
 }
 
-impl Problem {
+impl CertificateProblem {
     /// Whether the certificate still works.
     pub fn is_warning(&self) -> bool {
-        matches!(self, Problem::ExpiresSoon { .. })
+        matches!(self, CertificateProblem::ExpiresSoon { .. })
     }
 }
 
@@ -77,16 +126,22 @@ fn listed(label: &str, names: &[String]) -> String {
 
 /// A row of `certs list`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Row {
+pub struct CertificateRow {
+    /// Id of the `CertPlan`, or name of the CA.
     pub id: String,
     /// The CA that signed it. CAs are self-signed.
     pub ca: Ca,
+    /// The node that it was issued for; `None` if it does not belong to a single node.
     pub node: Option<NodeName>,
     /// `O=system:nodes, CN=system:node:worker-0`
     pub subject: String,
+    /// Subject alternative names, such as DNS names and IP addresses, sorted as text.
     pub sans: Vec<String>,
+    /// Its extended key usages, without those that [`Usage`] cannot express.
     pub usages: Vec<Usage>,
+    /// Start of the validity. We set it ten minutes before the time of issue, because the clocks of nodes may be behind.
     pub not_before: Timestamp,
+    /// The last moment at which it is valid.
     pub not_after: Timestamp,
     /// Full days until it expires; negative if it has expired.
     pub days_left: i64,
@@ -110,9 +165,13 @@ pub fn carries_key(pem: &str, public_key: &[u8]) -> bool {
 }
 
 /// Parses a certificate for `certs list`.
-pub fn row(id: &str, ca: Ca, node: Option<NodeName>, pem: &str, now: Timestamp) -> Result<Row, Finding> {
-    let cert = parse(pem).map_err(|reason| Finding { cert: id.to_owned(), problem: Problem::Unreadable { reason } })?;
-    Ok(Row {
+///
+/// # Errors
+/// A finding with [`CertificateProblem::Unreadable`] if `pem` is not exactly one certificate. Dates and signature are not checked.
+pub fn row(id: &str, ca: Ca, node: Option<NodeName>, pem: &str, now: Timestamp) -> Result<CertificateRow, Finding> {
+    let cert =
+        parse(pem).map_err(|reason| Finding { cert: id.to_owned(), problem: CertificateProblem::Unreadable { reason } })?;
+    Ok(CertificateRow {
         id: id.to_owned(),
         ca,
         node,
@@ -131,14 +190,14 @@ pub(super) fn not_after(pem: &str) -> Option<Timestamp> {
     parse(pem).ok().map(|cert| cert.not_after)
 }
 
-fn problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<Problem> {
+fn problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<CertificateProblem> {
     let cert = match parse(pem) {
         Ok(cert) => cert,
-        Err(reason) => return vec![Problem::Unreadable { reason }],
+        Err(reason) => return vec![CertificateProblem::Unreadable { reason }],
     };
     let mut problems = Vec::new();
     if let Err(reason) = verify_chain(&cert, ca_pem, plan, now) {
-        problems.push(Problem::Chain { ca: plan.ca, reason });
+        problems.push(CertificateProblem::Chain { ca: plan.ca, reason });
     }
     let mut planned: Vec<String> = plan.organizations.iter().map(|o| format!("O={o}")).collect();
     planned.push(format!("CN={}", plan.common_name));
@@ -148,56 +207,56 @@ fn problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<Pro
     };
     let planned = names(&plan.dns_names, &plan.ips);
     if planned != cert.names {
-        problems.push(Problem::Names {
+        problems.push(CertificateProblem::Names {
             missing: planned.difference(&cert.names).cloned().collect(),
             unplanned: cert.names.difference(&planned).cloned().collect(),
         });
     }
     let usages: BTreeSet<String> = plan.usages.iter().map(|usage| usage_name(*usage).to_owned()).collect();
     if usages != cert.usages {
-        problems.push(Problem::Usages { planned: joined(&usages), seen: joined(&cert.usages) });
+        problems.push(CertificateProblem::Usages { planned: joined(&usages), seen: joined(&cert.usages) });
     }
     if cert.authority || cert.signs_certificates {
-        problems.push(Problem::Authority);
+        problems.push(CertificateProblem::Authority);
     }
     if !cert.signs {
-        problems.push(Problem::KeyUsage);
+        problems.push(CertificateProblem::KeyUsage);
     }
     problems.extend(check_key_and_dates(&cert, now));
     problems
 }
 
-fn ca_problems(pem: &str, ca: Ca, now: Timestamp) -> Vec<Problem> {
+fn ca_problems(pem: &str, ca: Ca, now: Timestamp) -> Vec<CertificateProblem> {
     let cert = match parse(pem) {
         Ok(cert) => cert,
-        Err(reason) => return vec![Problem::Unreadable { reason }],
+        Err(reason) => return vec![CertificateProblem::Unreadable { reason }],
     };
     let mut problems = Vec::new();
     problems.extend(check_subject(&cert, vec![format!("CN={ca}")]));
     if !cert.authority || !cert.signs_certificates {
-        problems.push(Problem::NotAuthority);
+        problems.push(CertificateProblem::NotAuthority);
     }
     problems.extend(check_key_and_dates(&cert, now));
     problems
 }
 
-fn check_subject(cert: &Parsed, mut planned: Vec<String>) -> Option<Problem> {
+fn check_subject(cert: &Parsed, mut planned: Vec<String>) -> Option<CertificateProblem> {
     let mut found = cert.subject.clone();
     found.sort();
     planned.sort();
-    (found != planned).then(|| Problem::Subject { planned: planned.join(", "), seen: cert.subject.join(", ") })
+    (found != planned).then(|| CertificateProblem::Subject { planned: planned.join(", "), seen: cert.subject.join(", ") })
 }
 
-fn check_key_and_dates(cert: &Parsed, now: Timestamp) -> impl Iterator<Item = Problem> {
+fn check_key_and_dates(cert: &Parsed, now: Timestamp) -> impl Iterator<Item = CertificateProblem> {
     let days_left = days(now, cert.not_after);
     let time = if now < cert.not_before {
-        Some(Problem::NotYetValid { from: cert.not_before })
+        Some(CertificateProblem::NotYetValid { from: cert.not_before })
     } else if now > cert.not_after {
-        Some(Problem::Expired { at: cert.not_after })
+        Some(CertificateProblem::Expired { at: cert.not_after })
     } else {
-        (days_left < SOON_DAYS).then_some(Problem::ExpiresSoon { at: cert.not_after, days_left })
+        (days_left < SOON_DAYS).then_some(CertificateProblem::ExpiresSoon { at: cert.not_after, days_left })
     };
-    (!cert.p256).then_some(Problem::KeyType).into_iter().chain(time)
+    (!cert.p256).then_some(CertificateProblem::KeyType).into_iter().chain(time)
 }
 
 /// Verifies the signature as a TLS peer does, for each planned usage. Uses a time at which the leaf is valid, because its dates

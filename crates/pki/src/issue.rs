@@ -2,7 +2,7 @@
 //! Uses `x509-cert`, because `rcgen` supports only one organization in a subject.
 
 use super::make::{self, BACK_DATED, KeyCert, Lifetimes};
-use super::request::{CLIENT_AUTH, Content, Refusal, Signer, extensions, validate_request};
+use super::request::{CLIENT_AUTH, Content, Signer, SigningRefusal, extensions, validate_request};
 use super::{Keyring, PkiError, check};
 use jiff::Timestamp;
 use ktcw_model::plan::Ca;
@@ -30,7 +30,8 @@ use x509_cert::{Certificate, SubjectPublicKeyInfo, TbsCertificate};
 
 /// The fields of a CertificateSigningRequest that a signer uses.
 #[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
+pub struct SigningRequest<'a> {
+    /// `spec.signerName`, which selects the rules that the request must meet.
     pub signer: Signer,
     /// `spec.request`: PKCS#10, PEM.
     pub pem: &'a str,
@@ -40,9 +41,9 @@ pub struct Request<'a> {
     pub lifetime: Option<Duration>,
 }
 
-impl Request<'_> {
+impl SigningRequest<'_> {
     /// Why the request cannot be issued. `None`: it can.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<SigningRefusal> {
         validate_request(self.signer, self.pem, self.usages).err()
     }
 }
@@ -54,14 +55,16 @@ pub struct Issued {
     pub cert: String,
     /// In the format of RFC 4514, for example `CN=jane,O=dev`. Chosen by the requester, so do not trust it.
     pub subject: String,
+    /// When it expires, in full seconds. This is never later than the expiry of the CA.
     pub not_after: Timestamp,
 }
 
+/// Why a signing request got no certificate, and whether a retry makes sense.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     /// The request breaks a rule of its signer and can never be issued.
     #[error("{0}")]
-    Refused(Refusal),
+    Refused(SigningRefusal),
     /// Issuing failed. A retry may succeed.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -75,7 +78,10 @@ pub struct User {
 }
 
 impl User {
-    /// The error explains which name is invalid.
+    /// Checks that the name and the groups can go into a client certificate.
+    ///
+    /// # Errors
+    /// A message about the first name that is blank, is longer than 64 bytes, has control characters or starts with `system:`.
     pub fn new(name: &str, groups: &[String]) -> Result<User, String> {
         check_name("user", name)?;
         groups.iter().try_for_each(|group| check_name("group", group))?;
@@ -115,13 +121,21 @@ fn check_name(kind: &str, name: &str) -> Result<(), String> {
 
 impl Keyring {
     /// Issues the certificate for an approved request.
-    pub fn issue_requested(&self, request: &Request<'_>, now: Timestamp) -> Result<Issued, RequestError> {
+    ///
+    /// # Errors
+    /// [`RequestError::Refused`] if the request is malformed or breaks a rule of its signer. [`RequestError::Pki`] if the CA cannot
+    /// sign, as in [`Keyring::issue_user`].
+    pub fn issue_requested(&self, request: &SigningRequest<'_>, now: Timestamp) -> Result<Issued, RequestError> {
         let content = validate_request(request.signer, request.pem, request.usages).map_err(RequestError::Refused)?;
         Ok(self.sign(&content, now, clamp_lifetime(request.lifetime))?)
     }
 
     /// Issues a client certificate with a new key for a user, and returns when it expires: after `lifetime`, or with the CA if
     /// that is earlier.
+    ///
+    /// # Errors
+    /// [`PkiError::Unusable`] if the CA's certificate is missing, [`PkiError::File`] if its key cannot be read, and [`PkiError::Make`]
+    /// if the CA has expired or cannot be parsed, or `lifetime` is out of range.
     pub fn issue_user(&self, user: &User, now: Timestamp, lifetime: Duration) -> Result<(KeyCert, Timestamp), PkiError> {
         let key = make::key()?;
         let public_key = make::public_key_der(&key).map_err(failed)?;

@@ -3,7 +3,7 @@
 
 mod paths;
 
-use super::check::{self, Finding, Problem, Row};
+use super::check::{self, CertificateProblem, CertificateRow, Finding};
 use super::kubeconfig::{self, Credentials, KubeconfigError, Names};
 use super::make::{self, Authority, KeyCert, Lifetimes};
 use super::{Mismatch, PkiError, encryption};
@@ -22,7 +22,7 @@ pub struct Ensured {
     /// Descriptions of the created keys and files.
     pub made: Vec<String>,
     /// Number of existing keys and files.
-    pub kept: usize,
+    pub(crate) kept: usize,
 }
 
 /// The loaded keys and certificates of a cluster.
@@ -38,10 +38,15 @@ impl Keyring {
         Paths(dir).ca_cert(ca)
     }
 
-    /// Loads the planned keys and certificates from `dir` and creates those that are missing.
+    /// Loads the planned keys and certificates from `dir` and creates those that are missing. Writes each key before its certificate,
+    /// so that the next run can complete an interrupted one.
     ///
-    /// If existing files do not match the plan, returns all mismatches and changes nothing. Writes each key before its
-    /// certificate, so that the next run can complete an interrupted one.
+    /// # Errors
+    /// Before any file is written: those of [`Keyring::load`], [`PkiError::Lost`] if an existing certificate lacks its key or that of
+    /// its CA, and [`PkiError::Mismatch`] with all differences from the plan.
+    ///
+    /// Later: [`PkiError::File`] if a write fails, [`PkiError::Unusable`] if a key or the host's kubeconfig cannot be parsed, and
+    /// [`PkiError::Plan`] or [`PkiError::Make`] if an item cannot be created. The files written until then stay.
     pub fn ensure(
         dir: &Path,
         certs: &[CertPlan],
@@ -80,6 +85,11 @@ impl Keyring {
     }
 
     /// Loads the planned keys and certificates that exist. `check` reports the missing ones.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if `dir` is missing, or if it or a file is unreadable or has an unsafe owner or mode. [`PkiError::Unusable`]
+    /// if the service-account key or the encryption configuration is invalid. [`PkiError::Plan`] if an id is not allowed as a file
+    /// name.
     pub fn load(dir: &Path, certs: &[CertPlan], kubeconfigs: &[KubeconfigPlan]) -> Result<Keyring, PkiError> {
         files::check_dir(dir)?;
         let paths = Paths(dir);
@@ -109,6 +119,10 @@ impl Keyring {
     }
 
     /// The stored files of the user's settings, by the SHA-256 of their content.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if the files cannot be listed, or one is unreadable or not private to this user. A missing directory gives an
+    /// empty map.
     pub fn user_files(dir: &Path) -> Result<BTreeMap<String, Secret>, PkiError> {
         let files = Paths(dir).user_files();
         let failed = |source| FileError::Io { action: "list", path: files.clone(), source };
@@ -126,6 +140,9 @@ impl Keyring {
 
     /// Deletes the stored files that `keep` does not list, because they may contain old passwords. The caller must hold the cluster's
     /// lock.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if a stored file cannot be read, in which case none is deleted, or at the first one that cannot be deleted.
     pub fn prune_user_files(dir: &Path, keep: &[&str]) -> Result<(), PkiError> {
         for sha256 in Keyring::user_files(dir)?.keys().filter(|sha256| !keep.contains(&sha256.as_str())) {
             let path = Paths(dir).user_file(sha256);
@@ -134,7 +151,11 @@ impl Keyring {
         Ok(())
     }
 
-    /// Stores files of the user's settings. The caller must hold the cluster's lock.
+    /// Stores files of the user's settings, by the SHA-256 of their content. The caller must hold the cluster's lock.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if a directory is not private to this user or a write fails. The files written until then are complete and
+    /// stay.
     pub fn store_user_files(dir: &Path, contents: &BTreeMap<String, Secret>) -> Result<(), PkiError> {
         if contents.is_empty() {
             return Ok(());
@@ -152,6 +173,7 @@ impl Keyring {
         self.items.get(item)
     }
 
+    /// The certificate of a CA, without its key. `None` if it did not exist when the keyring was loaded.
     pub fn ca_pem(&self, ca: Ca) -> Option<&str> {
         self.item(&PkiItem::CaCert { ca }).map(Secret::expose)
     }
@@ -189,7 +211,7 @@ impl Keyring {
 
     /// Checks all planned certificates and keys on the host. Returns all problems, including warnings.
     pub fn check(&self, certs: &[CertPlan], now: Timestamp) -> Vec<Finding> {
-        let missing = |cert: &str| Finding { cert: cert.to_owned(), problem: Problem::Missing };
+        let missing = |cert: &str| Finding { cert: cert.to_owned(), problem: CertificateProblem::Missing };
         let mut findings = Vec::new();
         for ca in Ca::ALL {
             match self.ca_pem(ca) {
@@ -215,14 +237,14 @@ impl Keyring {
         if let Some(key) = self.item(&PkiItem::Key { id: plan.id.clone() }) {
             let matches = make::public_key_der(key).is_ok_and(|public| check::carries_key(pem, &public));
             if !matches {
-                findings.push(Finding { cert: plan.id.clone(), problem: Problem::KeyMismatch });
+                findings.push(Finding { cert: plan.id.clone(), problem: CertificateProblem::KeyMismatch });
             }
         }
         findings
     }
 
     /// A row for each certificate that exists and can be parsed. `check` reports the others.
-    pub fn list(&self, certs: &[CertPlan], now: Timestamp) -> Vec<Row> {
+    pub fn list(&self, certs: &[CertPlan], now: Timestamp) -> Vec<CertificateRow> {
         let authorities = Ca::ALL.into_iter().filter_map(|ca| check::row(ca.common_name(), ca, None, self.ca_pem(ca)?, now).ok());
         let leaves = certs.iter().filter_map(|plan| {
             let pem = self.item(&PkiItem::Cert { id: plan.id.clone() })?;
@@ -232,6 +254,11 @@ impl Keyring {
     }
 
     /// Issues the planned certificate with a new key and stores neither. For drills with short-lived certificates.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if the CA's key cannot be read, [`PkiError::Unusable`] if its certificate is missing or either is invalid,
+    /// [`PkiError::Plan`] for several organizations or a DNS name that is not ASCII, and [`PkiError::Make`] if `lifetime` is out of
+    /// range or signing fails.
     pub fn issue(&self, plan: &CertPlan, now: Timestamp, lifetime: Duration) -> Result<KeyCert, PkiError> {
         let key = make::key()?;
         let cert = self.authority(plan.ca)?.sign(plan, &key, now, lifetime)?;
@@ -243,6 +270,11 @@ impl Keyring {
     ///
     /// The caller must hold the cluster's lock and copy the certificates to the nodes. The next `ensure` updates the host's
     /// kubeconfig.
+    ///
+    /// # Errors
+    /// Before any file is replaced: those of [`Keyring::issue`], [`PkiError::Unusable`] if a key is missing, and [`PkiError::Mismatch`]
+    /// if a new certificate would not work, for example because its CA has expired. After a failed write ([`PkiError::File`]), some
+    /// certificates may be new and others old.
     pub fn renew(&mut self, certs: &[CertPlan], now: Timestamp, lifetime: Duration) -> Result<(), PkiError> {
         let mut made = Vec::new();
         for ca in Ca::ALL {
@@ -275,7 +307,7 @@ impl Keyring {
     pub fn with_other_names(&self, certs: &[CertPlan], now: Timestamp) -> Vec<CertPlan> {
         let findings = self.check(certs, now);
         let differs = |cert: &&CertPlan| {
-            findings.iter().any(|finding| finding.cert == cert.id && matches!(finding.problem, Problem::Names { .. }))
+            findings.iter().any(|finding| finding.cert == cert.id && matches!(finding.problem, CertificateProblem::Names { .. }))
         };
         certs.iter().filter(differs).cloned().collect()
     }
@@ -317,7 +349,7 @@ impl Keyring {
             let mut findings = check::check_ca(pem, ca, now);
             let key = make::public_key_der(&files::read_secret(&paths.ca_key(ca))?);
             if !key.is_ok_and(|key| check::carries_key(pem, &key)) {
-                findings.push(Finding { cert: ca.common_name().to_owned(), problem: Problem::KeyMismatch });
+                findings.push(Finding { cert: ca.common_name().to_owned(), problem: CertificateProblem::KeyMismatch });
             }
             mismatches.extend(findings.into_iter().map(|finding| Mismatch { path: paths.ca_cert(ca), finding }));
             for plan in certs.iter().filter(|plan| plan.ca == ca) {

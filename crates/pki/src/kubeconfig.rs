@@ -14,15 +14,19 @@ use serde_json::json;
 pub struct Credentials<'a> {
     /// Certificate of the CA that signed the API server's certificate.
     pub ca: &'a str,
+    /// The client certificate, whose subject names the user and the groups.
     pub cert: &'a str,
+    /// The private key of `cert`.
     pub key: &'a Secret,
 }
 
 /// Why a file was not changed. Never quotes the file, because it may contain secrets of other clusters.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KubeconfigError {
+    /// The new kubeconfig cannot be serialized as YAML. Holds the serializer's error.
     #[error("{0}")]
     Unreadable(String),
+    /// The text cannot be parsed as a kubeconfig, or has another `apiVersion` or `kind`. Names the line or the field, if known.
     #[error("not a kubeconfig: {0}")]
     Shape(String),
 }
@@ -36,7 +40,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub fn planned(plan: &KubeconfigPlan) -> Names {
+    pub(crate) fn planned(plan: &KubeconfigPlan) -> Names {
         Names { cluster: plan.cluster.clone(), user: plan.user.clone(), context: plan.cluster.clone() }
     }
     /// Names in a file that also has other clusters.
@@ -47,11 +51,18 @@ impl Names {
 }
 
 /// Renders a kubeconfig with this cluster only, as the current context.
+///
+/// # Errors
+/// [`KubeconfigError::Unreadable`] if the YAML serializer fails. The credentials are not validated.
 pub fn render(plan: &KubeconfigPlan, credentials: Credentials<'_>) -> Result<Secret, KubeconfigError> {
     put("", &Names::planned(plan), &plan.server, credentials, true)
 }
 
 /// Adds the cluster, its user and its context to the kubeconfig `existing`, all named `ktcw-<cluster>`, or replaces them.
+///
+/// # Errors
+/// [`KubeconfigError::Shape`] if `existing` is neither empty nor a kubeconfig, [`KubeconfigError::Unreadable`] if the result cannot be
+/// serialized.
 pub fn merge(
     existing: &str,
     plan: &KubeconfigPlan,
@@ -63,6 +74,9 @@ pub fn merge(
 
 /// Removes `ktcw-<cluster>` if the file contains this CA certificate; otherwise the entries belong to another cluster of the same
 /// name. `None`: there was nothing to remove.
+///
+/// # Errors
+/// The same as for [`merge`].
 pub fn remove(existing: &str, cluster: &ClusterName, ca: &str) -> Result<Option<Secret>, KubeconfigError> {
     let names = Names::merged(cluster.as_str());
     let mut config = parse(existing)?;

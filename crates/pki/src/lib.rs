@@ -10,18 +10,20 @@ pub mod kubeconfig;
 mod make;
 mod request;
 
-pub use issue::{Issued, Request, RequestError, User};
+pub use issue::{Issued, RequestError, SigningRequest, User};
 pub use keyring::{Ensured, Keyring};
 pub use make::{KeyCert, Lifetimes};
-pub use request::{Refusal, Signer};
+pub use request::{Signer, SigningRefusal};
 
-use check::{Finding, Problem};
+use check::{CertificateProblem, Finding};
 use ktcw_model::plan::Ca;
 use ktcw_state::files::FileError;
 use std::path::PathBuf;
 
+/// Why keys or certificates cannot be loaded or created. [`PkiError::hint`] suggests a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
+    /// A file operation failed, or a file cannot be trusted.
     #[error(transparent)]
     File(#[from] FileError),
     /// Existing files do not match the plan. No file was changed.
@@ -29,27 +31,51 @@ pub enum PkiError {
     Mismatch(Vec<Mismatch>),
     /// A file that cannot be recreated is missing.
     #[error("{} is missing, but {} depends on it", .path.display(), .needed_by.display())]
-    Lost { path: PathBuf, needed_by: PathBuf },
+    Lost {
+        /// The missing private key.
+        path: PathBuf,
+        /// An existing certificate that is for this key or was signed with it.
+        needed_by: PathBuf,
+    },
+    /// A file has invalid content, or is missing when it is needed for signing.
     #[error("{}: {what}", .path.display())]
-    Unusable { path: PathBuf, what: String },
+    Unusable {
+        /// The key, certificate or configuration file.
+        path: PathBuf,
+        /// What is wrong with it, such as `not a certificate`.
+        what: String,
+    },
+    /// Generating, signing or encoding failed.
     #[error("failed to create {what}: {reason}")]
-    Make { what: String, reason: String },
+    Make {
+        /// What was to be created, such as `a key`.
+        what: String,
+        /// The cause, usually the error of a library.
+        reason: String,
+    },
+    /// The plan asks for something that cannot be issued or stored.
     #[error("invalid plan for {id}: {why}")]
-    Plan { id: String, why: String },
+    Plan {
+        /// Id of the planned certificate or kubeconfig, or the certificate's common name.
+        id: String,
+        /// The rule that the plan breaks.
+        why: String,
+    },
 }
 
 /// A certificate file that does not match the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
+    /// The certificate's PEM file on the host.
     pub path: PathBuf,
-    pub finding: Finding,
+    pub(crate) finding: Finding,
 }
 
 impl Mismatch {
     /// Whether it is a leaf certificate whose only problem is that it has expired.
     fn is_expired_leaf(&self) -> bool {
         let authority = Ca::ALL.iter().any(|ca| ca.common_name() == self.finding.cert);
-        matches!(self.finding.problem, Problem::Expired { .. }) && !authority
+        matches!(self.finding.problem, CertificateProblem::Expired { .. }) && !authority
     }
 }
 

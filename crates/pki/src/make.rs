@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 /// How long new certificates are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetimes {
-    pub ca: Duration,
+    pub(crate) ca: Duration,
     /// Limited by the remaining lifetime of the CA.
     pub leaf: Duration,
 }
@@ -32,7 +32,9 @@ impl Default for Lifetimes {
 /// A certificate and its private key, PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyCert {
+    /// One X.509 certificate, without a chain.
     pub cert: String,
+    /// An unencrypted ECDSA P-256 key in PKCS#8 format.
     pub key: Secret,
 }
 
@@ -77,7 +79,7 @@ pub(super) struct Authority {
 
 impl Authority {
     /// Creates the self-signed certificate of `ca` for an existing key.
-    pub fn certificate(ca: Ca, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
+    pub(crate) fn certificate(ca: Ca, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
         let pair = load_key(key).map_err(|reason| PkiError::Make { what: format!("{ca}'s certificate"), reason })?;
         let mut params = params(ca.common_name(), &[], now, end(ca.common_name(), now, lifetime)?)?;
         // It may sign only leaf certificates.
@@ -87,13 +89,13 @@ impl Authority {
     }
 
     /// Loads a CA from PEM. The caller must ensure that the key belongs to the certificate and that `not_after` is its expiry.
-    pub fn load(ca: Ca, cert: &str, key: &Secret, not_after: Timestamp) -> Result<Authority, String> {
+    pub(crate) fn load(ca: Ca, cert: &str, key: &Secret, not_after: Timestamp) -> Result<Authority, String> {
         let issuer = Issuer::from_ca_cert_pem(cert, load_key(key)?).map_err(|error| error.to_string())?;
         Ok(Authority { ca, not_after, issuer })
     }
 
     /// Signs the planned certificate for an existing key.
-    pub fn sign(&self, plan: &CertPlan, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
+    pub(crate) fn sign(&self, plan: &CertPlan, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
         let invalid = |why: &str| PkiError::Plan { id: plan.id.clone(), why: why.to_owned() };
         if plan.ca != self.ca {
             return Err(invalid("it belongs to another CA"));

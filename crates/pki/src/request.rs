@@ -44,7 +44,8 @@ impl Signer {
 
 /// The rule that a request breaks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum SigningRefusal {
+    /// `spec.request` contains no valid PEM block.
     #[error("the request is not PEM")]
     NotPem,
     /// Holds the block's label.
@@ -53,32 +54,49 @@ pub enum Refusal {
     /// Holds the parser's error, if it has a useful one.
     #[error("the request is not PKCS#10{}", .0.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
     NotPkcs10(Option<String>),
+    /// The request's signature uses an algorithm that cannot be verified here.
     #[error("unsupported key type; supported: RSA with at least 2048 bits, ECDSA P-256 and P-384, Ed25519")]
     UnsupportedKey,
+    /// The signature does not prove that the requester has the private key.
     #[error("the request is not signed with its own key")]
     WrongSignature,
+    /// A common name or an organization is not an X.520 `DirectoryString`.
     #[error("the subject contains a name that is not text")]
     SubjectNotText,
+    /// The extensions or their alternative names are not valid DER. Holds the parser's error.
     #[error("the requested extensions cannot be read: {0}")]
     UnreadableExtensions(String),
+    /// Holds a value of `spec.usages` that Kubernetes does not define.
     #[error("unknown usage {0:?}")]
     UnknownUsage(String),
+    /// [`Signer::ApiserverClient`] refuses the group `system:masters`, because its rights cannot be revoked.
     #[error("a client certificate must not be for the group system:masters")]
     MastersGroup,
+    /// [`Signer::ApiserverClient`] allows only `digital signature`, `key encipherment` and `client auth`. Holds the offending usage.
     #[error("a client certificate must not have the usage {0:?}")]
     ForbiddenUsage(String),
+    /// [`Signer::ApiserverClient`] requires the usage `client auth`.
     #[error("a client certificate needs the usage {:?}", CLIENT_AUTH)]
     NoClientAuth,
+    /// Both signers for kubelets require `system:nodes` as the only organization.
     #[error("a kubelet's certificate must be for the organization system:nodes and no other")]
     KubeletOrganization,
+    /// Both signers for kubelets require exactly one common name, which starts with `system:node:`.
     #[error("the common name of a kubelet's certificate must start with system:node:")]
     KubeletName,
+    /// Both signers for kubelets require `digital signature` and their purpose, and allow only `key encipherment` in addition.
     #[error("the usages must be {:?} and {purpose:?}, with or without {:?}", SIGNATURE, ENCIPHERMENT)]
-    KubeletUsages { purpose: &'static str },
+    KubeletUsages {
+        /// `client auth` or `server auth`, depending on the signer.
+        purpose: &'static str,
+    },
+    /// [`Signer::KubeletClient`] allows no subject alternative names.
     #[error("a kubelet's client certificate must have no subject alternative names")]
     ClientWithNames,
+    /// [`Signer::KubeletServing`] requires a name by which clients can verify the server.
     #[error("a kubelet's serving certificate needs a DNS name or an IP address")]
     ServerWithoutNames,
+    /// [`Signer::KubeletServing`] allows no email addresses or URIs as alternative names.
     #[error("a kubelet's serving certificate must have only DNS names and IP addresses")]
     ServerWithOtherNames,
 }
@@ -97,9 +115,9 @@ pub(super) struct Content {
 
 /// Validates a request (PKCS#10, PEM) and its `spec.usages` and returns the content of the certificate. The error names the
 /// broken rule. Also verifies the request's signature, which proves that the requester has the private key.
-pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> Result<Content, Refusal> {
+pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> Result<Content, SigningRefusal> {
     let der = decode(pem)?;
-    let request = CertReq::from_der(&der).map_err(|error| Refusal::NotPkcs10(Some(error.to_string())))?;
+    let request = CertReq::from_der(&der).map_err(|error| SigningRefusal::NotPkcs10(Some(error.to_string())))?;
     let subject = Subject::read(&request.info.subject)?;
     let alternative_names = alternative_names(&request)?;
     verify_signature(&der)?;
@@ -109,7 +127,7 @@ pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> 
         Signer::KubeletClient => {
             check_kubelet(&subject, &usages, CLIENT_AUTH)?;
             if !alternative_names.is_empty() {
-                return Err(Refusal::ClientWithNames);
+                return Err(SigningRefusal::ClientWithNames);
             }
         }
         Signer::KubeletServing => {
@@ -159,7 +177,7 @@ const PURPOSES: [(&str, ObjectIdentifier); 13] = [
 ];
 
 /// Splits usages into the key usage and extended key usage extensions.
-pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>, Vec<ObjectIdentifier>), Refusal> {
+pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>, Vec<ObjectIdentifier>), SigningRefusal> {
     let mut key_usages = FlagSet::default();
     let mut purposes = BTreeSet::new();
     for usage in usages {
@@ -168,26 +186,26 @@ pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>,
         } else if let Some((_, purpose)) = PURPOSES.iter().find(|(name, _)| name == usage) {
             purposes.insert(*purpose);
         } else {
-            return Err(Refusal::UnknownUsage((*usage).to_owned()));
+            return Err(SigningRefusal::UnknownUsage((*usage).to_owned()));
         }
     }
     Ok((key_usages, purposes.into_iter().collect()))
 }
 
-fn decode(pem: &str) -> Result<Vec<u8>, Refusal> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| Refusal::NotPem)?;
+fn decode(pem: &str) -> Result<Vec<u8>, SigningRefusal> {
+    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| SigningRefusal::NotPem)?;
     if block.label != "CERTIFICATE REQUEST" {
-        return Err(Refusal::OtherPemBlock(block.label));
+        return Err(SigningRefusal::OtherPemBlock(block.label));
     }
     Ok(block.contents)
 }
 
 /// Checks that the request is signed with the private key that belongs to its public key.
-fn verify_signature(der: &[u8]) -> Result<(), Refusal> {
-    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| Refusal::NotPkcs10(None))?;
+fn verify_signature(der: &[u8]) -> Result<(), SigningRefusal> {
+    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| SigningRefusal::NotPkcs10(None))?;
     request.verify_signature().map_err(|error| match error {
-        X509Error::SignatureUnsupportedAlgorithm => Refusal::UnsupportedKey,
-        _ => Refusal::WrongSignature,
+        X509Error::SignatureUnsupportedAlgorithm => SigningRefusal::UnsupportedKey,
+        _ => SigningRefusal::WrongSignature,
     })
 }
 
@@ -198,19 +216,19 @@ struct Subject {
 }
 
 impl Subject {
-    fn read(name: &Name) -> Result<Subject, Refusal> {
-        let texts = |oid: ObjectIdentifier| -> Result<Vec<String>, Refusal> {
+    fn read(name: &Name) -> Result<Subject, SigningRefusal> {
+        let texts = |oid: ObjectIdentifier| -> Result<Vec<String>, SigningRefusal> {
             let values = name.iter().filter(|attribute| attribute.oid == oid);
             let texts = values.map(|attribute| DirectoryString::try_from(&attribute.value).map(String::from));
-            texts.collect::<Result<_, _>>().map_err(|_| Refusal::SubjectNotText)
+            texts.collect::<Result<_, _>>().map_err(|_| SigningRefusal::SubjectNotText)
         };
         Ok(Subject { common_names: texts(COMMON_NAME)?, organizations: texts(ORGANIZATION_NAME)? })
     }
 }
 
 /// The requested DNS names, IP addresses, email addresses and URIs. Like Kubernetes, ignores other kinds of names.
-fn alternative_names(request: &CertReq) -> Result<GeneralNames, Refusal> {
-    let unreadable = |error: x509_cert::der::Error| Refusal::UnreadableExtensions(error.to_string());
+fn alternative_names(request: &CertReq) -> Result<GeneralNames, SigningRefusal> {
+    let unreadable = |error: x509_cert::der::Error| SigningRefusal::UnreadableExtensions(error.to_string());
     let mut names = GeneralNames::new();
     for attribute in request.info.attributes.iter().filter(|attribute| attribute.oid == ExtensionReq::OID) {
         for value in attribute.values.iter() {
@@ -227,43 +245,43 @@ fn alternative_names(request: &CertReq) -> Result<GeneralNames, Refusal> {
     Ok(names)
 }
 
-fn check_client(subject: &Subject, usages: &BTreeSet<&str>) -> Result<(), Refusal> {
+fn check_client(subject: &Subject, usages: &BTreeSet<&str>) -> Result<(), SigningRefusal> {
     // Kubernetes rejects this group with the admission plugin CertificateSubjectRestriction, because its rights cannot be
     // revoked.
     if subject.organizations.iter().any(|group| group == "system:masters") {
-        return Err(Refusal::MastersGroup);
+        return Err(SigningRefusal::MastersGroup);
     }
     if let Some(usage) = usages.iter().find(|usage| ![SIGNATURE, ENCIPHERMENT, CLIENT_AUTH].contains(usage)) {
-        return Err(Refusal::ForbiddenUsage((*usage).to_owned()));
+        return Err(SigningRefusal::ForbiddenUsage((*usage).to_owned()));
     }
     if !usages.contains(CLIENT_AUTH) {
-        return Err(Refusal::NoClientAuth);
+        return Err(SigningRefusal::NoClientAuth);
     }
     Ok(())
 }
 
 /// The rules that both signers for kubelets share. `purpose` is the only allowed extended key usage.
-fn check_kubelet(subject: &Subject, usages: &BTreeSet<&str>, purpose: &'static str) -> Result<(), Refusal> {
+fn check_kubelet(subject: &Subject, usages: &BTreeSet<&str>, purpose: &'static str) -> Result<(), SigningRefusal> {
     if subject.organizations != ["system:nodes"] {
-        return Err(Refusal::KubeletOrganization);
+        return Err(SigningRefusal::KubeletOrganization);
     }
     if !matches!(subject.common_names.as_slice(), [name] if name.starts_with("system:node:")) {
-        return Err(Refusal::KubeletName);
+        return Err(SigningRefusal::KubeletName);
     }
     let required = BTreeSet::from([SIGNATURE, purpose]);
     let with_encipherment = BTreeSet::from([SIGNATURE, ENCIPHERMENT, purpose]);
     if *usages != required && *usages != with_encipherment {
-        return Err(Refusal::KubeletUsages { purpose });
+        return Err(SigningRefusal::KubeletUsages { purpose });
     }
     Ok(())
 }
 
-fn check_server_names(names: &GeneralNames) -> Result<(), Refusal> {
+fn check_server_names(names: &GeneralNames) -> Result<(), SigningRefusal> {
     if names.is_empty() {
-        return Err(Refusal::ServerWithoutNames);
+        return Err(SigningRefusal::ServerWithoutNames);
     }
     if !names.iter().all(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_))) {
-        return Err(Refusal::ServerWithOtherNames);
+        return Err(SigningRefusal::ServerWithOtherNames);
     }
     Ok(())
 }

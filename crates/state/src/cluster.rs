@@ -34,7 +34,6 @@ struct ClusterMetadata {
     created: Timestamp,
     spec: ClusterSpec,
     /// URI of the libvirt connection that the cluster was created on, as libvirt resolved it.
-    #[serde(default)]
     libvirt: Option<String>,
 }
 
@@ -54,6 +53,10 @@ impl ClusterMetadata {
 }
 
 /// Parses the text of a `cluster.json` and returns its specification.
+///
+/// # Errors
+/// [`StoreError::Damaged`] if the JSON, its checksum or the specification is invalid, or if it describes another cluster than `name`.
+/// [`StoreError::Newer`] if its format is too new.
 pub fn parse_spec(text: &str, name: &ClusterName) -> Result<ClusterSpec, StoreError> {
     let file = Path::new(METADATA);
     let metadata = parse_json::<ClusterMetadata>(file, text)?;
@@ -62,6 +65,9 @@ pub fn parse_spec(text: &str, name: &ClusterName) -> Result<ClusterSpec, StoreEr
 }
 
 /// Parses the text of a `plan.json`.
+///
+/// # Errors
+/// [`StoreError::Damaged`] if the text is not a plan or has a wrong checksum, [`StoreError::Newer`] if its format is too new.
 pub fn parse_plan(text: &str) -> Result<Plan, StoreError> {
     Ok(parse_json::<PlanFile<Plan>>(Path::new(PLAN), text)?.plan)
 }
@@ -73,6 +79,16 @@ struct PlanFile<P> {
 }
 
 /// An opened cluster directory. Cheap to clone: it holds no open file.
+///
+/// # Read errors
+/// Methods that load a JSON record return [`StoreError::File`] if the file cannot be read or is not private to this user,
+/// [`StoreError::Damaged`] if its content or checksum is invalid, and [`StoreError::Newer`] if its format is too new.
+///
+/// # Write errors
+/// Methods that take a [`Lock`] return [`StoreError::NotOurs`] and change nothing if it belongs to another cluster. Methods that write
+/// return [`StoreError::File`] if a file or directory cannot be changed (see [`StoreError::is_full`]) or a directory is not private to
+/// this user, and [`StoreError::Generate`] if a record cannot be serialized. A JSON record is replaced atomically: after an error, it
+/// has either its old or its new content.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterDir {
     path: PathBuf,
@@ -82,11 +98,16 @@ pub struct ClusterDir {
 /// A cluster found by [`list`], or the reason why it cannot be opened.
 #[derive(Debug)]
 pub struct Listed {
+    /// Taken from the directory's name, so it is also known for a damaged cluster.
     pub name: ClusterName,
+    /// The result of [`ClusterDir::open`].
     pub opened: Result<ClusterDir, StoreError>,
 }
 
 /// The default state directory: `$XDG_STATE_HOME/ktcw-vm`, or `$HOME/.local/state/ktcw-vm`. Relative paths are ignored.
+///
+/// # Errors
+/// [`StoreError::NoHome`] if neither value is an absolute path.
 pub fn default_parent(xdg_state_home: Option<OsString>, home: Option<OsString>) -> Result<PathBuf, StoreError> {
     let absolute = |value: Option<OsString>| value.map(PathBuf::from).filter(|path| path.is_absolute());
     let state = absolute(xdg_state_home).or_else(|| absolute(home).map(|home| home.join(".local/state")));
@@ -94,6 +115,9 @@ pub fn default_parent(xdg_state_home: Option<OsString>, home: Option<OsString>) 
 }
 
 /// All clusters in `parent`, sorted by name. Empty if `parent` does not exist.
+///
+/// # Errors
+/// [`StoreError::File`] if `parent` cannot be listed. The error of a single cluster is in [`Listed::opened`] instead.
 pub fn list(parent: &Path) -> Result<Vec<Listed>, StoreError> {
     let failed = |source| FileError::Io { action: "list", path: parent.to_owned(), source };
     let Some(entries) = if_exists(fs::read_dir(parent).map_err(failed))? else { return Ok(Vec::new()) };
@@ -117,8 +141,12 @@ impl ClusterDir {
 
     /// Creates a cluster's directory and locks it. `command` is what the user typed; other processes see it while they wait.
     ///
-    /// The directory is filled and locked under a temporary name and then renamed, so no other process can see it incomplete or
-    /// take its lock first. If two processes create the same cluster, one gets [`StoreError::Exists`].
+    /// The directory is filled and locked under a temporary name and then renamed, so no other process can see it incomplete or take
+    /// its lock first.
+    ///
+    /// # Errors
+    /// [`StoreError::Exists`] if the cluster exists, also if another process has just created it. [`StoreError::NotOurs`] if anything
+    /// else but an empty directory has its name. [`StoreError::File`] if `parent` is unsafe or cannot be written.
     pub fn create(parent: &Path, spec: &ClusterSpec, command: &str, now: Timestamp) -> Result<(ClusterDir, Lock), StoreError> {
         ensure_parent(parent)?;
         let path = parent.join(spec.name.as_str());
@@ -163,7 +191,11 @@ impl ClusterDir {
         Ok((ClusterDir { path: path.clone(), metadata }, lock.renamed(path)))
     }
 
-    /// Opens an existing cluster. Fails if other users can access the directory, or if its `cluster.json` is missing or invalid.
+    /// Opens an existing cluster without locking it.
+    ///
+    /// # Errors
+    /// [`StoreError::NoCluster`] if the directory does not exist, [`StoreError::File`] if it is not private to this user,
+    /// [`StoreError::NotOurs`] if it has no `cluster.json`, and the [read errors](ClusterDir#read-errors) of that file.
     pub fn open(parent: &Path, name: &ClusterName) -> Result<ClusterDir, StoreError> {
         let path = parent.join(name.as_str());
         match files::check_dir(&path) {
@@ -180,9 +212,11 @@ impl ClusterDir {
         Ok(ClusterDir { path, metadata })
     }
 
+    /// The directory with the cluster's name in the state directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
+    /// The cluster's name, which never changes and is also the name of its directory.
     pub fn name(&self) -> &ClusterName {
         &self.metadata.name
     }
@@ -195,6 +229,7 @@ impl ClusterDir {
     pub fn owner(&self) -> Owner {
         Owner { cluster: self.name().clone(), instance: self.instance(), state_dir: self.path().display().to_string() }
     }
+    /// When [`ClusterDir::create`] made the directory, which is before any VM existed.
     pub fn created(&self) -> Timestamp {
         self.metadata.created
     }
@@ -208,6 +243,9 @@ impl ClusterDir {
     }
     /// The content of every private key file below `pki` and `ssh`, for redaction. Ignores file modes: a key with a wrong mode is
     /// still a secret. Takes a path, so that it also works when `cluster.json` is damaged.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if an existing directory or file cannot be read. A partial list would leave secrets unredacted.
     pub fn secrets_in(path: &Path) -> Result<Vec<Secret>, StoreError> {
         let mut found = Vec::new();
         let mut todo = vec![path.join("pki"), path.join("ssh")];
@@ -237,11 +275,13 @@ impl ClusterDir {
     pub(super) fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
+    /// Directory into which [`ClusterDir::save_report`] writes.
     pub fn reports(&self) -> PathBuf {
         self.path.join("reports")
     }
     /// File of the private key, for use with the `ssh` command.
-    pub fn ssh_identity(&self) -> PathBuf {
+    #[cfg(test)]
+    pub(crate) fn ssh_identity(&self) -> PathBuf {
         self.path.join("ssh").join("id_ed25519")
     }
 
@@ -266,6 +306,10 @@ impl ClusterDir {
     }
 
     /// Locks the cluster first and then opens it, so the result cannot be outdated and [`StoreError::Changed`] cannot occur.
+    ///
+    /// # Errors
+    /// Those of [`ClusterDir::open`]. [`StoreError::Busy`] if another process holds the lock, [`StoreError::Vanished`] if it has just
+    /// removed the cluster, [`StoreError::File`] if locking or the cleanup of interrupted writes fails.
     pub fn open_locked(parent: &Path, name: &ClusterName, command: &str) -> Result<(ClusterDir, Lock), StoreError> {
         let path = ClusterDir::open(parent, name)?.path;
         let lock = lock::take(&path, command, Timestamp::now())?;
@@ -287,6 +331,9 @@ impl ClusterDir {
     }
 
     /// Saves the libvirt URI before `up` creates anything there, so that `down` finds it.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of `cluster.json`. `self` then keeps its old URI.
     pub fn save_libvirt(&mut self, lock: &Lock, uri: &str) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         self.save_metadata(ClusterMetadata { libvirt: Some(uri.to_owned()), ..self.metadata.clone() })
@@ -301,7 +348,7 @@ impl ClusterDir {
     }
 
     /// Saves a changed specification. The cluster's name cannot change.
-    pub fn save_spec(&mut self, lock: &Lock, spec: &ClusterSpec) -> Result<(), StoreError> {
+    pub(crate) fn save_spec(&mut self, lock: &Lock, spec: &ClusterSpec) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         if spec.name != self.metadata.name {
             let what = format!("it belongs to cluster {}, not {}", self.metadata.name, spec.name);
@@ -310,6 +357,10 @@ impl ClusterDir {
         self.save_metadata(ClusterMetadata { spec: spec.clone(), ..self.metadata.clone() })
     }
 
+    /// Replaces `plan.json`. Unlike [`ClusterDir::save_target`], leaves the saved specification as it is.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of `plan.json`.
     pub fn save_plan(&self, lock: &Lock, plan: &Plan) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path.join(PLAN), &PlanFile { format: FORMAT, plan })
@@ -317,12 +368,21 @@ impl ClusterDir {
 
     /// Saves the target specification and plan before they are applied. The specification goes first: if the process is
     /// interrupted in between, `up` computes the plan from it again.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`] if the plan is for another cluster; nothing is saved then. After [write
+    /// errors](ClusterDir#write-errors), or [read errors](ClusterDir#read-errors) of the old plan, the specification may be saved
+    /// without the plan.
     pub fn save_target(&mut self, lock: &Lock, plan: &Plan) -> Result<(), StoreError> {
         self.save_spec(lock, &plan.spec)?;
         if self.load_plan()?.as_ref() == Some(plan) { Ok(()) } else { self.save_plan(lock, plan) }
     }
 
     /// Saves a specification whose hosts have changed. The plan gets them too, because `start` stores the plan's specification.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of the plan, [write errors](ClusterDir#write-errors), or [`StoreError::Damaged`] if
+    /// `spec` is for another cluster. The plan is saved first, so it may have the new hosts already.
     pub fn save_hosts(&mut self, lock: &Lock, spec: &ClusterSpec) -> Result<(), StoreError> {
         if let Some(plan) = self.load_plan()? {
             self.save_plan(lock, &plan.with_hosts_of(spec))?;
@@ -331,6 +391,10 @@ impl ClusterDir {
     }
 
     /// Ends a membership change: deletes the keys of a removed node, then saves and returns the plan without the change.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors), or [`StoreError::Damaged`] if the plan is for another cluster. The keys may be
+    /// deleted already; the call can be repeated.
     pub fn finish_membership_change(&mut self, lock: &Lock, plan: &Plan) -> Result<Plan, StoreError> {
         if let Some(leaving) = &plan.spec.membership.leaving {
             self.forget_node(lock, &leaving.node)?;
@@ -342,6 +406,9 @@ impl ClusterDir {
     }
 
     /// The plan as last saved, if any.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of `plan.json`.
     pub fn load_plan(&self) -> Result<Option<Plan>, StoreError> {
         Ok(read_json::<PlanFile<Plan>>(&self.path.join(PLAN))?.map(|file| file.plan))
     }
@@ -352,24 +419,38 @@ impl ClusterDir {
     }
 
     /// Opens the journal for a run of `verb`, and returns the records of earlier runs.
+    ///
+    /// # Errors
+    /// [`StoreError::Journal`] with an error of [`Journal::open`], or [`StoreError::NotOurs`] if the lock is for another cluster.
     pub fn journal(&self, lock: &Lock, run: Uuid, verb: &str) -> Result<(Journal, History), StoreError> {
         self.check_lock(lock)?;
         Ok(Journal::open(&self.path.join(JOURNAL), run, verb)?)
     }
 
     /// Reads the journal. Needs no lock.
+    ///
+    /// # Errors
+    /// [`StoreError::Journal`] if the journal is unreadable, damaged or of a newer format. A missing journal is an empty history.
     pub fn history(&self) -> Result<History, StoreError> {
         Ok(journal::read(&self.path.join(JOURNAL))?)
     }
 
-    /// For `down`: renames a damaged journal and starts a new one with its readable records. Returns the new path of the damaged
-    /// one.
+    /// For `down`: renames a damaged journal and starts a new one with its readable records. Returns the new path of the damaged one,
+    /// or `None` if the journal is intact.
+    ///
+    /// # Errors
+    /// [`StoreError::Journal`] if the journal has a newer format or cannot be read or replaced; no record is lost then.
+    /// [`StoreError::NotOurs`] if the lock is for another cluster.
     pub fn set_journal_aside(&self, lock: &Lock) -> Result<Option<PathBuf>, StoreError> {
         self.check_lock(lock)?;
         Ok(journal::set_aside(&self.path.join(JOURNAL))?)
     }
 
     /// Loads the SSH keys, and generates missing ones with `generate(comment)`. Returns how many key pairs were generated.
+    ///
+    /// # Errors
+    /// [`StoreError::Generate`] with the error of `generate`, those of [`ClusterDir::ssh`] for an existing key, and [write
+    /// errors](ClusterDir#write-errors). Pairs that are complete stay, and the next call uses them.
     pub fn ensure_ssh(
         &self,
         lock: &Lock,
@@ -380,14 +461,18 @@ impl ClusterDir {
         ssh::ensure(&self.path.join("ssh"), nodes, generate)
     }
 
-    /// Loads the SSH keys. Fails if one is missing.
+    /// Loads the key to log in with, and the host keys of `nodes`.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if a private key is missing, or a file is unreadable or has an unsafe owner or mode.
+    /// [`StoreError::Damaged`] if a key is not in OpenSSH format or a public key is missing.
     pub fn ssh(&self, nodes: &[NodeName]) -> Result<SshKeys, StoreError> {
         ssh::load(&self.path.join("ssh"), nodes)
     }
 
     /// Deletes all keys and certificates of a removed node, including its pinned SSH host key: a later node with the same name is
     /// another VM. Idempotent.
-    pub fn forget_node(&self, lock: &Lock, node: &NodeName) -> Result<(), StoreError> {
+    pub(crate) fn forget_node(&self, lock: &Lock, node: &NodeName) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         let of_ssh = |name: &str| name == format!("host-{node}") || name == format!("host-{node}.pub");
         let ends = [format!("{node}.pem"), format!("{node}-key.pem"), format!("{node}.kubeconfig")];
@@ -416,6 +501,10 @@ impl ClusterDir {
     }
 
     /// Writes a report to `reports/`, readable only by its owner. Returns its path.
+    ///
+    /// # Errors
+    /// [`StoreError::NotOurs`] if `name` is empty, starts with a dot, or has characters other than ASCII letters, digits and `-_.`.
+    /// [`StoreError::File`] if the report cannot be written.
     pub fn save_report(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, StoreError> {
         let valid =
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) && !name.starts_with('.');
@@ -428,8 +517,12 @@ impl ClusterDir {
         Ok(path)
     }
 
-    /// Deletes the cluster's directory. Deletes nothing if a file in it has another owner or is on another file system.
-    /// The directory is renamed first, so that no other process sees a partly deleted cluster.
+    /// Deletes the cluster's directory. It is renamed first, so that no other process sees a partly deleted cluster.
+    ///
+    /// # Errors
+    /// Deletes nothing if the lock or the directory belongs to another cluster or a file system is mounted in it
+    /// ([`StoreError::NotOurs`]), if a file has another owner ([`FileError::Owner`]), or after [read errors](ClusterDir#read-errors) of
+    /// `cluster.json`. If deleting fails after the rename ([`FileError::Io`]), [`finish_removals`] can delete the rest.
     pub fn remove(self, lock: Lock) -> Result<(), StoreError> {
         self.check_lock(&lock)?;
         let current = read_json::<ClusterMetadata>(&self.path.join(METADATA))?;

@@ -25,16 +25,26 @@ impl ClusterDir {
     }
 
     /// The record of all loaded images; `None` if there never was one.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of `images.json`.
     pub fn load_images<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
         Ok(read_json::<ImagesFile<T>>(&self.path().join("images.json"))?.map(|file| file.images))
     }
 
+    /// Replaces the record of all loaded images. Does not touch the archives.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of `images.json`.
     pub fn save_images<T: Serialize>(&self, lock: &Lock, images: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path().join("images.json"), &ImagesFile { format: FORMAT, images })
     }
 
     /// Creates an empty file for an archive, readable only by its owner. Replaces the remains of an interrupted call.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of `images/incoming`. Finished archives are not affected.
     pub fn new_image_archive(&self, lock: &Lock) -> Result<(PathBuf, File), StoreError> {
         self.check_lock(lock)?;
         files::ensure_dir(&self.images())?;
@@ -48,6 +58,9 @@ impl ClusterDir {
     }
 
     /// Gives an archive its final name. Replaces an archive of the same name, which has the same content.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors); [`StoreError::File`] also if `incoming` is missing or on another file system.
     pub fn keep_image_archive(&self, lock: &Lock, incoming: &Path, name: &str) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         let path = self.images().join(name);
@@ -55,7 +68,10 @@ impl ClusterDir {
         Ok(files::sync_dir(&self.images())?)
     }
 
-    /// Deletes all archives except these.
+    /// Deletes all archives whose file names are not in `keep`.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors). Some archives may be deleted already; the call can be repeated.
     pub fn delete_other_image_archives(&self, lock: &Lock, keep: &[String]) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         let dir = self.images();
@@ -73,6 +89,10 @@ impl ClusterDir {
     }
 
     /// For forks: takes over the images of another cluster. The archives never change, so both clusters can share their disk space.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of the other cluster's record, [`StoreError::File`] if its archives cannot be copied,
+    /// and [write errors](ClusterDir#write-errors). The record is saved last, after all archives are there.
     pub fn copy_images_from(&self, lock: &Lock, from: &ClusterDir) -> Result<(), StoreError> {
         let Some(images) = from.load_images::<serde_json::Value>()? else { return Ok(()) };
         self.check_lock(lock)?;

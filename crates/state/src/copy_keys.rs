@@ -10,6 +10,10 @@ use std::path::Path;
 
 impl ClusterDir {
     /// Copies everything below `pki` and `ssh`, and overwrites existing files.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if a file of `from` is unreadable or has an unsafe owner or mode, and [write
+    /// errors](ClusterDir#write-errors). Some files may be overwritten already.
     pub fn copy_keys_from(&self, lock: &Lock, from: &ClusterDir) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         for part in ["pki", "ssh"] {
@@ -19,6 +23,10 @@ impl ClusterDir {
     }
 
     /// Deletes the SSH host keys of `nodes`, so that `ensure_ssh` generates new ones.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors); [`StoreError::File`] also if a key does not exist. The keys of earlier nodes stay
+    /// deleted.
     pub fn remove_host_keys<'a>(&self, lock: &Lock, nodes: impl Iterator<Item = &'a NodeName>) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         for path in nodes.map(|node| super::ssh::host_path(&self.path().join("ssh"), node)) {

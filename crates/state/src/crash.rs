@@ -108,6 +108,7 @@ pub fn for_each_point(points: &[String], work: impl Fn(&str, &Path) + Sync) {
     });
 }
 
+/// The paths directly in `dir`, in no particular order. Empty if the directory cannot be opened.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(dir).map(|all| all.map(|entry| entry.expect("an entry").path()).collect()).unwrap_or_default()
 }

@@ -24,6 +24,9 @@ impl ClusterDir {
     }
 
     /// Path of a snapshot's database file. Creates the parent directory. The caller must have validated `name`.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of the directory `etcd-snapshots`.
     pub fn etcd_snapshot_file(&self, lock: &Lock, name: &str) -> Result<PathBuf, StoreError> {
         self.check_lock(lock)?;
         files::ensure_dir(&self.etcd_snapshots())?;
@@ -31,6 +34,9 @@ impl ClusterDir {
     }
 
     /// Free space on the directory's file system, in bytes.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if `statvfs` fails, for example because the cluster has been removed.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         let stat = nix::sys::statvfs::statvfs(self.path())
             .map_err(|error| io_error("read the free space of", self.path(), error.into()))?;
@@ -38,17 +44,26 @@ impl ClusterDir {
     }
 
     /// All etcd snapshot records, sorted by name.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if the directory exists but cannot be listed. An unreadable record is returned as an entry with its error.
     pub fn load_etcd_snapshots<T: DeserializeOwned>(&self) -> Result<Vec<NamedRecord<T>>, StoreError> {
         load_records(&self.etcd_snapshots(), |file: RecordFile<T>| file.etcd_snapshot)
     }
 
     /// Writes the record that marks a snapshot as complete. The database file must already be on disk.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors). A database file that is left without a record counts as incomplete.
     pub fn save_etcd_snapshot<T: Serialize>(&self, lock: &Lock, name: &str, record: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.etcd_snapshots().join(format!("{name}.json")), &RecordFile { format: FORMAT, etcd_snapshot: record })
     }
 
     /// Deletes database files without a record, which an interrupted save leaves behind, and returns their names.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors). Some files may be deleted already; the call can be repeated.
     pub fn remove_incomplete_etcd_snapshots(&self, lock: &Lock) -> Result<Vec<String>, StoreError> {
         self.check_lock(lock)?;
         let dir = self.etcd_snapshots();
@@ -77,6 +92,9 @@ impl ClusterDir {
     }
 
     /// Deletes a snapshot, its record first. Idempotent; returns whether anything was deleted.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors). The database file may remain without its record; the call can be repeated.
     pub fn remove_etcd_snapshot(&self, lock: &Lock, name: &str) -> Result<bool, StoreError> {
         self.check_lock(lock)?;
         let mut existed = false;

@@ -15,7 +15,9 @@ pub use armed::{at, full_from, over_quota_from, unwind_at, without_failpoints};
 /// The kind of operation at a failpoint. Failpoints are numbered within their class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
+    /// Before or after a record is appended to the journal.
     Journal,
+    /// Between the steps of a change to files, such as before and after the rename of an atomic write.
     File,
     /// A change made by a fake, such as the fake libvirt. Only exists in tests.
     Effect,

@@ -21,9 +21,13 @@ pub(super) const LIMIT: u64 = 256 << 20;
 /// What is at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
+    /// An ordinary file with content.
     Regular,
+    /// A directory itself, not a link to one.
     Directory,
+    /// A symbolic link, whatever it points to.
     Symlink,
+    /// A device, pipe or socket.
     Special,
     /// A directory or a special file.
     NotRegular,
@@ -41,31 +45,73 @@ impl std::fmt::Display for FileKind {
     }
 }
 
+/// A file operation failed, or a file cannot be trusted.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
+    /// A system call failed. This includes a missing file, see [`if_exists`].
     #[error("failed to {action} {}", .path.display())]
-    Io { action: &'static str, path: PathBuf, source: io::Error },
+    Io {
+        /// The words between "failed to" and the path in the message, such as `list`.
+        action: &'static str,
+        /// The file or directory concerned.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The path has the wrong file type, such as a symbolic link in place of a key.
     #[error("{} is {found}, not {want}", .path.display())]
-    Kind { path: PathBuf, found: FileKind, want: FileKind },
+    Kind {
+        /// The rejected path.
+        path: PathBuf,
+        /// What is there.
+        found: FileKind,
+        /// What should be there.
+        want: FileKind,
+    },
+    /// The file belongs to another user, who could read or change it.
     #[error("{} is owned by user {owner}, but this process runs as user {us}", .path.display())]
-    Owner { path: PathBuf, owner: u32, us: u32 },
-    /// `allowed`: the permission bits that are accepted.
+    Owner {
+        /// The rejected file or directory.
+        path: PathBuf,
+        /// User id of its owner.
+        owner: u32,
+        /// Effective user id of this process.
+        us: u32,
+    },
+    /// The group or other users have more access than is safe.
     #[error("{} has mode {mode:04o}, which gives access to other users; at most {allowed:04o} is accepted", .path.display())]
-    TooPermissive { path: PathBuf, mode: u32, allowed: u32 },
+    TooPermissive {
+        /// The rejected file or directory.
+        path: PathBuf,
+        /// Its permission bits, such as `0o644`.
+        mode: u32,
+        /// The permission bits that are accepted.
+        allowed: u32,
+    },
+    /// The file has more than 256 MiB, so it is not read into memory.
     #[error("{} is too large: {bytes} bytes (limit: {LIMIT})", .path.display())]
-    TooLarge { path: PathBuf, bytes: u64 },
+    TooLarge {
+        /// The rejected file.
+        path: PathBuf,
+        /// Its actual size.
+        bytes: u64,
+    },
+    /// The content is not valid UTF-8.
     #[error("{} is not UTF-8 text", .path.display())]
-    NotText { path: PathBuf },
+    NotText {
+        /// The rejected file.
+        path: PathBuf,
+    },
 }
 
 impl FileError {
     /// The file does not exist.
-    pub fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         matches!(self, FileError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
     /// The disk or the user's quota is full.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         matches!(self, FileError::Io { source, .. } if is_full(source))
     }
 
@@ -87,7 +133,7 @@ impl FileError {
 }
 
 /// The disk or the user's quota is full.
-pub fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -97,6 +143,9 @@ fn quoted(path: &Path) -> String {
 }
 
 /// Turns "does not exist" into `Ok(None)`.
+///
+/// # Errors
+/// Passes on every other error of `result`.
 pub fn if_exists<T>(result: Result<T, FileError>) -> Result<Option<T>, FileError> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -111,6 +160,10 @@ pub(super) fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(
 
 /// Writes a temporary file in the same directory, flushes it and renames it to `path`, so that readers see either the old or the
 /// new content, also after a crash. The temporary file is created with mode 0600; `mode` is set before the rename.
+///
+/// # Errors
+/// [`FileError::Io`], for example if the directory is missing or the disk is full. `path` is unchanged, unless only the final flush of
+/// the directory failed.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -133,11 +186,14 @@ pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileErro
 }
 
 /// Flushes a directory, so that files created, renamed or removed in it stay that way after a crash.
-pub fn sync_dir(dir: &Path) -> Result<(), FileError> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), FileError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("flush", dir))
 }
 
 /// Creates a directory with mode 0700, or checks an existing one with [`check_dir`]. Returns whether it was created.
+///
+/// # Errors
+/// [`FileError::Io`] if it cannot be created, for example because its parent is missing. Those of [`check_dir`] if the path exists.
 pub fn ensure_dir(path: &Path) -> Result<bool, FileError> {
     match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => {
@@ -152,6 +208,10 @@ pub fn ensure_dir(path: &Path) -> Result<bool, FileError> {
 }
 
 /// Checks that `path` is a directory (not a symbolic link), owned by us, and not accessible to other users.
+///
+/// # Errors
+/// [`FileError::Kind`], [`FileError::Owner`] or [`FileError::TooPermissive`] for the first of these conditions that does not hold.
+/// [`FileError::Io`] if the path is missing or cannot be examined.
 pub fn check_dir(path: &Path) -> Result<(), FileError> {
     let metadata = fs::symlink_metadata(path).map_err(io_error("read the metadata of", path))?;
     if !metadata.is_dir() {
@@ -161,7 +221,10 @@ pub fn check_dir(path: &Path) -> Result<(), FileError> {
     check_mode(path, &metadata, 0o700)
 }
 
-/// Reads a secret. Fails if the file is not ours or other users can access it.
+/// Reads a text file that only this user may access. Does not follow a symbolic link.
+///
+/// # Errors
+/// [`FileError::TooPermissive`] if the group or others have any permission. Otherwise like [`read_text`].
 pub fn read_secret(path: &Path) -> Result<Secret, FileError> {
     utf8(path, read_checked(path, 0o600)?).map(Secret::from)
 }
@@ -171,7 +234,12 @@ pub(super) fn read_secret_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
     read_checked(path, 0o600)
 }
 
-/// Reads a file without secrets. Fails if the file is not ours or other users can write to it.
+/// Reads a text file without secrets, which other users may read too. Does not follow a symbolic link.
+///
+/// # Errors
+/// [`FileError::Io`] if it is missing or unreadable, [`FileError::Kind`] if it is not a regular file, [`FileError::Owner`] if it is not
+/// ours, [`FileError::TooPermissive`] if other users may write or execute it, [`FileError::TooLarge`] above 256 MiB, and
+/// [`FileError::NotText`] if it is not UTF-8.
 pub fn read_text(path: &Path) -> Result<String, FileError> {
     utf8(path, read_checked(path, 0o644)?)
 }
@@ -235,6 +303,9 @@ fn file_kind(metadata: &fs::Metadata) -> FileKind {
 
 /// Removes the temporary files and directories that a crash left directly in `dir`, and returns their number. The caller must hold
 /// the lock, or it could remove files that are still being written.
+///
+/// # Errors
+/// [`FileError::Io`] if `dir` exists but cannot be listed, or at the first entry that cannot be removed.
 pub fn sweep(dir: &Path) -> Result<usize, FileError> {
     let mut swept = 0;
     let Some(entries) = if_exists(fs::read_dir(dir).map_err(io_error("list", dir)))? else { return Ok(0) };

@@ -19,31 +19,38 @@ use std::sync::{Mutex, PoisonError};
 use uuid::Uuid;
 
 /// Record version that this program writes, and the newest one that it reads.
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// One line of `journal.jsonl`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
+    /// Format of the record. A journal with a version that this program does not know yet is refused.
     pub version: u32,
     /// 1, 2, 3, … without gaps.
     pub seq: u64,
+    /// When it was written, by the host's clock.
     pub at: Timestamp,
     /// Id of the run that wrote the record.
     pub run: Uuid,
     /// The command of that run: `up`, `down`, `drill`, …
     pub verb: String,
+    /// What happened. In the JSON, its fields are next to the others.
     #[serde(flatten)]
     pub entry: Entry,
 }
 
+/// The event that a [`Record`] describes. The JSON names the variant in `kind`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Entry {
     /// A step starts, succeeds or fails.
     Step {
+        /// Together with `node`, links the end of a step to its start, also across runs.
         step: StepId,
+        /// `None` if the step is not about a single node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<NodeName>,
+        /// The latest record of a step determines its state.
         phase: Phase,
         /// Information for later runs, or the error of a failed step. Must not contain secrets.
         #[serde(default, skip_serializing_if = "Value::is_null")]
@@ -51,20 +58,30 @@ pub enum Entry {
     },
     /// How to undo a fault. Written before the fault is injected.
     Undo {
+        /// Identifies the fault. A later record with the same key replaces this one.
         key: String,
+        /// The affected node; `None` if the record names no single node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<NodeName>,
+        /// The data that the repair needs. The journal does not interpret it.
         undo: Value,
     },
     /// The fault with this key was undone.
-    Undone { key: String },
+    Undone {
+        /// The key of an earlier [`Entry::Undo`].
+        key: String,
+    },
 }
 
+/// How far a step has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
+    /// The step is about to start. Without a later record, it is still running or was interrupted.
     Begin,
+    /// The step has succeeded.
     Done,
+    /// The step ended with an error. It may have had some of its effects.
     Failed,
 }
 
@@ -83,12 +100,12 @@ impl Phase {
 pub struct Damage {
     /// Starts at 1.
     pub line: usize,
-    pub what: Defect,
+    pub(crate) what: Defect,
 }
 
 /// What is wrong with a line of the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Defect {
+pub(crate) enum Defect {
     #[error("the line has no checksum")]
     NoChecksum,
     #[error("the checksum does not match the line")]
@@ -101,19 +118,42 @@ pub enum Defect {
     OutOfSequence { expected: u64, found: u64 },
 }
 
+/// Why the journal cannot be read or extended.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
+    /// The file cannot be accessed, is too large, or is not private to this user.
     #[error(transparent)]
     File(#[from] FileError),
+    /// A complete line is invalid or out of sequence. An incomplete last line does not count as damage.
     #[error("{}, line {}: {}", .path.display(), .damage.line, .damage.what)]
-    Damaged { path: PathBuf, damage: Damage },
+    Damaged {
+        /// The journal's file.
+        path: PathBuf,
+        /// The first damaged line.
+        damage: Damage,
+    },
+    /// A record has a format that this program does not know yet.
     #[error("{} was written by a newer version of ktcw-vm (format {found}, supported: {VERSION})", .path.display())]
-    Newer { path: PathBuf, found: u32 },
+    Newer {
+        /// The journal's file.
+        path: PathBuf,
+        /// The [`Record::version`] of the first such record.
+        found: u32,
+    },
+    /// The file could not be opened for writing, changed or flushed.
     #[error("failed to write {}", .path.display())]
-    Write { path: PathBuf, source: io::Error },
+    Write {
+        /// The journal's file.
+        path: PathBuf,
+        /// The underlying error, see [`JournalError::is_full`].
+        source: io::Error,
+    },
     /// An earlier write failed and left a partial line that could not be removed.
     #[error("{} cannot be written any more after a failed write", .path.display())]
-    Closed { path: PathBuf },
+    Closed {
+        /// The journal's file.
+        path: PathBuf,
+    },
 }
 
 impl JournalError {
@@ -146,9 +186,10 @@ impl JournalError {
 /// The records of a journal.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
+    /// The intact records of all runs, oldest first.
     pub records: Vec<Record>,
     /// A crash interrupted the write of the last record, which is ignored: its step was not started.
-    pub torn: bool,
+    pub(crate) torn: bool,
 }
 
 impl History {
@@ -212,7 +253,7 @@ pub fn read(path: &Path) -> Result<History, JournalError> {
 }
 
 /// Reads the intact lines of a journal and reports the damaged ones. For `down`, which must work with a damaged journal.
-pub fn salvage(path: &Path) -> Result<(History, Vec<Damage>), JournalError> {
+pub(crate) fn salvage(path: &Path) -> Result<(History, Vec<Damage>), JournalError> {
     let bytes = files::if_exists(files::read_secret_bytes(path))?.unwrap_or_default();
     parse(&bytes).map_err(|found| JournalError::Newer { path: path.to_owned(), found })
 }
@@ -220,7 +261,7 @@ pub fn salvage(path: &Path) -> Result<(History, Vec<Damage>), JournalError> {
 /// Parses the intact lines of a journal and reports the damaged ones.
 ///
 /// # Errors
-/// The version of the first record that is newer than [`VERSION`].
+/// The version of the first record that is newer than this program can read.
 pub fn parse(bytes: &[u8]) -> Result<(History, Vec<Damage>), u32> {
     let mut history = History::default();
     let mut damage = Vec::new();
@@ -296,6 +337,10 @@ fn checksum(body: &[u8]) -> String {
 }
 
 /// A journal opened for writing. Each method returns after its record is flushed to disk.
+///
+/// # Write errors
+/// A method returns [`JournalError::Write`] if its record cannot be written or flushed, for example on a full disk. It removes the
+/// partial line, so a later call can succeed. If that removal fails too, all later calls return [`JournalError::Closed`].
 #[derive(Debug)]
 pub struct Journal {
     path: PathBuf,
@@ -315,6 +360,10 @@ struct Inner {
 
 impl Journal {
     /// Reads the journal and opens it for appending. Removes an incomplete last line. The caller must hold the lock.
+    ///
+    /// # Errors
+    /// [`JournalError::File`], [`JournalError::Damaged`] or [`JournalError::Newer`] if the existing journal cannot be read.
+    /// [`JournalError::Write`] if it cannot be created, opened or truncated. No complete line is changed.
     pub fn open(path: &Path, run: Uuid, verb: &str) -> Result<(Journal, History), JournalError> {
         let history = read(path)?;
         let write = |source| JournalError::Write { path: path.to_owned(), source };
@@ -346,31 +395,50 @@ impl Journal {
     }
 
     /// Records that a step starts. Call this before any side effect.
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The caller must not start the step then.
     pub fn begin(&self, step: impl Into<StepId>, node: Option<&NodeName>) -> Result<(), JournalError> {
         self.begin_with(step, node, Value::Null)
     }
 
     /// Like [`Journal::begin`], with information for the next run in case this step is interrupted.
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The caller must not start the step then.
     pub fn begin_with(&self, step: impl Into<StepId>, node: Option<&NodeName>, detail: Value) -> Result<(), JournalError> {
         self.step(step, node, Phase::Begin, detail)
     }
 
+    /// Records that a step has succeeded. `step` and `node` must be those given to [`Journal::begin`].
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The step then stays in [`History::pending`].
     pub fn done(&self, step: impl Into<StepId>, node: Option<&NodeName>) -> Result<(), JournalError> {
         self.step(step, node, Phase::Done, Value::Null)
     }
 
     /// Records that a step failed. A long `why` is shortened in the middle: it may contain a node's output, and the journal must
     /// stay below the size limit for reading.
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The step then stays in [`History::pending`].
     pub fn failed(&self, step: impl Into<StepId>, node: Option<&NodeName>, why: &str) -> Result<(), JournalError> {
         self.step(step, node, Phase::Failed, Value::from(bounded(why)))
     }
 
     /// Records how to undo a fault. Call this before injecting it. `key` identifies the fault until [`Journal::undone`].
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The caller must not inject the fault then.
     pub fn undo(&self, key: &str, node: Option<&NodeName>, undo: Value) -> Result<(), JournalError> {
         self.append(Entry::Undo { key: key.to_owned(), node: node.cloned(), undo }).map(drop)
     }
 
     /// Records that the fault `key` was undone.
+    ///
+    /// # Errors
+    /// The [write errors](Journal#write-errors) of a journal. The fault then stays in [`History::undos`].
     pub fn undone(&self, key: &str) -> Result<(), JournalError> {
         self.append(Entry::Undone { key: key.to_owned() }).map(drop)
     }
@@ -380,7 +448,7 @@ impl Journal {
     }
 
     /// Writes and flushes one record, and returns its sequence number. If the write fails, removes the partial line.
-    pub fn append(&self, entry: Entry) -> Result<u64, JournalError> {
+    pub(crate) fn append(&self, entry: Entry) -> Result<u64, JournalError> {
         let name = match &entry {
             Entry::Step { step, phase, .. } => format!("{} {step}", phase.as_str()),
             Entry::Undo { key, .. } => format!("undo {key}"),
@@ -410,7 +478,7 @@ impl Journal {
 /// Renames a damaged journal and writes a new one with the intact records, renumbered. The new journal is empty if the old one is
 /// too large to read. Returns the new path of the damaged file, or `None` if the journal is intact. The caller must hold the
 /// lock.
-pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, JournalError> {
+pub(crate) fn set_aside(path: &Path) -> Result<Option<PathBuf>, JournalError> {
     let history = match salvage(path) {
         Ok((_, damage)) if damage.is_empty() => return Ok(None),
         Ok((history, _)) => history,

@@ -36,7 +36,10 @@ use journal::JournalError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Creates the directory of all clusters, or checks that no other user can change it.
+/// Creates the directory of all clusters, or checks the mode of an existing one.
+///
+/// # Errors
+/// [`StoreError::File`] if it cannot be created, or if it is world-writable without the sticky bit.
 pub fn ensure_state_dir(path: &std::path::Path) -> Result<(), StoreError> {
     Ok(parent_dir::ensure_parent(path)?)
 }
@@ -47,38 +50,102 @@ pub fn random_id() -> uuid::Uuid {
     uuid::Uuid::new_v4()
 }
 
+/// Why a cluster's state cannot be read or changed. [`StoreError::hint`] suggests a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
+    /// A file operation failed, or a file cannot be trusted.
     #[error(transparent)]
     File(#[from] FileError),
+    /// The journal cannot be read or extended.
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// Another process holds the cluster's lock. Exit code 75.
     #[error("{} is in use by {}", .dir.display(), .holder.as_ref().map_or_else(|| "another process".to_owned(), ToString::to_string))]
-    Busy { dir: PathBuf, holder: Option<Holder> },
+    Busy {
+        /// The cluster's directory.
+        dir: PathBuf,
+        /// `None` if the lock file names no live process, for example because the disk is full.
+        holder: Option<Holder>,
+    },
     /// The cluster changed between being read and being locked. Exit code 75.
     #[error("{} was changed by another process in the meantime", .path.display())]
-    Changed { path: PathBuf },
+    Changed {
+        /// The cluster's directory.
+        path: PathBuf,
+    },
+    /// The state directory has no entry with this name.
     #[error("there is no cluster {name} in {}", .parent.display())]
-    NoCluster { name: String, parent: PathBuf },
+    NoCluster {
+        /// The requested cluster.
+        name: String,
+        /// The state directory that was searched.
+        parent: PathBuf,
+    },
+    /// A new cluster cannot be created, because its name is taken.
     #[error("cluster {name} already exists in {}", .parent.display())]
-    Exists { name: String, parent: PathBuf },
+    Exists {
+        /// The requested name.
+        name: String,
+        /// The state directory that has such a cluster.
+        parent: PathBuf,
+    },
     /// The directory was removed while we waited for its lock.
     #[error("{} was removed by another process", .path.display())]
-    Vanished { path: PathBuf },
+    Vanished {
+        /// Where the cluster's directory was.
+        path: PathBuf,
+    },
+    /// A path does not belong to this cluster, a file name is invalid, or the lock is for another cluster.
     #[error("{} is not a cluster directory: {why}", .path.display())]
-    NotOurs { path: PathBuf, why: String },
+    NotOurs {
+        /// The path that was left untouched.
+        path: PathBuf,
+        /// The check that failed, such as `it has no cluster.json`.
+        why: String,
+    },
+    /// A JSON file has a format that this program does not know yet.
     #[error("{} was written by a newer version of ktcw-vm (format {found}, supported: {known})", .path.display())]
-    Newer { path: PathBuf, found: u32, known: u32 },
+    Newer {
+        /// The rejected file.
+        path: PathBuf,
+        /// The file's `format` number.
+        found: u32,
+        /// The highest number that this program reads.
+        known: u32,
+    },
+    /// A file has invalid content or a wrong checksum, or contradicts the rest of the state.
     #[error("{} is damaged: {what}", .path.display())]
-    Damaged { path: PathBuf, what: String },
+    Damaged {
+        /// The file; only a name if the text did not come from the disk.
+        path: PathBuf,
+        /// The defect, such as the parser's error.
+        what: String,
+    },
+    /// An SSH key could not be generated, or a record could not be serialized.
     #[error("failed to generate {what}: {reason}")]
-    Generate { what: String, reason: String },
+    Generate {
+        /// A description of the key, or the record's path.
+        what: String,
+        /// The error of the generator or serializer.
+        reason: String,
+    },
     /// A file that belongs to the user, such as `~/.kube/config`, could not be edited safely.
     #[error("did not change {}: {why}", .path.display())]
-    Refused { path: PathBuf, why: String },
+    Refused {
+        /// The file that was to be edited.
+        path: PathBuf,
+        /// Why its content was rejected.
+        why: String,
+    },
+    /// Another program, such as kubectl, is editing a file of the user or has left a stale lock.
     #[error("{} is locked by another program ({} exists)", .path.display(), .lock.display())]
-    Shared { path: PathBuf, lock: PathBuf },
+    Shared {
+        /// The file that was to be edited.
+        path: PathBuf,
+        /// Its lock file, `PATH.lock`.
+        lock: PathBuf,
+    },
+    /// The environment gives no default for the state directory, see [`default_parent`].
     #[error("cannot determine the state directory: neither XDG_STATE_HOME nor HOME is an absolute path")]
     NoHome,
 }

@@ -26,7 +26,7 @@ pub struct Lock {
 
 impl Lock {
     /// The locked directory.
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
@@ -53,9 +53,11 @@ pub const WATCH: &str = "drill watch";
 /// The process that holds the lock, as it wrote itself into the lock file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
+    /// Its process id, which hints offer for `kill`.
     pub pid: u32,
+    /// What the user typed, or [`WATCH`]. At most 200 characters, without control characters.
     pub command: String,
-    pub since: Timestamp,
+    pub(crate) since: Timestamp,
 }
 
 impl fmt::Display for Holder {

@@ -21,6 +21,9 @@ const RECORDS: [&str; 3] = ["json", "jsonl", "pub"];
 
 impl ClusterDir {
     /// The specification, plan, journal, keys and snapshot records.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if a directory cannot be listed or a file cannot be read. The contents are not validated.
     pub fn portable_files(&self) -> Result<PortableFiles, StoreError> {
         let (mut found, mut todo) = (PortableFiles::new(), vec![PathBuf::new()]);
         while let Some(dir) = todo.pop() {
@@ -42,6 +45,11 @@ impl ClusterDir {
     }
 
     /// Creates the directory of cluster `name`. It appears only when it is complete and valid.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`] if a path in `contents` is not a plain relative one, and those of [`ClusterDir::open`] if the files do
+    /// not describe this cluster. [`StoreError::File`] if writing fails or the cluster exists; an existing cluster is never
+    /// overwritten.
     pub fn from_portable_files(parent: &Path, name: &ClusterName, contents: &PortableFiles) -> Result<ClusterDir, StoreError> {
         ensure_parent(parent)?;
         let staging = parent.join(StagingKind::Creating.name(name, random_id()));

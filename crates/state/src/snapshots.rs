@@ -26,12 +26,15 @@ struct CurrentFile {
 }
 
 /// Parses the text of a snapshot's file.
+///
+/// # Errors
+/// [`StoreError::Damaged`] if the text does not hold a `T` or has a wrong checksum, [`StoreError::Newer`] if its format is too new.
 pub fn parse_snapshot<T: DeserializeOwned>(text: &str) -> Result<T, StoreError> {
     Ok(parse_json::<RecordFile<T>>(Path::new("snapshot"), text)?.snapshot)
 }
 
 /// A snapshot's name, and its record or the reason why it cannot be read.
-pub type NamedRecord<T> = (String, Result<T, StoreError>);
+pub(crate) type NamedRecord<T> = (String, Result<T, StoreError>);
 
 /// Reads every `NAME.json` in a directory except hidden files, sorted by name. Empty if the directory does not exist.
 /// `unwrap` takes the record out of the file's JSON.
@@ -57,11 +60,18 @@ pub(super) fn load_records<F: DeserializeOwned, T>(
 
 impl ClusterDir {
     /// All snapshot records, sorted by name.
+    ///
+    /// # Errors
+    /// [`StoreError::File`] if the directory exists but cannot be listed. An unreadable record is returned as an entry with its error.
     pub fn load_snapshots<T: DeserializeOwned>(&self) -> Result<Vec<NamedRecord<T>>, StoreError> {
         load_records(&self.snapshots(), |file: RecordFile<T>| file.snapshot)
     }
 
     /// Writes a snapshot's record atomically.
+    ///
+    /// # Errors
+    /// [`StoreError::NotOurs`] if `name` is empty, starts with a dot or contains `/` or NUL. Also the [write
+    /// errors](ClusterDir#write-errors).
     pub fn save_snapshot<T: Serialize>(&self, lock: &Lock, name: &str, record: &T) -> Result<(), StoreError> {
         let path = self.record_path(lock, name)?;
         files::ensure_dir(&self.snapshots())?;
@@ -69,6 +79,9 @@ impl ClusterDir {
     }
 
     /// Deletes a snapshot's record. Idempotent.
+    ///
+    /// # Errors
+    /// [`StoreError::NotOurs`] for a name that [`ClusterDir::save_snapshot`] refuses. Also the [write errors](ClusterDir#write-errors).
     pub fn remove_snapshot(&self, lock: &Lock, name: &str) -> Result<(), StoreError> {
         let path = self.record_path(lock, name)?;
         let io = |source| FileError::Io { action: "remove", path: path.clone(), source };
@@ -79,10 +92,17 @@ impl ClusterDir {
     }
 
     /// The snapshot that was last saved or restored.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of `snapshots/.current.json`. A missing file gives `None`.
     pub fn current_snapshot(&self) -> Result<Option<String>, StoreError> {
         Ok(read_json::<CurrentFile>(&self.snapshots().join(CURRENT))?.and_then(|file| file.current))
     }
 
+    /// Records which snapshot was last saved or restored; `None` clears it. Does not check that the snapshot exists.
+    ///
+    /// # Errors
+    /// The [write errors](ClusterDir#write-errors) of `snapshots/.current.json`.
     pub fn set_current_snapshot(&self, lock: &Lock, current: Option<&str>) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         files::ensure_dir(&self.snapshots())?;

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 /// A key pair in OpenSSH format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SshKey {
+    /// The text of the key file, starting with its `BEGIN` line.
     pub private: Secret,
     /// One line: algorithm, base64 key, comment.
     pub public: String,
 }
 
+/// The keys with which this program and the nodes authenticate each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SshKeys {
     /// The key that we log in with.

@@ -49,6 +49,10 @@ impl StagingKind {
 }
 
 /// Deletes directories left by interrupted removals and creations.
+///
+/// # Errors
+/// [`StoreError::File`] if `parent` cannot be listed or a directory cannot be deleted. A directory that contains another user's files
+/// or another file system is skipped without an error.
 pub fn finish_removals(parent: &Path) -> Result<(), StoreError> {
     let failed = |source| FileError::Io { action: "list", path: parent.to_owned(), source };
     let Some(entries) = if_exists(fs::read_dir(parent).map_err(failed))? else { return Ok(()) };

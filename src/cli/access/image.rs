@@ -13,7 +13,7 @@ use ktcw_model::version::{Product, Version};
 use serde_json::{Map, Value};
 use std::path::Path;
 
-pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError> {
     let cache = ktcw_image::cache_dir();
     let json = global.format == Format::Json;
     let mut on_event = |event| match json {

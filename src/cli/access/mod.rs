@@ -1,7 +1,7 @@
 //! The output of the commands in `ktcw_commands::access`.
 
-pub mod image;
-pub mod open;
-pub mod proxy;
-pub mod ssh;
-pub mod tools;
+pub(crate) mod image;
+pub(crate) mod open;
+pub(crate) mod proxy;
+pub(crate) mod ssh;
+pub(crate) mod tools;

@@ -7,7 +7,7 @@ use ktcw_commands::access::open::routes::{self, Route, TRAEFIK};
 use ktcw_engine::OpError;
 use std::net::SocketAddr;
 
-pub async fn run(global: &Global, args: &Open) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &Open) -> Result<u8, OpError> {
     let env = global.env()?;
     let (namespace, service, routes) = match &args.service {
         Some(service) => (args.namespace.as_str(), service.as_str(), Vec::new()),

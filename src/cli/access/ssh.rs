@@ -7,14 +7,14 @@ use ktcw_engine::OpError;
 use ktcw_model::spec::NodeName;
 
 /// Returns the command's exit code, or 255 after a signal or a lost connection, as ssh does.
-pub async fn ssh(global: &Global, args: &Ssh) -> Result<u8, OpError> {
+pub(crate) async fn ssh(global: &Global, args: &Ssh) -> Result<u8, OpError> {
     Ok(match ssh::ssh(&global.env()?, &args.node, &args.command).await? {
         Exit::Code(code) => u8::try_from(code).unwrap_or(exit::FAILED),
         Exit::Signal | Exit::Lost => 255,
     })
 }
 
-pub async fn console(global: &Global, node: &NodeName) -> Result<u8, OpError> {
+pub(crate) async fn console(global: &Global, node: &NodeName) -> Result<u8, OpError> {
     terminal::attach(ssh::console(&global.env()?, node).await?).await?;
     Ok(exit::OK)
 }

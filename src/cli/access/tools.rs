@@ -14,19 +14,19 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::sync::watch;
 
-pub async fn kubectl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
+pub(crate) async fn kubectl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
     let Some(session) = open_session(global, "kubectl", passed)? else { return Ok(exit::OK) };
     let command = kubectl::kubectl(&session, &passed.args).await?;
     if is_approval(passed) { approve(command, &session).await } else { exec(command) }
 }
 
-pub async fn etcdctl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
+pub(crate) async fn etcdctl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
     let Some(session) = open_session(global, "etcdctl", passed)? else { return Ok(exit::OK) };
     exec(kubectl::etcdctl(&session, &passed.args).await?)
 }
 
 /// Prints the admin kubeconfig, or merges it into the user's.
-pub fn kubeconfig(global: &Global, args: &Kubeconfig) -> Result<u8, OpError> {
+pub(crate) fn kubeconfig(global: &Global, args: &Kubeconfig) -> Result<u8, OpError> {
     let session = Session::open(&global.env()?)?;
     if args.merge {
         let path = merge_kubeconfig(&session)?;

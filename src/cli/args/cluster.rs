@@ -14,7 +14,7 @@ Examples:
   ktcw-vm up -c small --etcd 1 --workers 1
   ktcw-vm up --config cluster.toml
   ktcw-vm up --hosts nuc1,nuc2,nuc3")]
-pub struct Up {
+pub(crate) struct Up {
     #[command(flatten)]
     pub spec: SpecArgs,
     /// Show how long each stage and node took
@@ -32,7 +32,7 @@ pub struct Up {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Down {
+pub(crate) struct Down {
     /// Keep only the golden snapshot, from which the next `up` restores the cluster
     ///
     /// Deletes everything written since that snapshot, all other snapshots of the VMs, and the progress of an open lab.
@@ -48,7 +48,7 @@ pub struct Down {
 Examples:
   ktcw-vm plan --etcd 5
   ktcw-vm plan --show controller-0:/etc/containers/systemd/etcd.container")]
-pub struct PlanArgs {
+pub(crate) struct PlanArgs {
     #[command(flatten)]
     pub spec: SpecArgs,
     /// Print one file of one node
@@ -61,7 +61,7 @@ pub struct PlanArgs {
 
 /// Settings of a cluster. A config file has the same ones.
 #[derive(Debug, Clone, Default, Args)]
-pub struct SpecArgs {
+pub(crate) struct SpecArgs {
     /// TOML file with these settings (options take precedence)
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -125,7 +125,7 @@ pub struct SpecArgs {
 
 // The settings that depend on the host. Not a doc comment, which clap would use as the help of a command.
 #[derive(Debug, Clone, Default, Args)]
-pub struct HostArgs {
+pub(crate) struct HostArgs {
     /// Node network, a /24 [default: an unused one]
     #[arg(long, value_name = "CIDR")]
     pub subnet: Option<String>,
@@ -149,7 +149,7 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
-    pub fn raw(&self) -> RawSpec {
+    pub(crate) fn raw(&self) -> RawSpec {
         RawSpec {
             subnet: self.subnet.clone(),
             accel: self.accel,
@@ -172,7 +172,7 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 impl SpecArgs {
-    pub fn raw(&self, cluster: Option<String>) -> RawSpec {
+    pub(crate) fn raw(&self, cluster: Option<String>) -> RawSpec {
         RawSpec {
             cluster,
             etcd: self.etcd,
@@ -199,7 +199,7 @@ impl SpecArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub spec: SpecArgs,
     /// Check the cluster instead of this computer
@@ -208,7 +208,7 @@ pub struct DoctorArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Stop {
+pub(crate) struct Stop {
     /// Stop only this node
     #[arg(long, value_name = "NODE", value_parser = NodeName::parse)]
     pub node: Option<NodeName>,
@@ -218,7 +218,7 @@ pub struct Stop {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Start {
+pub(crate) struct Start {
     /// Start only this node
     #[arg(long, value_name = "NODE", value_parser = NodeName::parse)]
     pub node: Option<NodeName>,
@@ -231,7 +231,7 @@ pub struct Start {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Pause {
+pub(crate) struct Pause {
     /// Pause only this node
     #[arg(long, value_name = "NODE", value_parser = NodeName::parse)]
     pub node: Option<NodeName>,
@@ -241,7 +241,7 @@ pub struct Pause {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Resume {
+pub(crate) struct Resume {
     /// Resume only this node
     #[arg(long, value_name = "NODE", value_parser = NodeName::parse)]
     pub node: Option<NodeName>,
@@ -251,13 +251,13 @@ pub struct Resume {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct NodeArgs {
+pub(crate) struct NodeArgs {
     #[command(subcommand)]
     pub command: NodeCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum NodeCommand {
+pub(crate) enum NodeCommand {
     /// Add nodes. Older snapshots can no longer be restored
     Add(NodeAdd),
     /// Remove a node. Older snapshots can no longer be restored
@@ -266,7 +266,7 @@ pub enum NodeCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct NodeAdd {
+pub(crate) struct NodeAdd {
     /// Number of nodes to add
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = |text: &str| count::<u8>(text, 1..=50))]
     pub count: u8,
@@ -285,13 +285,13 @@ pub struct NodeAdd {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum NodeRole {
+pub(crate) enum NodeRole {
     Worker,
     Etcd,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct NodeRemove {
+pub(crate) struct NodeRemove {
     /// Node to remove
     #[arg(value_parser = NodeName::parse)]
     pub node: NodeName,

@@ -6,7 +6,7 @@ use ktcw_fault::model::target::FaultTarget;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum FaultCommand {
+pub(crate) enum FaultCommand {
     /// Inject a fault, prove it, and print its ID
     Inject(FaultInject),
     /// List the active faults
@@ -33,7 +33,7 @@ Examples:
   ktcw-vm fault inject partition from=peers-and-api --target node-of=role=primary --for 2m
   ktcw-vm fault inject slow delay_ms=200 --target all-workers
   ktcw-vm fault inject kill process=etcd --target leader")]
-pub struct FaultInject {
+pub(crate) struct FaultInject {
     /// power-off, reboot, freeze, partition, slow, drain, stall-disk, slow-disk, fail-disk, fill-disk, skew-clock, kill-pod,
     /// delete-pod, pause-pod, kill, stop, pause or cut
     #[arg(value_name = "TYPE")]

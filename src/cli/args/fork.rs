@@ -8,7 +8,7 @@ use std::ffi::OsString;
 
 #[derive(Debug, Clone, Args)]
 #[command(group = ArgGroup::new("names").args(["new", "count"]).required(true))]
-pub struct ForkArgs {
+pub(crate) struct ForkArgs {
     /// Snapshot to fork; `up` saves one called golden
     #[arg(value_name = "SNAPSHOT", value_parser = Name::parse)]
     pub name: Name,
@@ -36,7 +36,7 @@ pub struct ForkArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Snapshot to fork
     #[arg(long, value_name = "SNAPSHOT", value_parser = Name::parse, default_value = "golden")]
     pub from: Name,

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 // Not a doc comment, which clap would use as the help of a command.
 #[derive(Debug, Clone, Default, Args)]
-pub struct PlacementArgs {
+pub(crate) struct PlacementArgs {
     /// Run the VMs on these hosts (see `host add`) [default: this computer]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub hosts: Option<Vec<String>>,
@@ -24,13 +24,13 @@ pub struct PlacementArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct HostsArgs {
+pub(crate) struct HostsArgs {
     #[command(subcommand)]
     pub command: HostCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum HostCommand {
+pub(crate) enum HostCommand {
     /// Check a host and add it, or change a known one
     Add(HostAdd),
     /// List hosts with their free capacity and clusters
@@ -48,7 +48,7 @@ pub enum HostCommand {
 Examples:
   ktcw-vm host add nuc1 qemu+ssh://root@nuc1/system
   ktcw-vm host add nuc1 --power-off \"plug nuc1 off\" --power-on \"plug nuc1 on\"")]
-pub struct HostAdd {
+pub(crate) struct HostAdd {
     /// Your name for the host
     #[arg(value_parser = HostName::parse)]
     pub name: HostName,
@@ -73,7 +73,7 @@ pub struct HostAdd {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct HostDrain {
+pub(crate) struct HostDrain {
     /// Host to empty; `host add` makes it usable again
     #[arg(value_parser = HostName::parse)]
     pub name: HostName,
@@ -89,7 +89,7 @@ pub struct HostDrain {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct HostRemove {
+pub(crate) struct HostRemove {
     /// Hosts to remove; name hosts that were lost together in one command
     #[arg(value_name = "NAME", required = true, value_parser = HostName::parse)]
     pub names: Vec<HostName>,
@@ -109,7 +109,7 @@ pub struct HostRemove {
 Example:
   ktcw-vm host add nuc1 qemu+ssh://root@nuc1/system
   ktcw-vm adopt --key recovery.key")]
-pub struct Adopt {
+pub(crate) struct Adopt {
     /// The recovery key of the computer that created the cluster
     #[arg(long, value_name = "FILE")]
     pub key: PathBuf,

@@ -11,14 +11,14 @@ mod tools;
 mod upgrade;
 mod values;
 
-pub use cluster::*;
-pub use fault::*;
-pub use fork::*;
-pub use hosts::*;
-pub use output::*;
-pub use practice::*;
-pub use tools::*;
-pub use upgrade::*;
+pub(crate) use cluster::*;
+pub(crate) use fault::*;
+pub(crate) use fork::*;
+pub(crate) use hosts::*;
+pub(crate) use output::*;
+pub(crate) use practice::*;
+pub(crate) use tools::*;
+pub(crate) use upgrade::*;
 
 use clap::{Args, Parser, Subcommand};
 use ktcw_model::spec::NodeName;
@@ -46,7 +46,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "ktcw-vm", version, max_term_width = 110, help_template = groups::help_template())]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-pub struct Cli {
+pub(crate) struct Cli {
     #[command(flatten)]
     pub global: Global,
     #[command(subcommand)]
@@ -55,7 +55,7 @@ pub struct Cli {
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = GLOBAL_OPTIONS)]
-pub struct Global {
+pub(crate) struct Global {
     /// Cluster name [default: ktcw]
     #[arg(long, short, global = true, env = "KTCW_CLUSTER", hide_env_values = true)]
     pub cluster: Option<String>,
@@ -81,7 +81,7 @@ const GLOBAL_OPTIONS: &str = "Global options";
 
 impl Cli {
     /// Whether the output is JSON.
-    pub fn json(&self) -> bool {
+    pub(crate) fn json(&self) -> bool {
         let own = match &self.verb {
             Verb::Status(output) | Verb::List(output) => output.output,
             Verb::Snapshot(SnapshotArgs { command: SnapshotCommand::List(output) }) => output.output,
@@ -92,7 +92,7 @@ impl Cli {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub(crate) enum Verb {
     /// Create a cluster, or change it to match the options
     #[command(alias = "create")]
     Up(Up),

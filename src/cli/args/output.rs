@@ -3,13 +3,13 @@
 use clap::{Args, ValueEnum};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     Text,
     Json,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Output {
+pub(crate) struct Output {
     /// Same as --format
     #[arg(short, value_enum)]
     pub output: Option<Format>,

@@ -13,13 +13,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Args)]
-pub struct SnapshotArgs {
+pub(crate) struct SnapshotArgs {
     #[command(subcommand)]
     pub command: SnapshotCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     /// Save memory and disks of all VMs
     #[command(alias = "create")]
     Save(SnapshotSave),
@@ -51,7 +51,7 @@ pub enum SnapshotCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct BackupFile {
+pub(crate) struct BackupFile {
     /// Backup file
     pub file: PathBuf,
     /// Read the passphrase from the first line of this file [default: ask for it]
@@ -60,7 +60,7 @@ pub struct BackupFile {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct SnapshotImport {
+pub(crate) struct SnapshotImport {
     #[command(flatten)]
     pub backup: BackupFile,
     #[command(flatten)]
@@ -68,7 +68,7 @@ pub struct SnapshotImport {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct SnapshotSave {
+pub(crate) struct SnapshotSave {
     /// Snapshot name
     #[arg(value_parser = Name::parse)]
     pub name: Name,
@@ -84,13 +84,13 @@ pub struct SnapshotSave {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillArgs {
+pub(crate) struct DrillArgs {
     #[command(subcommand)]
     pub command: DrillCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum DrillCommand {
+pub(crate) enum DrillCommand {
     /// List drills with their faults, targets and expected results
     #[command(alias = "ls")]
     List(DrillList),
@@ -115,8 +115,6 @@ pub enum DrillCommand {
     Search(DrillSearch),
     /// Reduce a failing drill to the faults that it needs
     Shrink(DrillShrink),
-    /// The same as `fault repair`
-    Repair,
     /// Show the report of a run, or compare two runs
     Report(DrillReport),
     /// Started by `run` as a second process: removes the faults if the first one dies
@@ -132,7 +130,7 @@ pub enum DrillCommand {
 Examples:
   ktcw-vm drill exec -- psql -h db
   ktcw-vm drill exec -n shop -- curl http://web/")]
-pub struct DrillExec {
+pub(crate) struct DrillExec {
     /// The namespace of short names, and of kubectl
     #[arg(long, short, value_name = "NAME", default_value = "default")]
     pub namespace: String,
@@ -142,7 +140,7 @@ pub struct DrillExec {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillWatch {
+pub(crate) struct DrillWatch {
     /// Run to watch
     pub run: String,
     /// How long to wait after the process has died
@@ -151,7 +149,7 @@ pub struct DrillWatch {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillList {
+pub(crate) struct DrillList {
     /// Show only this drill
     pub drill: Option<String>,
     /// Print the JSON schema of drill files
@@ -168,7 +166,7 @@ Examples:
   ktcw-vm drill run leader-kill
   ktcw-vm drill run leader-kill --repeat 10 --gate \"write_gap=2 s\"
   ktcw-vm drill run ./my-drill.toml")]
-pub struct DrillRun {
+pub(crate) struct DrillRun {
     /// Name or number of a drill, `all`, or a drill file
     pub drill: String,
     /// Number of runs
@@ -198,7 +196,7 @@ pub struct DrillRun {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillSweep {
+pub(crate) struct DrillSweep {
     /// Drill files with probes; each becomes a column
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<String>,
@@ -223,7 +221,7 @@ pub struct DrillSweep {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillSearch {
+pub(crate) struct DrillSearch {
     /// Drill file with a probe or a client; its own faults are not used
     pub file: String,
     /// After this much real time, finish one run and stop; the same command continues the search
@@ -253,7 +251,7 @@ pub struct DrillSearch {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillShrink {
+pub(crate) struct DrillShrink {
     /// Drill file that fails, such as one from a search
     pub file: String,
     /// After this much real time, finish one run and stop
@@ -271,7 +269,7 @@ pub struct DrillShrink {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct DrillReport {
+pub(crate) struct DrillReport {
     /// Run IDs or report files [default: the last run]
     #[arg(value_name = "RUN")]
     pub runs: Vec<String>,
@@ -287,20 +285,17 @@ pub struct DrillReport {
     /// With --schema: the schema for several runs (`drill run all`, --repeat)
     #[arg(long, requires = "schema")]
     pub series: bool,
-    /// Has no effect any more
-    #[arg(long, hide = true, requires = "schema", conflicts_with = "series")]
-    pub application: bool,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Top {
+pub(crate) struct Top {
     /// Print the view once as plain text
     #[arg(long)]
     pub once: bool,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Tour {
+pub(crate) struct Tour {
     /// List the steps
     #[arg(long, conflicts_with = "step")]
     pub list: bool,
@@ -310,7 +305,7 @@ pub struct Tour {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LabArgs {
+pub(crate) struct LabArgs {
     #[command(subcommand)]
     pub command: LabCommand,
     /// Directory with additional labs (*.toml, see `lab list --schema`)
@@ -319,7 +314,7 @@ pub struct LabArgs {
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum LabCommand {
+pub(crate) enum LabCommand {
     /// List labs and your progress
     #[command(alias = "ls")]
     List(LabList),
@@ -338,20 +333,20 @@ pub enum LabCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LabList {
+pub(crate) struct LabList {
     /// Print the JSON schema of lab files
     #[arg(long)]
     pub schema: bool,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LabName {
+pub(crate) struct LabName {
     /// Lab name
     pub name: String,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LabReset {
+pub(crate) struct LabReset {
     /// Close the lab without restoring the cluster
     #[arg(long)]
     pub keep: bool,
@@ -361,7 +356,7 @@ pub struct LabReset {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LabSolution {
+pub(crate) struct LabSolution {
     /// Lab name [default: the open lab]
     pub name: Option<String>,
     /// Print only the commands, as a shell script for the open lab

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 Examples:
   ktcw-vm ssh controller-0
   ktcw-vm ssh controller-0 -- journalctl -u etcd -n 20")]
-pub struct Ssh {
+pub(crate) struct Ssh {
     /// Node name, e.g. controller-0
     #[arg(value_parser = NodeName::parse)]
     pub node: NodeName,
@@ -28,7 +28,7 @@ Examples:
   ktcw-vm logs worker-0
   ktcw-vm logs etcd --since \"5 min ago\"
   ktcw-vm logs kube-apiserver controller-0 -f")]
-pub struct Logs {
+pub(crate) struct Logs {
     /// Node or component (etcd, kube-apiserver, kubelet, …)
     pub what: String,
     /// Limit the output to this component or node
@@ -46,34 +46,34 @@ pub struct Logs {
 
 /// Arguments for another program. Each command that uses them sets their help.
 #[derive(Debug, Clone, Args)]
-pub struct PassthroughArgs {
+pub(crate) struct PassthroughArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub args: Vec<String>,
 }
 
 impl PassthroughArgs {
     /// Whether the arguments ask for help. Those after `--` belong to a third program.
-    pub fn asks_for_help(&self) -> bool {
+    pub(crate) fn asks_for_help(&self) -> bool {
         let mut own = self.args.iter().map(String::as_str).take_while(|word| *word != "--").enumerate();
         own.any(|(at, word)| matches!((at, word), (_, "--help" | "-h") | (0, "help")))
     }
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Kubeconfig {
+pub(crate) struct Kubeconfig {
     /// Merge it into $KUBECONFIG or ~/.kube/config and switch to it
     #[arg(long)]
     pub merge: bool,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Certs {
+pub(crate) struct Certs {
     #[command(subcommand)]
     pub command: Option<CertsCommand>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
-pub enum CertsCommand {
+pub(crate) enum CertsCommand {
     /// List certificates with their names and expiry dates
     List,
     /// Check the certificates on this computer and on the nodes
@@ -111,7 +111,7 @@ pub enum CertsCommand {
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(after_help = "Example:\n  (umask 077; ktcw-vm certs user jane --group developers > jane.kubeconfig)")]
-pub struct UserArgs {
+pub(crate) struct UserArgs {
     /// User name, as in RoleBindings
     pub name: String,
     /// Group of the user (can be repeated)
@@ -123,14 +123,14 @@ pub struct UserArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum CaName {
+pub(crate) enum CaName {
     Kubernetes,
     Etcd,
     FrontProxy,
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Proxy {
+pub(crate) struct Proxy {
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1:6443", value_name = "ADDR:PORT", value_parser = address)]
     pub listen: std::net::SocketAddr,
@@ -138,7 +138,7 @@ pub struct Proxy {
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  ktcw-vm open hello")]
-pub struct Open {
+pub(crate) struct Open {
     /// Service to open [default: the add-on ingress, with a list of its routes]
     pub service: Option<String>,
     /// Namespace of the service
@@ -150,7 +150,7 @@ pub struct Open {
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum AddonCommand {
+pub(crate) enum AddonCommand {
     /// Undo your changes to the objects of an add-on
     Reset {
         /// dns, witness, or one of --addons
@@ -159,13 +159,13 @@ pub enum AddonCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct ImageArgs {
+pub(crate) struct ImageArgs {
     #[command(subcommand)]
     pub command: ImageCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum ImageCommand {
+pub(crate) enum ImageCommand {
     /// Build the VM image, and other versions of Kubernetes or etcd
     Build {
         #[command(flatten)]
@@ -231,13 +231,13 @@ fn sha256(text: &str) -> Result<String, &'static str> {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct LibvirtArgs {
+pub(crate) struct LibvirtArgs {
     #[command(subcommand)]
     pub command: LibvirtCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum LibvirtCommand {
+pub(crate) enum LibvirtCommand {
     /// Start the private libvirt; without systemd, `up` does that for you
     Start,
     /// Stop and delete the private libvirt, unless it has VMs
@@ -251,13 +251,13 @@ pub enum LibvirtCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct SupportArgs {
+pub(crate) struct SupportArgs {
     #[command(subcommand)]
     pub command: SupportCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum SupportCommand {
+pub(crate) enum SupportCommand {
     /// Collect configuration, reports and logs of a cluster in a .tar.gz file
     Bundle {
         /// Output file [default: ./ktcw-support-<cluster>.tar.gz]

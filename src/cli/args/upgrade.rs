@@ -13,7 +13,7 @@ Examples:
   ktcw-vm upgrade --check
   ktcw-vm upgrade --kubernetes 1.37 --etcd-version 3.7
   ktcw-vm upgrade --back")]
-pub struct UpgradeArgs {
+pub(crate) struct UpgradeArgs {
     #[command(flatten)]
     pub versions: VersionArgs,
     /// List the steps and obstacles, and change nothing
@@ -37,7 +37,7 @@ pub struct UpgradeArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct VersionArgs {
+pub(crate) struct VersionArgs {
     /// Kubernetes version, e.g. 1.37 or 1.37.2
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: Option<VersionRequest>,
@@ -47,7 +47,7 @@ pub struct VersionArgs {
 }
 
 impl VersionArgs {
-    pub fn wanted(&self) -> Wanted {
+    pub(crate) fn wanted(&self) -> Wanted {
         Wanted { kubernetes: self.kubernetes, etcd: self.etcd_version }
     }
 }

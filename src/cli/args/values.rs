@@ -6,34 +6,34 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-pub fn number(text: &str) -> Result<u64, String> {
+pub(crate) fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "use a whole number".to_owned())
 }
 
 /// A numeric setting of a cluster. `spec` checks its range later, together with the other settings.
-pub fn setting(name: &'static str) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
+pub(crate) fn setting(name: &'static str) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| text.parse().map_err(|_| format!("use {}", accepted(name)))
 }
 
 /// A number within `range`.
-pub fn count<T: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<T, String> {
+pub(crate) fn count<T: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<T, String> {
     let number = text.parse().ok().filter(|number| range.contains(number)).and_then(|number| T::try_from(number).ok());
     number.ok_or_else(|| format!("use {} to {}", range.start(), range.end()))
 }
 
 /// The number of a tour step.
-pub fn tour_step(text: &str) -> Result<u16, String> {
+pub(crate) fn tour_step(text: &str) -> Result<u16, String> {
     count(text, 1..=tour::steps().map_or(u64::from(u16::MAX), |steps| steps.len() as u64))
 }
 
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     text.parse::<jiff::SignedDuration>()
         .ok()
         .and_then(|time| time.try_into().ok())
         .ok_or("accepted: a time such as 90s, 30m or 2h")
 }
 
-pub fn address(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "use an IP address and a port, e.g. 127.0.0.1:6443 or [::1]:6443".to_owned())
 }
 

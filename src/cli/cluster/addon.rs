@@ -5,7 +5,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::cluster::addon;
 use ktcw_engine::OpError;
 
-pub async fn run(global: &Global, AddonCommand::Reset { name }: &AddonCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, AddonCommand::Reset { name }: &AddonCommand) -> Result<u8, OpError> {
     let env = global.env()?;
     let undone = addon::reset(&env, name).await?;
     render::print_line(&match global.format {

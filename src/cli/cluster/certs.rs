@@ -13,7 +13,7 @@ use ktcw_health::render::Show;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::{Ca, PkiItem};
 
-pub async fn run(global: &Global, command: Option<CertsCommand>) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Result<u8, OpError> {
     let env = global.env()?;
     match command.unwrap_or(CertsCommand::List) {
         CertsCommand::List => list(global, &Session::open(&env)?),

@@ -8,7 +8,7 @@ use ktcw_engine::apply::Removed;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 
-pub async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
     let env = global.env()?;
     let name = &env.cluster;
     if let Some(prefix) = &args.prefix {
@@ -66,7 +66,7 @@ async fn by_prefix(global: &Global, prefix: &str) -> Result<u8, OpError> {
     Err(OpError::failed(format!("could not delete {}", failed.join(", "))).hint(format!("ktcw-vm down --prefix {prefix}")))
 }
 
-pub fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
+pub(crate) fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
     if global.format == Format::Json {
         let mut line = serde_json::json!({ "event": "removed", "cluster": name });
         if let (Some(line), Ok(serde_json::Value::Object(what))) = (line.as_object_mut(), serde_json::to_value(removed)) {

@@ -1,10 +1,10 @@
 //! The output of the commands in `ktcw_commands::cluster`.
 
-pub mod addon;
-pub mod certs;
-pub mod down;
-pub mod node;
-pub mod plan;
-pub mod power;
-pub mod up;
-pub mod upgrade;
+pub(crate) mod addon;
+pub(crate) mod certs;
+pub(crate) mod down;
+pub(crate) mod node;
+pub(crate) mod plan;
+pub(crate) mod power;
+pub(crate) mod up;
+pub(crate) mod upgrade;

@@ -8,7 +8,7 @@ use ktcw_engine::provision::data_loss::RemoveRequest;
 use ktcw_engine::provision::remove_node;
 use ktcw_model::spec::Role;
 
-pub async fn run(global: &Global, command: &NodeCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &NodeCommand) -> Result<u8, OpError> {
     match command {
         NodeCommand::Add(args) => add(global, args).await,
         NodeCommand::Remove(args) => remove(global, args).await,

@@ -9,7 +9,7 @@ use ktcw_engine::apply::render as plan_render;
 use ktcw_model::plan::{Content, NodePlan, Plan, user_data};
 use ktcw_model::spec::NodeName;
 
-pub fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
+pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
     if args.config_schema {
         let schema = serde_json::to_string_pretty(&ktcw_model::spec::schema()).map_err(OpError::failed)?;
         render::print_line(&schema);

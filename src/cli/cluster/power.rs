@@ -12,7 +12,7 @@ use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use serde_json::json;
 
-pub async fn stop(global: &Global, args: &Stop) -> Result<u8, OpError> {
+pub(crate) async fn stop(global: &Global, args: &Stop) -> Result<u8, OpError> {
     let (begin, env) = (host_time::now(), global.env()?);
     let stopped = stopping::stop(&env, args.node.as_ref(), args.force).await?;
     match global.format {
@@ -48,7 +48,7 @@ fn stopped_line(one: &Stopped) -> String {
     }
 }
 
-pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
+pub(crate) async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
     let env = global.env()?;
     let (name, paused) = (&env.cluster, ops::pause(&env, args.node.as_ref(), args.force).await?);
     render::print_line(&match global.format {
@@ -67,7 +67,7 @@ pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
+pub(crate) async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
     let env = global.env()?;
     let resumed = ops::resume(&env, args.node.as_ref(), !args.no_verify).await?;
     let (name, skew) = (&env.cluster, fractional_millis(resumed.skew));

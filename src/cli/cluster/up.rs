@@ -7,7 +7,7 @@ use crate::cli::{exit, render};
 use crate::progress;
 use ktcw_commands::cluster::start;
 use ktcw_engine::OpError;
-use ktcw_engine::apply::outcome::{Golden, Outcome};
+use ktcw_engine::apply::outcome::{ApplyOutcome, Golden};
 use ktcw_engine::cluster::fork_namespace::check_entered;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::state_copy;
@@ -17,13 +17,13 @@ use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 
-pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;
     check_entered(&global.env()?, &env)?;
-    let (verify, golden, kernel_given) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
+    let (verify, golden, has_kernel_flag) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
     let (command, preflight_only) = (Command::Up, up.preflight);
-    let request = UpRequest { spec: &spec, command, verify, golden, kernel_given, preflight_only, files: &files };
+    let request = UpRequest { spec: &spec, command, verify, golden, has_kernel_flag, preflight_only, files: &files };
     if up.preflight {
         // Preflight exists to fail before a long image build. An existing cluster has its image.
         if existing.is_none() {
@@ -54,7 +54,7 @@ pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     result
 }
 
-pub async fn start(global: &Global, args: &Start) -> Result<u8, OpError> {
+pub(crate) async fn start(global: &Global, args: &Start) -> Result<u8, OpError> {
     let env = global.env()?;
     let name = env.cluster.clone();
     let work = |events| async move { start::start(&env, args.node.as_ref(), !args.no_verify, &events).await };
@@ -62,7 +62,7 @@ pub async fn start(global: &Global, args: &Start) -> Result<u8, OpError> {
 }
 
 /// Shows progress while `work` changes a cluster, then prints the result as text or JSON.
-pub async fn shown<F: Future<Output = Result<Outcome, OpError>>>(
+pub(crate) async fn shown<F: Future<Output = Result<ApplyOutcome, OpError>>>(
     global: &Global,
     name: &ClusterName,
     timings: bool,
@@ -115,7 +115,7 @@ pub async fn shown<F: Future<Output = Result<Outcome, OpError>>>(
     })
 }
 
-fn summary(outcome: &Outcome, elapsed: std::time::Duration) -> String {
+fn summary(outcome: &ApplyOutcome, elapsed: std::time::Duration) -> String {
     let plan = &outcome.plan;
     let name = &plan.cluster;
     let flag = if name.as_str() == "ktcw" { String::new() } else { format!(" -c {name}") };

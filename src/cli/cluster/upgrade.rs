@@ -16,7 +16,7 @@ use ktcw_model::version::Product;
 use serde_json::json;
 use std::time::Instant;
 
-pub async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
     let (env, begin) = (global.env()?, host_time::now());
     if args.back && !args.keep_data {
         if args.check || args.cut_power || args.stop_after.is_some() {
@@ -122,7 +122,7 @@ impl RunObserver for Printer<'_> {
     }
 }
 
-pub fn versions(global: &Global) -> Result<u8, OpError> {
+pub(crate) fn versions(global: &Global) -> Result<u8, OpError> {
     let all: Vec<_> = Product::ALL.into_iter().flat_map(versions::list).collect();
     if global.format == Format::Json {
         render::print_line(&serde_json::to_string_pretty(&all).map_err(OpError::failed)?);

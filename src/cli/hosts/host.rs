@@ -7,13 +7,13 @@ use crate::cli::{exit, render};
 use ktcw_commands::hosts::adopt;
 use ktcw_commands::hosts::host::add::{self, AddRequest};
 use ktcw_commands::hosts::host::drain_and_remove::{self, Evacuation};
-use ktcw_commands::hosts::host::list::{self, Row};
+use ktcw_commands::hosts::host::list::{self, HostRow};
 use ktcw_engine::cluster::state_copy;
 use ktcw_engine::{Env, OpError};
 use ktcw_model::spec::{ClusterName, HostName};
 use serde_json::json;
 
-pub async fn run(global: &Global, command: &HostCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &HostCommand) -> Result<u8, OpError> {
     let env = global.env()?;
     match command.clone() {
         HostCommand::Add(args) => add(global, &env, args).await,
@@ -65,7 +65,7 @@ fn list(global: &Global, env: &Env) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-fn table(rows: &[Row]) -> String {
+fn table(rows: &[HostRow]) -> String {
     let mut table = render::table(["host", "address", "zone", "state", "free memory", "free disk", "libvirt, QEMU", "clusters"]);
     for row in rows {
         let state = match &row.capacity {
@@ -90,7 +90,7 @@ fn table(rows: &[Row]) -> String {
             clusters,
         ]);
     }
-    let problem = |row: &Row| Some(format!("\n{}\n  → {}", row.problem.as_ref()?, row.hint.as_deref().unwrap_or_default()));
+    let problem = |row: &HostRow| Some(format!("\n{}\n  → {}", row.problem.as_ref()?, row.hint.as_deref().unwrap_or_default()));
     table.to_string() + &rows.iter().filter_map(problem).collect::<String>()
 }
 
@@ -111,7 +111,7 @@ async fn evacuate(global: &Global, env: &Env, request: &Evacuation) -> Result<u8
     Ok(code)
 }
 
-pub async fn adopt(global: &Global, args: &Adopt) -> Result<u8, OpError> {
+pub(crate) async fn adopt(global: &Global, args: &Adopt) -> Result<u8, OpError> {
     let env = global.env()?;
     let (name, adopted) = (&env.cluster, adopt::adopt(&env, &args.key).await?);
     render::print_line(&match global.format {

@@ -5,7 +5,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::hosts::private_libvirt::{PrivateLibvirt, is_local, system_libvirt_is_usable};
 use ktcw_engine::OpError;
 
-pub fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
+pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
     let libvirt = PrivateLibvirt::from_environment();
     match command {
         LibvirtCommand::Start if !libvirt.exists() && system_libvirt_is_usable() => {
@@ -35,7 +35,7 @@ pub fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
 }
 
 /// Continues the command inside the private libvirt if this host uses one. Then it returns only with an error.
-pub fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
+pub(crate) fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
     let may_create = match &cli.verb {
         Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions | Verb::Host(_) | Verb::Adopt(_) => return Ok(()),
         Verb::Image(args) => match args.command {

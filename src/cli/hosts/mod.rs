@@ -1,4 +1,4 @@
 //! The output of the commands in `ktcw_commands::hosts`.
 
-pub mod host;
-pub mod libvirt;
+pub(crate) mod host;
+pub(crate) mod libvirt;

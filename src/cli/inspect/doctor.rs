@@ -9,14 +9,14 @@ use ktcw_engine::OpError;
 use ktcw_engine::preflight::refusal::Finding;
 
 /// Returns exit code 69 if `up` would fail on this host.
-pub fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
+pub(crate) fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
     let spec = spec_of(global, args)?.spec;
     let findings = doctor::examine(&global.env_of(spec.name.clone())?, &spec)?;
     print_findings(global, &findings)
 }
 
 /// Returns exit code 69 if a requirement is missing.
-pub fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpError> {
+pub(crate) fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpError> {
     if global.format == Format::Json {
         render::print_line(&serde_json::to_string_pretty(&findings).map_err(OpError::failed)?);
     } else {
@@ -36,7 +36,7 @@ pub fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpErr
     Ok(if missing { exit::HOST } else { exit::OK })
 }
 
-pub async fn running(global: &Global) -> Result<u8, OpError> {
+pub(crate) async fn running(global: &Global) -> Result<u8, OpError> {
     let lines = running::examine(&global.env()?).await?;
     if global.format == Format::Json {
         render::print_line(&serde_json::to_string_pretty(&lines).map_err(OpError::failed)?);

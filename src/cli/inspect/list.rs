@@ -2,11 +2,11 @@
 
 use crate::cli::args::{Format, Global, Output};
 use crate::cli::{exit, render};
-use ktcw_commands::inspect::list::{self, Row};
+use ktcw_commands::inspect::list::{self, ClusterRow};
 use ktcw_engine::OpError;
 use std::collections::BTreeSet;
 
-pub fn run(global: &Global, output: &Output) -> Result<u8, OpError> {
+pub(crate) fn run(global: &Global, output: &Output) -> Result<u8, OpError> {
     let (env, address) = (global.env()?, global.check_address());
     let rows = list::list(&env, address.as_ref().copied())?;
     if output.output.unwrap_or(global.format) == Format::Json {
@@ -24,7 +24,7 @@ pub fn run(global: &Global, output: &Output) -> Result<u8, OpError> {
     address.map(|()| exit::OK)
 }
 
-fn table(rows: Vec<Row>) -> comfy_table::Table {
+fn table(rows: Vec<ClusterRow>) -> comfy_table::Table {
     let mut table = render::table(["cluster", "nodes", "state", "API", "created"]);
     for row in rows {
         let state = match (&row.vms, &row.unknown) {

@@ -7,7 +7,7 @@ use ktcw_commands::inspect::logs::merge::End;
 use ktcw_commands::inspect::logs::{self, LogRequest};
 use ktcw_engine::OpError;
 
-pub async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
     let Logs { what, other, follow, lines, since } = args.clone();
     let request = LogRequest { what, other, lines, since, follow };
     let print = |line: &Line| render::try_print(&format!("{}\n", format_line(line, global.format)));

@@ -1,9 +1,9 @@
 //! The output of the commands in `ktcw_commands::inspect`.
 
-pub mod doctor;
-pub mod list;
-pub mod logs;
-pub mod status;
-pub mod support;
-pub mod top;
-pub mod verify;
+pub(crate) mod doctor;
+pub(crate) mod list;
+pub(crate) mod logs;
+pub(crate) mod status;
+pub(crate) mod support;
+pub(crate) mod top;
+pub(crate) mod verify;

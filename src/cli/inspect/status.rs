@@ -8,7 +8,7 @@ use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
 use ktcw_engine::observe::health::INTERRUPTED_STOP;
 use ktcw_engine::power::state::word;
 
-pub async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
+pub(crate) async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
     let status = status::status(&global.env()?).await?;
     match output.output.unwrap_or(global.format) {
         Format::Json => render::print_line(&serde_json::to_string_pretty(&status).map_err(OpError::failed)?),

@@ -5,7 +5,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::inspect::support;
 use ktcw_engine::OpError;
 
-pub async fn run(global: &Global, command: &SupportCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &SupportCommand) -> Result<u8, OpError> {
     let SupportCommand::Bundle { file } = command;
     let bundle = support::bundle(&global.env()?, file.clone()).await?;
     render::print_line(&format!(

@@ -17,7 +17,7 @@ use tokio::time::MissedTickBehavior;
 const WIDTH: u16 = 80;
 const HEIGHT: u16 = 24;
 
-pub async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
     let once = args.once || global.format == Format::Json;
     let terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if !once && !terminal {

@@ -8,7 +8,7 @@ use ktcw_engine::OpError;
 use ktcw_model::event::Verdict;
 use std::path::Path;
 
-pub async fn run(global: &Global, junit: Option<&Path>) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, junit: Option<&Path>) -> Result<u8, OpError> {
     junit::record(junit, "verify", async |cases| check(global, cases).await).await
 }
 

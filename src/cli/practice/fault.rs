@@ -7,7 +7,7 @@ use ktcw_commands::practice::fault::{self, repair};
 use ktcw_engine::OpError;
 use serde_json::json;
 
-pub async fn run(global: &Global, command: &FaultCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &FaultCommand) -> Result<u8, OpError> {
     match command {
         FaultCommand::Inject(args) => inject(global, args.clone()).await,
         FaultCommand::List => list(global),
@@ -46,7 +46,7 @@ fn list(global: &Global) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-pub async fn repair(global: &Global, ids: &[String]) -> Result<u8, OpError> {
+pub(crate) async fn repair(global: &Global, ids: &[String]) -> Result<u8, OpError> {
     let done = repair::repair(&global.env()?, ids).await?;
     match global.format {
         Format::Json => render::print_line(&json!({ "repaired": done }).to_string()),

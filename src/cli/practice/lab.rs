@@ -16,7 +16,7 @@ use ktcw_model::event::Verdict;
 use serde_json::json;
 use std::path::Path;
 
-pub async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> {
     let labs = args.labs.as_deref();
     match &args.command {
         LabCommand::List(args) => list(global, args, labs),

@@ -1,6 +1,6 @@
 //! The output of the commands in `ktcw_commands::practice`.
 
-pub mod drill;
-pub mod fault;
-pub mod lab;
-pub mod tour;
+pub(crate) mod drill;
+pub(crate) mod fault;
+pub(crate) mod lab;
+pub(crate) mod tour;

@@ -4,7 +4,7 @@
 use crate::cli::args::{Format, Global, Tour};
 use crate::cli::columns::paragraph;
 use crate::cli::{exit, render};
-use ktcw_commands::practice::tour::{Guide, Step, TourProgress, begin, kept, steps};
+use ktcw_commands::practice::tour::{Guide, TourProgress, TourStep, begin, kept, steps};
 use ktcw_engine::{OpError, Reason};
 use ktcw_model::cluster_time;
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 /// How much of a command's output is shown and searched for the expected text.
 const MAX_OUTPUT: usize = 4 << 20;
 
-pub async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     let steps = steps().map_err(OpError::failed)?;
     if args.list {
         return list(global, &steps);
@@ -77,7 +77,7 @@ pub async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-fn list(global: &Global, steps: &[Step]) -> Result<u8, OpError> {
+fn list(global: &Global, steps: &[TourStep]) -> Result<u8, OpError> {
     if global.format == Format::Json {
         render::print_line(&serde_json::to_string_pretty(steps).map_err(OpError::failed)?);
         return Ok(exit::OK);
@@ -110,7 +110,7 @@ fn ask() -> Result<Answer, OpError> {
 }
 
 /// Runs a command and prints its output as it arrives. Returns what was wrong, if anything.
-async fn run_command(command: &str, step: &Step, environment: &[(OsString, OsString)]) -> Result<Option<String>, OpError> {
+async fn run_command(command: &str, step: &TourStep, environment: &[(OsString, OsString)]) -> Result<Option<String>, OpError> {
     let seconds = cluster_time::to_host(Duration::from_secs(step.seconds.into())).as_secs();
     let mut child = tokio::process::Command::new("timeout")
         .args(["-k", "2", &seconds.to_string(), "bash", "-c", command])

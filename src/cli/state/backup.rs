@@ -9,7 +9,7 @@ use ktcw_model::input_file;
 use ktcw_model::secret::Secret;
 use std::io::IsTerminal as _;
 
-pub async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
+pub(crate) async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
     let env = global.env()?;
     let passphrase = passphrase(args)?;
     if args.passphrase_file.is_none() && prompt("Repeat the passphrase: ")? != passphrase {
@@ -24,7 +24,7 @@ pub async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-pub async fn import(global: &Global, args: &SnapshotImport) -> Result<u8, OpError> {
+pub(crate) async fn import(global: &Global, args: &SnapshotImport) -> Result<u8, OpError> {
     let (env, passphrase) = (&global.env()?, passphrase(&args.backup)?);
     let work =
         |events| async move { Box::pin(backup::import(env, &args.backup.file, &passphrase, args.host.raw(), &events)).await };

@@ -10,7 +10,7 @@ use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use serde_json::json;
 
-pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
+pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
     let (env, snapshot) = (global.env()?, &args.name);
     let (existing, names): (Vec<_>, Vec<_>) = match (&args.prefix, args.count) {
         (Some(prefix), Some(count)) => {
@@ -52,7 +52,7 @@ pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-pub async fn run(global: &Global, args: &RunArgs) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &RunArgs) -> Result<u8, OpError> {
     let mut words = args.command.iter().cloned();
     let program = words.next().unwrap_or_default();
     let options = Options { verify: !args.no_verify, share_memory: !args.no_ksm, ..Options::default() };

@@ -1,5 +1,5 @@
 //! The output of the commands in `ktcw_commands::state`.
 
-pub mod backup;
-pub mod fork;
-pub mod snapshot;
+pub(crate) mod backup;
+pub(crate) mod fork;
+pub(crate) mod snapshot;

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Seconds that bare QEMU takes to boot fresh copies of the same five disks until SSH answers on all.
-pub fn floor(rig: &Rig, round: usize) -> f64 {
+pub(crate) fn floor(rig: &Rig, round: usize) -> f64 {
     let plan = rig.plan();
     let nodes = plan["nodes"].as_array().expect("nodes");
     let place = tempfile::tempdir_in(artefacts().parent().expect("the target directory")).expect("a directory");

@@ -5,7 +5,7 @@ use crate::evidence::Remove;
 use crate::examples::example;
 use crate::rig::{Rig, command, step, timeout_flag};
 use ktcw_drill::history::ops::Outcome;
-use ktcw_drill::report::Report;
+use ktcw_drill::history::writes::Add;
 use serde_json::json;
 use std::path::Path;
 
@@ -21,11 +21,13 @@ fn measure(program: &str, rig: &Rig, file: &str) -> (f64, f64) {
     let run = command("unshare", &[&timed[..], &["-c", rig.cluster, "--format=json", "drill", "run", file, "--seed=1"]].concat())
         .exits(4);
     let cpu_s: f64 = run.err.split_whitespace().rev().take(2).map(|seconds| seconds.parse::<f64>().expect("a time")).sum();
-    let writes = Report::from_json("the output", &run.out).expect("a report").record.application.expect("a history").writes;
-    let length = writes.adds.last().expect("a write").sent.since(writes.adds[0].sent);
-    let rate = writes.count(Outcome::Ok) as f64 / length.as_secs_f64();
+    // The reports of the two programs have different formats, so read only the writes.
+    let adds: Vec<Add> = serde_json::from_value(run.json()["record"]["application"]["writes"]["adds"].take()).expect("writes");
+    let acknowledged = adds.iter().filter(|add| add.outcome == Outcome::Ok).count() as f64;
+    let length = adds.last().expect("a write").sent.since(adds[0].sent);
+    let rate = acknowledged / length.as_secs_f64();
     step(&format!("{program}: {rate:.0} writes a second, {cpu_s:.1} s of CPU time"));
-    (rate, cpu_s / writes.count(Outcome::Ok) as f64)
+    (rate, cpu_s / acknowledged)
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn a_cold_up_and_an_idle_cluster() {
     remove_memory_images(&old_program);
     let old_ready_s = until_workers_are_ready(&old_program, &rig).as_secs_f64();
     step(&format!("without dilation, the workers were Ready after {old_ready_s:.0} s"));
-    rig.run(&["down", "--yes"]).exits(0);
+    command(&old_program, &["down", "--yes", "-c", rig.cluster]).exits(0);
 
     remove_memory_images("ktcw-vm");
     let up_s = rig.up_with_golden(&SIZE).exits(0).took.as_secs_f64();

@@ -6,7 +6,7 @@ use crate::evidence::Remove;
 use crate::examples::{copy_example, example, search};
 use crate::image_archives::save_image_of;
 use crate::rig::{Finished, Rig, command, step};
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -139,7 +139,7 @@ impl Contestant<'_> {
 fn outage_s(report: &Value) -> f64 {
     let checks = report["judgement"]["checks"].as_array().expect("checks");
     let text = checks.iter().find(|check| check["id"] == "gap").and_then(|check| check["seen"].as_str()).expect("a gap");
-    let gap: Bound = text.parse().expect("a duration");
+    let gap: DurationExpr = text.parse().expect("a duration");
     gap.of(&Timing::native()).as_secs_f64()
 }
 

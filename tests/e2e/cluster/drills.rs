@@ -29,7 +29,7 @@ fn a_running_drill_excludes_others_and_ctrl_c_repairs() {
     healthy(&cluster);
     let mut running = RunningDrill::at(&cluster, "isolate-leader", HOLDING, 1);
     cluster.run(&["drill", "run", "leader-kill"]).exits(75).mentions("drill run isolate-leader");
-    cluster.run(&["drill", "repair"]).exits(75);
+    cluster.run(&["fault", "repair"]).exits(75);
     assert_eq!(running.end("INT"), Some(130));
     assert_eq!(cluster.repair(), Vec::<String>::new());
     assert_eq!(residue(&cluster), Vec::<String>::new());

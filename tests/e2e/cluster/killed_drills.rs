@@ -130,7 +130,7 @@ fn killed_and_repaired(rig: &Rig, row: Row) {
         RunningDrill::repairing(rig).kill_after(Duration::from_secs(seconds));
     }
     let ran = match next {
-        Repair | KilledRepair(_) => rig.run(&["drill", "repair"]),
+        Repair | KilledRepair(_) => rig.run(&["fault", "repair"]),
         Up => rig.up(&["--etcd", "3", "--workers", "2"]),
         Drill(name) => rig.run(&["drill", "run", name]),
     };

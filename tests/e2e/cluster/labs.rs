@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 macro_rules! labs {
     ($module:ident: $($lab:ident),+) => {
         mod $module {
-            pub const NAMES: &[&str] = &[$(stringify!($lab)),+];
+            pub(crate) const NAMES: &[&str] = &[$(stringify!($lab)),+];
             $(
                 #[test]
                 fn $lab() {

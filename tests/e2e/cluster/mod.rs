@@ -20,9 +20,9 @@ mod secrets;
 mod settings;
 mod snapshots;
 mod tools;
-pub mod with_one_controller;
+pub(crate) mod with_one_controller;
 
-pub use repairs::any_controller_may_lose_power;
+pub(crate) use repairs::any_controller_may_lose_power;
 
 use crate::evidence::save_evidence;
 use crate::kernel_crashes::{Consoles, healthy};
@@ -33,8 +33,8 @@ use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-pub const NODES: [&str; 5] = ["controller-0", "controller-1", "controller-2", "worker-0", "worker-1"];
-pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
+pub(crate) const NODES: [&str; 5] = ["controller-0", "controller-1", "controller-2", "worker-0", "worker-1"];
+pub(crate) const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
 const HA: Shape = Shape { name: "ha3", size: &SIZE };
 
 /// After this many failed attempts to create the cluster, the remaining cases fail immediately.
@@ -73,7 +73,7 @@ impl Shared {
 
 /// Facts about the `up` that created the cluster.
 #[derive(Clone)]
-pub struct Creation {
+pub(crate) struct Creation {
     /// Its duration, not counting the time to save the golden snapshot.
     pub took: Duration,
     /// The command lines of all processes that ran on the host during it.
@@ -85,7 +85,7 @@ pub struct Creation {
 }
 
 /// The running cluster, for one case.
-pub struct Cluster {
+pub(crate) struct Cluster {
     rig: Rig,
     shared: MutexGuard<'static, Shared>,
     /// Crashes of the test kernel that the consoles showed before the case.
@@ -100,12 +100,12 @@ impl Deref for Cluster {
 }
 
 /// Returns the cluster in the state of its golden snapshot, creating or restoring it if necessary.
-pub fn ready() -> Cluster {
+pub(crate) fn ready() -> Cluster {
     Cluster::ready(HA)
 }
 
 /// Deletes the host's copy of loaded images when a case ends. Otherwise every later restore would load them again.
-pub struct LoadedImages<'a>(&'a Rig);
+pub(crate) struct LoadedImages<'a>(&'a Rig);
 
 impl Drop for LoadedImages<'_> {
     fn drop(&mut self) {
@@ -134,34 +134,34 @@ impl Cluster {
         cluster
     }
 
-    pub fn load_images(&self, archive: &str) -> LoadedImages<'_> {
+    pub(crate) fn load_images(&self, archive: &str) -> LoadedImages<'_> {
         self.run(&["image", "load", archive]).exits(0);
         LoadedImages(self)
     }
 
     /// Declares that the case left the cluster as it found it, so the next case need not restore it.
-    pub fn unchanged(mut self) {
+    pub(crate) fn unchanged(mut self) {
         self.shared.state = State::Golden;
     }
 
     /// Declares that the case has undone its changes. Waits until `verify` passes; the next case continues from here.
     #[track_caller]
-    pub fn put_back(self) {
+    pub(crate) fn put_back(self) {
         healthy(&self);
         self.unchanged();
     }
 
     /// Declares that the case has removed the cluster.
-    pub fn removed(mut self) {
+    pub(crate) fn removed(mut self) {
         self.shared.state = State::Absent;
     }
 
-    pub fn creation(&self) -> Creation {
+    pub(crate) fn creation(&self) -> Creation {
         self.shared.creation.clone().expect("the cluster was created")
     }
 
     /// The disks of the cluster's VMs.
-    pub fn disks(&self) -> Vec<String> {
+    pub(crate) fn disks(&self) -> Vec<String> {
         let xml = virsh(&["pool-dumpxml", &format!("ktcw-{}", self.cluster)]).exits(0).out;
         let pool = xml.split("<path>").nth(1).and_then(|rest| rest.split("</path>").next()).expect("a path");
         let found = command("find", &[pool, "-name", "*.qcow2"]).exits(0).out;
@@ -177,7 +177,7 @@ impl Cluster {
         let mut down_ran = down();
         if down_ran.code != 0 {
             // `down --keep-golden` is refused while a fault is active, for example after a failed drill.
-            self.rig.run(&["drill", "repair"]);
+            self.rig.run(&["fault", "repair"]);
             down_ran = down();
         }
         // If `up` fails, this case fails with it, and the next one creates a new cluster.

@@ -30,7 +30,7 @@ const NO_CONNECTION: [&str; 2] = ["7", "28"];
 /// The ports that a controller may expose to the network.
 const CONTROLLER_PORTS: [u16; 4] = [22, 2379, 2380, 6443];
 /// The same for a worker.
-pub const WORKER_PORTS: [u16; 2] = [22, 10250];
+pub(crate) const WORKER_PORTS: [u16; 2] = [22, 10250];
 /// Ports that other Kubernetes setups often serve in plain text or without authentication. They must be closed here.
 const CLOSED_PORTS: [u16; 7] = [2381, 8080, 10248, 10249, 10255, 10256, 10257];
 
@@ -129,7 +129,7 @@ fn nodes(rig: &Rig) -> Vec<(String, String)> {
 }
 
 /// The TCP ports on which a node listens, except on loopback. Pods listen in their own network namespaces.
-pub fn listening(rig: &Rig, node: &str) -> BTreeSet<u16> {
+pub(crate) fn listening(rig: &Rig, node: &str) -> BTreeSet<u16> {
     let output = rig.on(node, "ss -Hltn | awk '{ print $4 }'");
     let sockets = output.lines().filter(|socket| !socket.starts_with("127.") && !socket.starts_with("[::1]"));
     sockets.map(|socket| socket.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")).collect()

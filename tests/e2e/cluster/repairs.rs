@@ -83,7 +83,7 @@ fn the_api_survives_a_power_failure_of_the_controller_with_the_virtual_address()
 }
 
 /// The same for each controller in turn; for `make e2e-full`.
-pub fn any_controller_may_lose_power(cluster: &Rig) {
+pub(crate) fn any_controller_may_lose_power(cluster: &Rig) {
     let outages: BTreeMap<&str, u64> =
         NODES[..3].iter().map(|node| (*node, power_failure(cluster, node).as_millis() as u64)).collect();
     let json = serde_json::to_string_pretty(&outages).expect("JSON");

@@ -53,7 +53,7 @@ fn keys_are_only_where_they_are_needed() {
 }
 
 /// Runs `work`, and returns its result and the command lines of the host's processes, sampled five times a second meanwhile.
-pub fn arguments_while<T>(work: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
+pub(crate) fn arguments_while<T>(work: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| {

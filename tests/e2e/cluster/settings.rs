@@ -6,7 +6,7 @@ use ktcw_engine::Reason;
 use std::path::Path;
 
 /// Runs `up` with a config file in the directory `place`.
-pub fn up(cluster: &Cluster, place: &Path, config: &str) -> Finished {
+pub(crate) fn up(cluster: &Cluster, place: &Path, config: &str) -> Finished {
     let file = place.join("cluster.toml");
     std::fs::write(&file, config).expect("written");
     cluster.run_json(&["up", "--no-golden", "--config", &file.display().to_string()])

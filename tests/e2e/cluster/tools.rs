@@ -1,4 +1,4 @@
-//! The commands that inspect or connect to a running cluster, the program's guided tour, and the tour in the README.
+//! The commands that inspect or connect to a running cluster, the program's guided tour, and docs/look-inside.md.
 
 use super::{NODES, ready};
 use crate::rig::{artefacts, command, command_with, eventually, step};
@@ -163,17 +163,15 @@ fn the_guided_tour_succeeds() {
     cluster.put_back();
 }
 
-/// The programs in the hyperkube image, as the README shows them.
+/// The programs in the hyperkube image, as docs/look-inside.md lists them.
 const PROGRAMS: &str = "kube-apiserver\nkube-controller-manager\nkube-proxy\nkube-scheduler\nkubectl\nkubelet\n";
 
-/// Runs the commands between the `<!-- tour -->` marks of the README in one shell. All of them succeed, and the request without a
-/// certificate is refused.
+/// Runs the commands of docs/look-inside.md in one shell. All of them succeed, and the request without a certificate is refused.
 #[test]
-fn the_tour_of_the_readme_works() {
+fn the_commands_of_look_inside_work() {
     let cluster = ready();
-    let readme = include_str!("../../../README.md");
-    let tour = readme.split("<!-- tour -->").nth(1).expect("README.md has a part between two <!-- tour --> marks");
-    let commands: Vec<&str> = tour.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+    let page = include_str!("../../../docs/look-inside.md");
+    let commands: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     assert!(commands.len() >= 15, "{commands:?}");
     let bin = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).parent().expect("a directory").display().to_string();
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,8 +1,11 @@
 //! Drills for applications: the table of the examples, every fault, the setup's snapshot, and the repair after a crash.
 
+use super::verdicts::Application;
 use crate::evidence::Remove;
 use crate::examples::{copy_example, example, has_lost_writes, run_expecting};
-use crate::rig::{Rig, eventually, step};
+use crate::image_archives::save_image_of;
+use crate::registry::Registry;
+use crate::rig::{Rig, eventually, image_programs, step};
 use ktcw_drill::report::text;
 use ktcw_drill::run::options::HOLDING;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
@@ -88,7 +91,7 @@ fn loses_writes_only_if_fast(fast: &str, durable: &str) {
 fn a_rollout_drops_requests_only_without_its_hook() {
     on_a_new_cluster(1, |rig, _| {
         let reasons = run_expecting(Fail, rig, &example("rollout/abrupt"), &[]).judgement.reasons;
-        assert!(matches!(&reasons[..], [only] if only.starts_with("failures")), "{reasons:?}");
+        assert!(matches!(&reasons[..], [only] if only.ends_with("[check: failures]")), "{reasons:?}");
         run_expecting(Pass, rig, &example("rollout/graceful"), &[]);
     });
 }
@@ -126,7 +129,10 @@ fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying() {
         let pause = "kubectl exec standby-0 -- psql --host 127.0.0.1 --command 'SELECT pg_wal_replay_pause()'";
         copy_example("postgresql/standby", &broken, |drill| format!("{drill}[[then]]\nat = '1 s'\ncommand = {pause:?}"));
         let reasons = run_expecting(Fail, rig, &broken.to_string_lossy(), &[]).judgement.reasons;
-        assert!(matches!(&reasons[..], [only] if only.starts_with("replicas") && only.contains("standby-0")), "{reasons:?}");
+        assert!(
+            matches!(&reasons[..], [only] if only.ends_with("[check: replicas]") && only.contains("standby-0")),
+            "{reasons:?}"
+        );
     });
 }
 
@@ -169,6 +175,60 @@ fn a_reused_control_run_is_repeated_before_a_failure() {
         write("lasting", "");
         assert_eq!(run(&[], 4), [true, true]);
         assert_eq!(run(&[], 4), [false, true]);
+    });
+}
+
+#[test]
+fn a_tag_that_is_pushed_again_repeats_the_setup() {
+    const DRILL: &str = "name = 'tag'\nsetup.command = 'kubectl run hello --image hello:2'\nrecovery.observe = '4 s'
+        probe = [{ condition = 'Ready pod/hello' }]\nthen = [{ at = '0 s', command = 'true' }]";
+    on_a_new_cluster(1, |rig, directory| {
+        let write = |name: &str, text: &str| {
+            std::fs::write(directory.join(name), text).expect("written");
+            directory.join(name).display().to_string()
+        };
+        let gateway = rig.plan()["network"]["gateway"].as_str().expect("an address").to_owned();
+        let registry = Registry::start(directory, &gateway);
+        let config = format!(
+            "[registries]\n'docker.io'.mirrors = ['https://{gateway}:5000']
+            '{gateway}:5000' = {{ ca = 'registry.pem', username = 'jane', password-file = '{}' }}",
+            write("password", "sesame")
+        );
+        rig.run(&["up", "--no-golden", "--config", &write("cluster.toml", &config)]).exits(0);
+        // The releases differ in the name of their program.
+        let push = |release: &str| {
+            std::fs::copy(Path::new(&image_programs()).join("pause"), directory.join(release)).expect("copied");
+            registry.push(&save_image_of(&directory.join(release), directory, "hello:2", "amd64"));
+        };
+        let run = || {
+            let is_reused =
+                rig.run(&["drill", "run", "--yes", &write("tag.toml", DRILL)]).exits(0).err.contains("setup: reusing");
+            (is_reused, rig.kubectl("get pod hello -o jsonpath={.status.containerStatuses[0].imageID}"))
+        };
+        push("first");
+        let (_, first) = run();
+        assert_eq!(run(), (true, first.clone()));
+        push("second");
+        let (is_reused, second) = run();
+        assert!(!is_reused && second != first, "{first}, then {second}");
+    });
+}
+
+#[test]
+fn a_partition_into_groups_lets_its_targets_reach_each_other() {
+    on_a_new_cluster(3, |rig, directory| {
+        let (application, reached) = (Application::new(rig, "groups", 3, "serve"), directory.join("reached"));
+        for (together, expected) in [(true, "db-1\n"), (false, "")] {
+            let fetch = "kubectl exec $pod -- sh -c 'busybox timeout 3 wget -qO /dev/null $DB_0_SERVICE_HOST'";
+            let command = format!("for pod in db-1 db-2; do if {fetch}; then echo $pod; fi; done >{}", reached.display());
+            let drill = format!(
+                "fault = {{ type = 'partition', from = 'peers', together = {together} }}\nhold = '18 s'
+                target.replicas = {{ of = 'app=db', numbers = [0, 1] }}\nprobe = [{{ http = 'http://db/' }}]
+                then = [{{ at = '2 s', command = {command:?} }}]"
+            );
+            application.gets(Pass, &drill);
+            assert_eq!(std::fs::read_to_string(&reached).expect("the command has run"), expected);
+        }
     });
 }
 
@@ -232,7 +292,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             (4, 2),
             "the condition does not notice the pause"
         );
-        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"gap (longest gap"));
+        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest gap"));
         rig.run(&["drill", "run", &file]).exits(2).mentions("--yes");
         assert_eq!(
             rig.kubectl("-n shop get service web -o jsonpath={.metadata.labels.promoted}"),
@@ -247,7 +307,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             || rig.on("worker-0", "nft list table inet ktcw_drill | grep drop; grep -s '^State:.T' /proc/*/status; true");
         assert!(faults().contains("drop") && faults().contains("stopped"));
         eventually("the nodes' timers repair", Duration::from_secs(120), || {
-            faults().is_empty() && rig.run(&["drill", "repair"]).code == 0
+            faults().is_empty() && rig.run(&["fault", "repair"]).code == 0
         });
         rig.interrupted_at(&["drill", "run", &file], HOLDING);
         assert_eq!(faults(), "");

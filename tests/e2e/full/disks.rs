@@ -2,7 +2,7 @@
 
 use crate::evidence::Remove;
 use crate::examples::{has_lost_writes, run_expecting};
-use crate::rig::{Rig, TWO_VMS, eventually, step, timeout_flag, virsh};
+use crate::rig::{Rig, TWO_VMS, eventually, step, timeout_flag, virsh, with_room_to_grow};
 use crate::upgrade::upgrade;
 use ktcw_drill::run::options::HOLDING;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
@@ -97,7 +97,7 @@ fn each_disk_fault_tells_a_careful_server_from_a_careless_one() {
     for fault in ["'stall-disk'", "'slow-disk', delay_ms = 2000"] {
         step(&format!("{fault}: flushes wait, while write returns"));
         let reasons = run(Fail, fault, "careful", 3).judgement.reasons;
-        assert!(matches!(&reasons[..], [only] if only.starts_with("gap")), "{reasons:?}");
+        assert!(matches!(&reasons[..], [only] if only.ends_with("[check: gap]")), "{reasons:?}");
         run(Pass, fault, "careless", 3);
     }
     // A failing disk excuses any gap.
@@ -119,7 +119,7 @@ fn each_disk_fault_tells_a_careful_server_from_a_careless_one() {
 fn a_volume_survives_a_restore_a_fork_a_larger_disk_and_a_backup() {
     let [rig, fork, imported] = ["volumes", "volumes-fork", "volumes-import"].map(Rig::native);
     let (_guards, directory) = ([&fork, &imported, &rig].map(Remove), tempfile::tempdir().expect("a directory"));
-    start_server(&rig, &[]);
+    start_server(&rig, &with_room_to_grow(&[]));
     write(&rig, "saved");
     rig.run(&["snapshot", "save", "data"]).exits(0);
     write(&rig, "later");

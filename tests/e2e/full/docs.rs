@@ -32,6 +32,9 @@ const HOSTS: &str = "hosts.md";
 /// The page that `full::clients` runs, because it needs the image of Prometheus.
 const PROMETHEUS: &str = "prometheus.md";
 
+/// The page that `cluster::tools` runs, because its commands need one shell.
+const LOOK_INSIDE: &str = "look-inside.md";
+
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
 /// Where the test differs from the text.
@@ -64,7 +67,7 @@ printf '#!/bin/sh\n[ "$*" = "image save hello:1" ] && cat hello.tar\n' >docker &
 echo sesame >passphrase"#;
 
 /// Writes the code blocks whose first line is a comment with a file name.
-pub fn write_files(page: &str, place: &Path) {
+pub(crate) fn write_files(page: &str, place: &Path) {
     for block in page.split("```").skip(1).step_by(2) {
         let Some((_language, content)) = block.split_once('\n') else { continue };
         if let Some(name) = content.lines().next().and_then(|line| line.strip_prefix("# ")) {
@@ -87,7 +90,8 @@ impl Drop for Background {
 fn every_page_with_commands_is_tested() {
     let found = command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out;
     let with_commands: BTreeSet<&str> = found.lines().map(|page| page.strip_prefix(DOCS).expect("a page")).collect();
-    let tested: BTreeSet<&str> = GUIDE.iter().chain(&STANDALONE).map(|(name, _)| *name).chain([HOSTS, PROMETHEUS]).collect();
+    let tested: BTreeSet<&str> =
+        GUIDE.iter().chain(&STANDALONE).map(|(name, _)| *name).chain([HOSTS, PROMETHEUS, LOOK_INSIDE]).collect();
     assert_eq!(with_commands, tested);
 }
 

@@ -77,7 +77,7 @@ fn guest_timers_repair_a_killed_drill() {
         assert!(!left().is_empty(), "the fault of {name} must be active");
         let took = eventually("the guests have repaired themselves", Duration::from_secs(240), || left().is_empty());
         step(&format!("{name}: repaired by timers after {:.0} s", took.as_secs_f64()));
-        rig.run(&["drill", "repair"]).exits(0).mentions(name);
+        rig.run(&["fault", "repair"]).exits(0).mentions(name);
     }
     healthy(&rig);
 }
@@ -100,10 +100,10 @@ fn the_watchdog_repairs_a_killed_drill() {
         healthy(&rig);
         // Once the VMs run again, the watchdog cleans up clocks and keys, and it holds the cluster's lock until it is done. The
         // first `fault repair` that gets the lock must find nothing: anything it repairs is something the watchdog missed.
-        let mut repair = rig.run_json(&["drill", "repair"]);
+        let mut repair = rig.run_json(&["fault", "repair"]);
         eventually("the watchdog has exited", timeout, || {
             if repair.code == 75 {
-                repair = rig.run_json(&["drill", "repair"]);
+                repair = rig.run_json(&["fault", "repair"]);
             }
             repair.code != 75
         });

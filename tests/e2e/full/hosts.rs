@@ -75,7 +75,7 @@ fn another_computer_adopts_the_cluster_and_replaces_a_lost_host() {
     }
     rig.run(&["adopt", "--key", &key]).exits(0);
     assert_eq!(rig.status()["unreachable_hosts"]["nuc1"]["cause"], "no-answer");
-    for command in [&["start"][..], &["stop"], &["down"], &["drill", "repair"], &["drill", "run", "leader-kill"]] {
+    for command in [&["start"][..], &["stop"], &["down"], &["fault", "repair"], &["drill", "run", "leader-kill"]] {
         rig.refuses(&[command, &["--yes", "--state-dir", &old_state]].concat(), Reason::Adopted);
     }
 

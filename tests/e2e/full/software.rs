@@ -6,8 +6,8 @@ use crate::rig::{Rig, command, eventually, step, timeout_flag};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-pub const SINGLE_VM: &str = "etcd = 1\nworkers = 0\ncontroller-kubelet = true\nnodes.controllers.taints = []\n";
-pub const SOON: Duration = Duration::from_secs(150);
+pub(crate) const SINGLE_VM: &str = "etcd = 1\nworkers = 0\ncontroller-kubelet = true\nnodes.controllers.taints = []\n";
+pub(crate) const SOON: Duration = Duration::from_secs(150);
 
 #[test]
 fn changes_to_add_ons_stay_until_they_are_reset() {

@@ -13,7 +13,7 @@ pub fn script(endpoint: Ipv4Addr, arguments: &str) -> String {
 }
 
 /// The line that sets the environment of `etcdctl`, for scripts that call it more than once.
-pub fn environment(endpoint: Ipv4Addr) -> String {
+pub(crate) fn environment(endpoint: Ipv4Addr) -> String {
     format!(
         "export ETCDCTL_ENDPOINTS=https://{endpoint}:2379 ETCDCTL_CACERT=/etc/etcd/pki/ca.pem \
          ETCDCTL_CERT=/etc/etcd/pki/client.pem ETCDCTL_KEY=/etc/etcd/pki/client-key.pem"

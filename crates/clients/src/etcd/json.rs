@@ -4,7 +4,10 @@
 use super::{Hash, Id, Member, Status};
 use serde::{Deserialize, Deserializer};
 
-/// Reads a number in either form.
+/// Reads a JSON number, or a string that contains one.
+///
+/// # Errors
+/// The value is neither, or does not fit into `T`.
 pub fn number<'de, D, T>(from: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -25,10 +28,13 @@ where
 /// The start of every answer. It names the member that answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Header {
+    /// The same on all members of one cluster.
     #[serde(deserialize_with = "number")]
     pub cluster_id: u64,
+    /// The member that answered.
     #[serde(deserialize_with = "number")]
     pub member_id: u64,
+    /// The revision of that member's key-value store; 0 if the answer has none.
     #[serde(default, deserialize_with = "number")]
     pub revision: i64,
 }
@@ -72,6 +78,7 @@ impl From<StatusAnswer> for Status {
 /// `/v3/cluster/member/list`
 #[derive(Deserialize)]
 pub struct MembersAnswer {
+    /// Names the member whose view this list is.
     pub header: Header,
     #[serde(default)]
     members: Vec<MemberAnswer>,

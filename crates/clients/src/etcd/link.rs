@@ -12,10 +12,13 @@ use tokio::sync::Mutex;
 /// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EtcdError {
+    /// A gRPC status, with its message and code. A failed connection can also appear as one.
     #[error("{0}")]
     Status(String, i32),
+    /// An error of the client library without a gRPC status, such as an invalid URL.
     #[error("{0}")]
     Other(String),
+    /// The deadline, in cluster time, passed without a response. A write may still take effect.
     #[error("no response within {} ms", .0.as_millis())]
     Silent(Duration),
 }
@@ -40,7 +43,7 @@ impl From<etcd_client::Error> for EtcdError {
 }
 
 /// A connection to one member. Reconnects when the member has been silent for an election timeout: after packet loss TCP waits
-/// ever longer before it retransmits, and the member's recovery would be noticed seconds too late.
+/// ever longer before it retransmits, and the member's recovery would be noticed seconds too late. All durations are in cluster time.
 pub struct Link {
     url: String,
     tls: Option<Tls>,
@@ -63,6 +66,11 @@ impl Link {
         }
     }
 
+    /// The current client, or a new one if the member has been silent for too long. A caller that uses it directly must also call
+    /// [`Link::record_response`].
+    ///
+    /// # Errors
+    /// [`EtcdError::Other`] if the URL or the TLS settings are invalid. An unreachable member is noticed only by the first request.
     pub async fn client(&self) -> Result<Client, EtcdError> {
         let last_response = *self.last_response.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let mut state = self.state.lock().await;
@@ -94,6 +102,10 @@ impl Link {
     }
 
     /// Sends a request with a timeout, and notes a successful response.
+    ///
+    /// # Errors
+    /// [`EtcdError::Silent`] after `deadline`, [`EtcdError::Status`] if the member rejects the request or the connection fails, and those
+    /// of [`Link::client`]. An error does not prove that a write had no effect.
     pub async fn ask<T, F, Fut>(&self, deadline: Duration, request: F) -> Result<T, EtcdError>
     where
         F: FnOnce(Client) -> Fut,
@@ -110,6 +122,10 @@ impl Link {
         cluster_time::timeout(deadline, asked).await.unwrap_or(Err(EtcdError::Silent(deadline)))
     }
 
+    /// The member's view of itself and of the leader. It needs no quorum.
+    ///
+    /// # Errors
+    /// Those of [`Link::ask`]. Alarms are not errors here; they are in [`Status::errors`].
     pub async fn status(&self, deadline: Duration) -> Result<Status, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.status().await }).await?;
         let (id, cluster, revision) =
@@ -129,6 +145,9 @@ impl Link {
     }
 
     /// Calls `visit` with every key and value below `directory`, which has no final slash. `deadline` applies to each page.
+    ///
+    /// # Errors
+    /// Those of [`Link::ask`], also if the member has no quorum. `visit` has then already seen the earlier pages.
     pub async fn scan(&self, directory: &str, deadline: Duration, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), EtcdError> {
         const PAGE: i64 = 200;
         let mut next = format!("{directory}/").into_bytes();
@@ -145,13 +164,19 @@ impl Link {
         }
     }
 
-    /// Hash of the member's key history up to `revision`.
+    /// Hash of the member's key history up to `revision`. 0 means the latest.
+    ///
+    /// # Errors
+    /// [`EtcdError::Status`] if the member has compacted `revision` or has not reached it yet, and those of [`Link::ask`].
     pub async fn hash(&self, revision: i64, deadline: Duration) -> Result<Hash, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.hash_kv(revision).await }).await?;
         Ok(Hash { hash: answer.hash(), compact_revision: answer.compact_version() })
     }
 
     /// The member list as one member has it, sorted by ID.
+    ///
+    /// # Errors
+    /// Those of [`Link::ask`]; no other member is tried.
     pub async fn members(&self, deadline: Duration) -> Result<Vec<Member>, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.member_list().await }).await?;
         let listed = |member: &etcd_client::Member| Member {

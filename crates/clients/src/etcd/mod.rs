@@ -48,23 +48,30 @@ impl TryFrom<String> for Id {
 /// Status of a member, as reported by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
+    /// The member that answered.
     pub id: Id,
+    /// The same on all members of one cluster.
     pub cluster: Id,
     /// The leader that the member follows; `Id::NONE` if it has none.
     pub leader: Id,
     /// Term of the last applied entry. It may be behind the current term.
     pub term: u64,
+    /// Index of the last Raft log entry that the member knows to be committed.
     pub index: u64,
+    /// Revision of the member's key-value store. Every transaction that changes a key increases it by 1.
     pub revision: i64,
+    /// The member receives the log, but does not vote.
     pub learner: bool,
     /// Size of the database file in bytes, free pages included.
     pub db_bytes: i64,
+    /// Version of the etcd program, such as `3.6.4`.
     pub version: String,
     /// Errors reported by etcd, including alarms.
     pub errors: Vec<String>,
 }
 
 impl Status {
+    /// Whether the member considers itself the leader. That may be outdated: see [`current_leader`].
     pub fn is_leader(&self) -> bool {
         self.leader == self.id
     }
@@ -79,17 +86,22 @@ pub fn current_leader<T>(claims: impl IntoIterator<Item = (T, u64)>) -> Option<T
 /// An entry of the member list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
+    /// Assigned when the member is added. A member that is removed and added again gets a new one.
     pub id: Id,
     /// Empty until the member has started for the first time.
     pub name: String,
+    /// Where the other members send Raft messages.
     pub peer_urls: Vec<String>,
+    /// Where it serves clients. Empty until the member has started for the first time.
     pub client_urls: Vec<String>,
+    /// The member receives the log, but does not vote.
     pub learner: bool,
 }
 
 /// Hash of a member's key history. Two hashes of the same revision can only be compared if the compaction revision is the same, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hash {
+    /// A CRC-32C checksum, computed by the member.
     pub hash: u32,
     /// -1 if the history was never compacted.
     pub compact_revision: i64,

@@ -9,6 +9,7 @@ use std::time::Duration;
 /// The answer of `GET /version`.
 #[derive(Deserialize)]
 pub struct MemberVersions {
+    /// The version of the running program.
     #[serde(rename = "etcdserver")]
     pub server: Version,
     /// The oldest minor version among the members. It rises a few seconds after the last member is upgraded.

@@ -9,11 +9,14 @@ use ktcw_model::host::HostError;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+/// The result of [`inspect()`]. A fact that could not be read has its default value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SystemFacts {
     /// As `uname -m` prints it.
     pub architecture: String,
+    /// A UUID that the kernel generates at every boot.
     pub boot_id: String,
+    /// The content of `/etc/os-release`.
     pub os_release: String,
     /// The first processor in `/proc/cpuinfo`.
     pub cpuinfo: String,
@@ -25,9 +28,14 @@ pub struct SystemFacts {
     pub clock_ahead_ms: i64,
     /// Free MiB in the directory of the storage pools.
     pub free_disk_mib: Option<u64>,
+    /// The IPv4 routes of its main table.
     pub routes: Vec<HostRoute>,
 }
 
+/// Reads the facts with one script that changes nothing. `pool_root`: the directory of the storage pools, which need not exist yet.
+///
+/// # Errors
+/// Those of [`Shell::run`]. A fact that cannot be read is not an error.
 pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError> {
     let script = format!(
         "{}inspect {} {}",

@@ -9,8 +9,10 @@ const SCRIPT: &str = include_str!("links.sh");
 
 /// A computer that takes part in a cluster's network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct HostEndpoint {
+    /// Runs scripts on that computer.
     pub shell: Shell,
+    /// Where the other endpoints send their packets for it.
     pub address: Ipv4Addr,
 }
 
@@ -40,12 +42,16 @@ pub fn own_address(hosts: &[Ipv4Addr]) -> Result<Option<Ipv4Addr>, HostError> {
 }
 
 /// The addresses of all endpoints except one, as arguments of a script.
-pub(super) fn others(all: &[Endpoint], own: &Endpoint) -> String {
+pub(super) fn others(all: &[HostEndpoint], own: &HostEndpoint) -> String {
     all.iter().filter(|other| *other != own).map(|other| format!(" {}", other.address)).collect()
 }
 
 /// The largest IP packet that gets through between any two endpoints, in bytes. Sizes that no VM needs are not tried.
-pub fn path_mtu(endpoints: &[Endpoint]) -> Result<u16, HostError> {
+///
+/// # Errors
+/// [`HostError::Script`] if an endpoint has no route to another, and those of [`Shell::run`]. Unanswered pings are not an error: the MTU
+/// of the interface then counts.
+pub fn path_mtu(endpoints: &[HostEndpoint]) -> Result<u16, HostError> {
     const LARGEST: u16 = ETHERNET_MTU + VXLAN_OVERHEAD + WIREGUARD_OVERHEAD;
     let action = "measure the MTU";
     let sizes = try_in_parallel(endpoints, |own| {
@@ -57,7 +63,7 @@ pub fn path_mtu(endpoints: &[Endpoint]) -> Result<u16, HostError> {
 }
 
 /// Proves that packets of `mtu` bytes get through between any two endpoints. `port`: the UDP port that carries them, for the error.
-pub(super) fn check(endpoints: &[Endpoint], mtu: u16, port: u16) -> Result<(), HostError> {
+pub(super) fn check(endpoints: &[HostEndpoint], mtu: u16, port: u16) -> Result<(), HostError> {
     let checked = try_in_parallel(endpoints, |own| {
         let text =
             own.shell.run("test the cluster's network", &format!("{SCRIPT}find_broken_links {mtu}{}", others(endpoints, own)))?;

@@ -26,15 +26,19 @@ use std::net::Ipv4Addr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct HostEntry {
+    /// Chosen by the user. It need not be the host's name in DNS.
     pub name: HostName,
+    /// How to log in to the host and reach its libvirt.
     pub uri: SshUri,
+    /// The pinned key. `ssh` refuses a host that presents another one.
     pub host_key: HostKey,
     /// Where the other hosts and this computer send its VXLAN packets.
     pub address: Ipv4Addr,
     /// The failure domain. `None`: the host is its own zone.
     pub zone: Option<HostName>,
-    /// Shell commands on this computer that cut and restore the host's power, for `drill run --for-real`.
+    /// A shell command on this computer that cuts the host's power, for `drill run --for-real`.
     pub power_off: Option<String>,
+    /// The command that undoes `power_off`.
     pub power_on: Option<String>,
     /// Set by `host drain`: the host gets no new nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -42,12 +46,16 @@ pub struct HostEntry {
 }
 
 impl HostEntry {
+    /// The failure domain: the configured zone, or else the host's own name.
     pub fn zone(&self) -> &HostName {
         self.zone.as_ref().unwrap_or(&self.name)
     }
 }
 
 /// Deletes the default directory of the storage pools if it is empty. libvirt creates it with the first pool, but does not delete it.
+///
+/// # Errors
+/// Those of [`Shell::run`]. A directory that is missing or cannot be deleted is not an error.
 pub fn remove_empty_pool_root(shell: &Shell) -> Result<(), HostError> {
     shell.run("delete an empty directory", "rmdir /var/lib/libvirt/images/ktcw 2>/dev/null || true").map(drop)
 }
@@ -60,7 +68,10 @@ pub fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: i
     })
 }
 
-/// Like `in_parallel`. Waits for all items, then returns the first error, if any.
+/// Like [`in_parallel`], for work that can fail.
+///
+/// # Errors
+/// The first error in the order of the items. The work for all other items has still run to its end.
 pub fn try_in_parallel<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     work: impl Fn(I) -> Result<T, HostError> + Sync,

@@ -3,7 +3,7 @@
 //! This computer joins with a VXLAN device of its own, unless it is one of the hosts. That device has the name of the cluster's bridge
 //! and the first address of its network, so everything that talks to the VMs works as with a local cluster.
 
-use super::links::{self, Endpoint};
+use super::links::{self, HostEndpoint};
 use super::{Shell, try_in_parallel};
 use crate::ssh::quote;
 use ktcw_model::digest::hex;
@@ -16,15 +16,15 @@ use std::net::Ipv4Addr;
 
 const SCRIPT: &str = include_str!("overlay.sh");
 /// RFC 7348. All clusters share it.
-pub const VXLAN_PORT: u16 = 4789;
+pub(crate) const VXLAN_PORT: u16 = 4789;
 /// Each cluster needs a WireGuard port of its own: this one plus the third number of its network.
 const FIRST_WIREGUARD_PORT: u16 = 47_000;
 
 /// A host of the cluster, or this computer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// With its address in the physical network.
-    pub endpoint: Endpoint,
+    pub endpoint: HostEndpoint,
     /// Its address in the cluster's network.
     pub inner_address: Ipv4Addr,
     /// An unreachable host is not configured, but the others still accept its packets.
@@ -40,7 +40,7 @@ impl Peer {
 }
 
 /// The UDP port on which the computers of this network must accept each other's packets.
-pub fn port(network: &NetworkPlan) -> u16 {
+pub(crate) fn port(network: &NetworkPlan) -> u16 {
     match network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt) {
         true => FIRST_WIREGUARD_PORT + u16::from(network.subnet.network().octets()[2]),
         false => VXLAN_PORT,
@@ -57,7 +57,7 @@ fn functions(shell: &Shell, owner: &Owner) -> String {
 }
 
 /// Configures every reachable peer, then proves with full-size packets that they reach each other. The hosts' bridges must exist.
-pub fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], owner: &Owner) -> Result<Done, HostError> {
     let reachable: Vec<&Peer> = peers.iter().filter(|peer| peer.reachable).collect();
     let keys = try_in_parallel(reachable.iter().copied().filter(|_| overlay.encrypt), |peer| {
         let (shell, mtu) = (&peer.endpoint.shell, overlay.mtu + VXLAN_OVERHEAD);
@@ -68,7 +68,7 @@ pub fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], owne
         let shell = &own.endpoint.shell;
         shell.run("join the cluster's network", &(functions(shell, owner) + &commands(network, overlay, own, peers, &keys)))
     })?;
-    let inner = |peer: &&Peer| Endpoint { shell: peer.endpoint.shell.clone(), address: peer.inner_address };
+    let inner = |peer: &&Peer| HostEndpoint { shell: peer.endpoint.shell.clone(), address: peer.inner_address };
     links::check(&reachable.iter().map(inner).collect::<Vec<_>>(), overlay.mtu, port(network))?;
     Ok(if outputs.iter().any(|output| output.contains("changed")) { Done::Changed } else { Done::Unchanged })
 }
@@ -97,6 +97,9 @@ fn commands(network: &NetworkPlan, overlay: &OverlayPlan, own: &Peer, peers: &[P
 }
 
 /// Deletes the cluster's devices and packet rules on one computer. Idempotent.
+///
+/// # Errors
+/// Those of [`Shell::run`]. Some devices may remain; another call deletes them.
 pub fn remove(shell: &Shell, owner: &Owner) -> Result<(), HostError> {
     shell.run("leave the cluster's network", &format!("{}disconnect", functions(shell, owner))).map(drop)
 }

@@ -21,7 +21,11 @@ pub struct ResumeGuard {
 }
 
 impl ResumeGuard {
-    /// Returns when the host is watching.
+    /// Starts the guard for these libvirt domains, and returns when the host is watching.
+    ///
+    /// # Errors
+    /// [`HostError::Script`] if the script cannot start, ends early or is silent for 30 s of real time, also if the host is unreachable.
+    /// Nothing would resume the VMs then, so do not pause them.
     pub fn arm(shell: &Shell, domains: &[String]) -> Result<ResumeGuard, HostError> {
         let (host, action) = (shell.name().to_owned(), "start the timer that resumes its VMs");
         let mut command = shell.command(&format!("{}guard {}", include_str!("resume_guard.sh"), domains.join(" ")));
@@ -52,7 +56,10 @@ impl ResumeGuard {
         Ok(guard)
     }
 
-    /// Fails unless the host confirms that it has not resumed any VM.
+    /// Asks the host to confirm that it has not resumed any VM.
+    ///
+    /// # Errors
+    /// [`HostError::Script`] if no confirmation arrives. The VMs may have run in the meantime.
     pub fn confirm_waiting(&self) -> Result<(), HostError> {
         let _ = self.questions.as_ref().map(|questions| questions.send(()));
         self.expect("waiting", "keep its VMs paused", "the connection was interrupted, so it may have resumed them")

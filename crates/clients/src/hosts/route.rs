@@ -44,7 +44,9 @@ pub struct RouteConflict {
     pub routes: Vec<String>,
     /// The cluster's own network.
     pub subnet: Ipv4Net,
+    /// Describes the conflict to the user, in one line.
     pub message: String,
+    /// What the user can do about it.
     pub hint: String,
 }
 

@@ -22,12 +22,20 @@ const NEEDS_ROOT: i32 = 77;
 /// An ordinary user's PATH may lack these.
 const PROLOGUE: &str = "set -euo pipefail; export LC_ALL=C PATH=$PATH:/usr/sbin:/sbin\n";
 
+/// Where a script runs. It holds no connection: each script on another host starts its own `ssh`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shell {
     /// This computer. A script runs as the current user first, so that sudo is needed only if there is something to change.
     Local,
     /// Another host, with sudo if the login is not root.
-    Remote { host: HostName, wrapper: PathBuf, destination: String },
+    Remote {
+        /// Its name in messages.
+        host: HostName,
+        /// The script that runs `ssh` with the host's login, pinned key and timeouts.
+        wrapper: PathBuf,
+        /// The host name or address that `ssh` connects to.
+        destination: String,
+    },
 }
 
 impl Shell {
@@ -67,7 +75,10 @@ impl Shell {
         command
     }
 
-    /// The address at which this computer's SSH connections arrive on the host.
+    /// The address at which this computer's SSH connections arrive on the host. Empty if the host does not set `SSH_CONNECTION`.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`] if the connection or the login fails, [`HostError::Script`] if `ssh` cannot start or hangs.
     pub fn server_address(&self) -> Result<String, HostError> {
         let output = run_with_timeout(&mut self.as_login_user("echo $SSH_CONNECTION"), &[], TIMEOUT);
         let text = self.check("log in", output)?;
@@ -77,12 +88,16 @@ impl Shell {
     /// Runs a script and returns its output. `action` completes "could not …".
     ///
     /// # Errors
-    /// `HostUnreachable` if SSH fails, otherwise `Script` with the script's error output.
+    /// [`HostError::HostUnreachable`] if SSH fails. [`HostError::Script`] if the script cannot start, gets no root privileges, exits with
+    /// an error, or takes more than 120 s of real time. In both cases a part of the script may have run.
     pub fn run(&self, action: &'static str, script: &str) -> Result<String, HostError> {
         self.transfer(action, script, &[]).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Like `run`, with binary input and output.
+    ///
+    /// # Errors
+    /// Those of [`Shell::run`].
     pub fn transfer(&self, action: &'static str, script: &str, input: &[u8]) -> Result<Vec<u8>, HostError> {
         let mut output = run_with_timeout(&mut self.command(script), input, TIMEOUT);
         if *self == Shell::Local && output.as_ref().is_ok_and(|output| output.status.code() == Some(NEEDS_ROOT)) {

@@ -7,6 +7,7 @@ use ktcw_model::host::HostError;
 /// The result of `speed.sh` on an idle core of the reference host, an AMD EPYC (Zen 3) in a cloud VM.
 const REFERENCE_ROUNDS: f64 = 2600.0;
 
+/// The computing power that a host has for emulated VMs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cpus {
     /// At least 1.
@@ -16,9 +17,13 @@ pub struct Cpus {
 }
 
 impl Cpus {
+    /// The reference host, with which others are compared.
     pub const REFERENCE: Cpus = Cpus { cores: 2, speed: 1.0 };
 
     /// Loads as many cores as this number of VMs would, for a second. Under a CPU quota, the speed depends on that number.
+    ///
+    /// # Errors
+    /// [`HostError::Script`] if the test prints no usable numbers, and those of [`Shell::run`].
     pub fn measure(shell: &Shell, vms: usize) -> Result<Cpus, HostError> {
         let action = "measure the speed of the CPUs";
         let output = shell.run(action, &format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh")))?;

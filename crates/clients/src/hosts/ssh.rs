@@ -40,7 +40,10 @@ const OPTIONS: [&str; 12] = [
 pub struct SshUri(Url);
 
 impl SshUri {
-    /// The error describes valid URIs.
+    /// Checks the form of the URI, without contacting the host.
+    ///
+    /// # Errors
+    /// A description of the accepted form if `text` has another one, for example with a password or a relative `keyfile`.
     pub fn parse(text: &str) -> Result<SshUri, String> {
         let is_valid = |url: &Url| {
             let has_host = url.host_str().is_some_and(|host| host.starts_with(|c: char| c.is_ascii_alphanumeric()));
@@ -55,6 +58,7 @@ impl SshUri {
         self.0.host_str().unwrap_or_default()
     }
 
+    /// The absolute path of the private key for the login. `None`: `ssh` chooses the key.
     pub fn key_file(&self) -> Option<PathBuf> {
         self.0.query_pairs().next().map(|(_, path)| PathBuf::from(path.into_owned()))
     }
@@ -84,6 +88,9 @@ impl SshUri {
     }
 
     /// Asks the host for its key, without logging in. `scratch`: an empty directory.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`], with the message of `ssh`, if no key arrives within 20 s of real time.
     pub fn fetch_key(&self, name: &HostName, scratch: &Path) -> Result<HostKey, HostError> {
         let known_hosts = scratch.join("offered");
         let mut command = Command::new("ssh");
@@ -163,6 +170,7 @@ impl HostEntry {
         dir.join(format!("{}.ssh", self.name))
     }
 
+    /// A shell on this host. It works once the files of [`HostEntry::ssh_files`] are in `dir`.
     pub fn shell(&self, dir: &Path) -> Shell {
         Shell::Remote { host: self.name.clone(), wrapper: self.wrapper(dir), destination: self.uri.host().to_owned() }
     }

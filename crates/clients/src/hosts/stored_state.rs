@@ -19,11 +19,18 @@ fn print_adoptions(owner: &Owner) -> String {
 }
 
 /// How often the cluster has been adopted, as far as this host knows.
+///
+/// # Errors
+/// Those of [`Shell::run`]. A missing or unreadable counter counts as 0.
 pub fn adoptions(shell: &Shell, owner: &Owner) -> Result<u32, HostError> {
     Ok(shell.run("read the cluster's state", &print_adoptions(owner))?.trim().parse().unwrap_or(0))
 }
 
-/// Replaces the copy atomically. If the connection breaks, the old copy stays. So does one that has seen more `adoptions`.
+/// Replaces the copy atomically.
+///
+/// # Errors
+/// [`HostError::Script`] if the host knows of more `adoptions`, because another computer has adopted the cluster; nothing changes then.
+/// Also those of [`Shell::run`]. An incomplete transfer keeps the old copy, but may have updated the number of adoptions.
 pub fn write(shell: &Shell, owner: &Owner, adoptions: u32, bytes: &[u8]) -> Result<(), HostError> {
     let (path, length, known) = (path(owner), bytes.len(), print_adoptions(owner));
     let script = format!(
@@ -35,13 +42,19 @@ pub fn write(shell: &Shell, owner: &Owner, adoptions: u32, bytes: &[u8]) -> Resu
     shell.transfer("store the cluster's state", &script, bytes).map(drop)
 }
 
-/// The copies of all clusters that have had this name.
+/// The copies of all clusters that have had this name. They are still encrypted.
+///
+/// # Errors
+/// Those of [`Shell::run`]. A host without a copy is not an error.
 pub fn read_all(shell: &Shell, cluster: &ClusterName) -> Result<Vec<Vec<u8>>, HostError> {
     let script = format!("shopt -s nullglob; for file in {DIRECTORY}/{cluster}.*.age; do base64 --wrap=0 \"$file\"; echo; done");
     Ok(shell.run("read the cluster's state", &script)?.lines().filter_map(|line| STANDARD.decode(line).ok()).collect())
 }
 
-/// Idempotent. The directory goes with the last copy.
+/// Deletes the cluster's copy, and the directory if it was the last one.
+///
+/// # Errors
+/// Those of [`Shell::run`]. A missing copy is not an error.
 pub fn remove(shell: &Shell, owner: &Owner) -> Result<(), HostError> {
     let script = format!("rm -f {0} {0}.*; rmdir {DIRECTORY} 2>/dev/null || true", path(owner));
     shell.run("delete the cluster's state", &script).map(drop)

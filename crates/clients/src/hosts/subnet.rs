@@ -10,20 +10,43 @@ use std::net::Ipv4Addr;
 /// A route of the host's main table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostRoute {
+    /// The destination; `0.0.0.0/0` for the default route.
     pub net: Ipv4Net,
+    /// The outgoing interface, such as `eth0`.
     pub interface: String,
 }
 
+/// Why [`choose_subnet`] found no network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubnetError {
+    /// The requested network overlaps one that is in use.
     #[error("the network {wanted} is already in use: {holder} ({held})")]
-    Taken { wanted: Ipv4Net, held: Ipv4Net, holder: String },
+    Taken {
+        /// The requested network.
+        wanted: Ipv4Net,
+        /// The network that it overlaps.
+        held: Ipv4Net,
+        /// Who uses `held`, such as `libvirt network default`.
+        holder: String,
+    },
+    /// No network was requested, and every candidate is in use.
     #[error("all {tried} candidate networks are in use; the last one, {last}: {holder}")]
-    NoneFree { tried: usize, last: Ipv4Net, holder: String },
+    NoneFree {
+        /// The number of candidates.
+        tried: usize,
+        /// The last candidate, as an example for the user.
+        last: Ipv4Net,
+        /// Who uses `last`, such as `libvirt network default`.
+        holder: String,
+    },
 }
 
 /// Returns `wanted` if it is free. Without `wanted`, returns the subnet of the cluster's existing network, or else the first free
 /// candidate. `reserved`: the cluster's ranges for pods and services.
+///
+/// # Errors
+/// [`SubnetError::Taken`] if `wanted` overlaps a route, another libvirt network or `reserved`; [`SubnetError::NoneFree`] if all
+/// candidates do.
 pub fn choose_subnet(
     wanted: Option<Ipv4Net>,
     routes: &[HostRoute],

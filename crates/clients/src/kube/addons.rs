@@ -18,6 +18,10 @@ fn record(addon: &AddonPlan) -> Value {
 
 impl Api {
     /// Succeeds if all workloads of an add-on are ready. `nodes`: the number of kubelets.
+    ///
+    /// # Errors
+    /// [`ApiError::NotYet`] names the first workload that is not ready; status 404 means that one does not exist. Also the
+    /// [request errors](Api#errors).
     pub async fn addon_ready(&self, addon: &AddonPlan, nodes: u64) -> Result<(), ApiError> {
         for workload in &addon.workloads {
             if !objects::is_workload_ready(workload, &self.get_json(&workload.path()).await?, nodes) {
@@ -28,7 +32,7 @@ impl Api {
     }
 
     /// Succeeds if all add-ons are ready, except those whose workload the user has deleted.
-    pub async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError> {
+    pub(crate) async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError> {
         // One after the other: this is polled while the cluster is busy starting, and the status should not jump between add-ons.
         for addon in &plan.addons {
             match self.addon_ready(addon, plan.kubelets().count() as u64).await {
@@ -46,12 +50,16 @@ impl Api {
     }
 
     /// Whether all add-ons were installed from their planned manifests.
-    pub async fn addons_present(&self, plan: &Plan) -> bool {
+    pub(crate) async fn addons_present(&self, plan: &Plan) -> bool {
         let installed = try_join_all(plan.addons.iter().map(|addon| self.installed_manifest(addon))).await;
         installed.is_ok_and(|installed| installed.iter().eq(plan.addons.iter().map(|addon| &addon.manifest)))
     }
 
     /// Installs an add-on, or makes the changes since its last manifest. `definitions`: a manifest of standard APIs that it needs.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`] if a manifest is not YAML, status 409 if an object changes during its update. Also the
+    /// [request errors](Api#errors). The manifest is recorded last, so another call continues the work.
     pub async fn install_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError> {
         let installed = self.installed_manifest(addon).await?;
         if installed == addon.manifest {
@@ -91,6 +99,9 @@ impl Api {
     }
 
     /// The user's changes to an add-on, such as `ConfigMap coredns was edited`.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`] if the manifest is not YAML. Also the [request errors](Api#errors).
     pub async fn addon_changes(&self, addon: &AddonPlan) -> Result<Vec<String>, ApiError> {
         let mut changes = Vec::new();
         for document in documents(&addon.manifest)? {
@@ -106,6 +117,10 @@ impl Api {
     }
 
     /// Undoes the changes that [`Api::addon_changes`] lists.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`] if a manifest is not YAML, status 409 if an object changes at the same time, and 422 if a Namespace or
+    /// CustomResourceDefinition differs in an immutable field. Also the [request errors](Api#errors). Earlier objects stay reset.
     pub async fn reset_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError> {
         self.create_missing(definitions).await?;
         for document in documents(&addon.manifest)? {

@@ -35,6 +35,9 @@ impl Api {
     }
 
     /// The live version of an object, if it exists.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). Status 404 becomes `None`.
     pub async fn find(&self, object: &Value) -> Result<Option<Value>, ApiError> {
         let (collection, name) = self.locate(object);
         Ok(if_exists(self.send(collection.get(name)).await)?.map(|live| json!(live)))
@@ -48,13 +51,20 @@ impl Api {
         self.send(collection.replace(name, &options, &object)).await.map(drop)
     }
 
-    /// Succeeds if the object does not exist.
+    /// Requests the deletion, and does not wait until the object is gone.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). A missing object is not an error.
     pub async fn delete(&self, object: &Value) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);
         if_exists(self.send(collection.delete(name, &DeleteParams::default())).await).map(drop)
     }
 
-    /// Server-side apply. Without `force`, it fails with status 409 if somebody else has set one of the fields to another value.
+    /// Creates or updates an object with server-side apply.
+    ///
+    /// # Errors
+    /// Without `force`, status 409 if somebody else has set one of the fields to another value; nothing changes then. Also the
+    /// [request errors](Api#errors).
     pub async fn apply(&self, object: &Value, force: bool) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);
         let options = PatchParams { force, ..PatchParams::apply(FIELD_MANAGER) };

@@ -30,6 +30,7 @@ const PERMANENT: [&str; 3] = ["more than one PodDisruptionBudget", "denied the r
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pods {
+    /// Also those without a controller, which are then lost. Static, DaemonSet and finished pods always stay.
     All,
     /// Only those that a controller recreates on another node.
     Managed,
@@ -38,6 +39,7 @@ pub enum Pods {
 /// One drain of a node. Like `kubectl drain`, it evicts only the pods that it has found at first: a successor that tolerates the cordon
 /// may return to the node.
 pub struct Drain {
+    /// The node to empty. The caller cordons it first.
     pub node: NodeName,
     pods: Pods,
     uids: OnceLock<BTreeSet<Option<String>>>,
@@ -51,12 +53,13 @@ pub struct Remaining {
     /// Its grace period, once it is terminating.
     pub grace_period: Option<Duration>,
     /// Set if the API has refused to evict it.
-    pub refusal: Option<Refusal>,
+    pub refusal: Option<RefusedEviction>,
 }
 
 /// An eviction that the API has refused.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refusal {
+pub struct RefusedEviction {
+    /// The pod as it was listed before the attempt.
     pub pod: Box<Pod>,
     /// In the API's words.
     pub why: String,
@@ -67,12 +70,14 @@ pub struct Refusal {
 /// The PodDisruptionBudgets of one pod.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Budgets {
+    /// Without the namespace, which is the pod's. Empty if no budget covers the pod.
     pub names: Vec<String>,
     /// All pods that they cover, except those that have ended.
     pub pods: Vec<Pod>,
 }
 
 impl Drain {
+    /// Sends no request yet: [`Api::evict`] chooses the pods.
     pub fn new(node: &NodeName, pods: Pods) -> Drain {
         Drain { node: node.clone(), pods, uids: OnceLock::new() }
     }
@@ -125,7 +130,7 @@ impl Drain {
 }
 
 impl Api {
-    pub async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
+    pub(crate) async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
         Ok(if_exists(self.node(node).await)?.is_some())
     }
 
@@ -135,22 +140,34 @@ impl Api {
     }
 
     /// Marks the node as unschedulable, or as schedulable again. Succeeds if it is not registered.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
         let patch = json!({ "metadata": { "annotations": { REMINDER: null } }, "spec": { "unschedulable": cordoned } });
         if_exists(self.patch_node(node, patch).await).map(drop)
     }
 
     /// The pods of all namespaces on this node.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). An unknown node is not an error.
     pub async fn pods_on(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
         self.pods(&format!("spec.nodeName={node}")).await
     }
 
-    /// The pods that a drain would evict.
+    /// The pods that a drain with [`Pods::All`] would evict.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn evictable_pods(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
         Ok(self.pods_on(node).await?.into_iter().filter(must_leave).collect())
     }
 
     /// The pods that a finished drain must not have left: those that a drain evicts, unless they are newer than the cordon.
+    ///
+    /// # Errors
+    /// Status 404 if the node is not registered. Also the [request errors](Api#errors).
     pub async fn pods_older_than_cordon(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
         let taints = self.node(node).await?.spec.and_then(|spec| spec.taints).unwrap_or_default();
         let cordoned = taints.into_iter().find(|taint| taint.key == CORDON_TAINT).and_then(|taint| taint.time_added);
@@ -163,6 +180,10 @@ impl Api {
     ///
     /// Evicts nothing until the controller manager has reacted to the cordon. After a restart it waits for its old lease to expire, and
     /// until then evicted pods would stay in their Services and not be replaced.
+    ///
+    /// # Errors
+    /// [`ApiError::NotYet`] until the cordoned node has its taint. After one of the [request errors](Api#errors), some pods may already
+    /// be evicted. A refusal by a budget, webhook or policy is not an error: see [`Remaining::refusal`].
     pub async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError> {
         let mut found = self.evictable_pods(&drain.node).await?;
         found.retain(|pod| drain.pods == Pods::All || !pod.owner_references().is_empty());
@@ -195,7 +216,7 @@ impl Api {
                 {
                     let is_permanent = status != 429;
                     let status = format!("{name} cannot be evicted{}: {body}", if is_permanent { "" } else { " yet" });
-                    let refusal = Some(Refusal { pod: Box::new(pod), why: body, is_permanent });
+                    let refusal = Some(RefusedEviction { pod: Box::new(pod), why: body, is_permanent });
                     left.push(Remaining { status, grace_period: None, refusal });
                 }
                 Err(ApiError::Status { status: 404, .. }) => {}
@@ -206,6 +227,9 @@ impl Api {
     }
 
     /// The budgets whose selectors match the pod.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). A budget with an invalid selector is skipped.
     pub async fn budgets_of(&self, pod: &Pod) -> Result<Budgets, ApiError> {
         let namespace = pod.namespace().unwrap_or_default();
         let all = self.send(self.namespaced::<PodDisruptionBudget>(&namespace).list(&ListParams::default())).await?;
@@ -218,17 +242,26 @@ impl Api {
     }
 
     /// Removes a pod from the API without waiting for its kubelet, like `kubectl delete --force`. Succeeds if it does not exist.
-    pub async fn delete_pod_now(&self, namespace: &str, name: &str) -> Result<(), ApiError> {
-        if_exists(self.send(self.namespaced::<Pod>(namespace).delete(name, &DeleteParams::default().grace_period(0))).await)
-            .map(drop)
+    ///
+    /// # Errors
+    /// The API server answers with a conflict if a successor of the same name has replaced the pod.
+    pub async fn delete_pod_now(&self, pod: &Pod) -> Result<(), ApiError> {
+        let only_this =
+            DeleteParams::default().grace_period(0).preconditions(Preconditions { uid: pod.uid(), resource_version: None });
+        let pods = self.namespaced::<Pod>(&pod.namespace().unwrap_or_default());
+        if_exists(self.send(pods.delete(&pod.name_any(), &only_this)).await).map(drop)
     }
 
     /// Deletes the node and its remaining pods (of DaemonSets): until Kubernetes garbage-collects them, Services would still send
     /// requests there. Succeeds if the node does not exist.
+    ///
+    /// # Errors
+    /// Those of [`Api::delete_pod_now`], and the [request errors](Api#errors). The Node may already be gone; another call deletes the
+    /// remaining pods.
     pub async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
         self.delete(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } })).await?;
         for pod in self.pods_on(node).await? {
-            self.delete_pod_now(&pod.namespace().unwrap_or_default(), &pod.name_any()).await?;
+            self.delete_pod_now(&pod).await?;
         }
         Ok(())
     }

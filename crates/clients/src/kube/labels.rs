@@ -18,11 +18,15 @@ struct Applied {
 
 impl Api {
     /// Whether the Node exists and [`Api::label_node`] would change nothing.
-    pub async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool {
+    pub(crate) async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool {
         self.node(&node.name).await.is_ok_and(|live| patch(plan, node, &json!(live)).is_none())
     }
 
-    /// Fails with status 404 until the node is registered, and with 409 if it changes at the same time.
+    /// Applies the changes to the planned labels and taints since the last call, and sets the pod network if the Node has none.
+    ///
+    /// # Errors
+    /// Status 404 until the node is registered, and 409 if it changes at the same time; retry in both cases. Also the
+    /// [request errors](Api#errors).
     pub async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError> {
         let Some(patch) = patch(plan, node, &json!(self.node(&node.name).await?)) else { return Ok(()) };
         self.patch_node(&node.name, patch).await

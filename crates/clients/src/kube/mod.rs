@@ -12,7 +12,7 @@ mod servers;
 mod user_edits;
 mod workloads;
 
-pub use drain::{Budgets, Drain, Pods, Refusal, Remaining};
+pub use drain::{Budgets, Drain, Pods, RefusedEviction, Remaining};
 pub use node_data::NodeData;
 pub use pull_policy::ImageSet;
 pub use requests::{WaitingRequest, Written};
@@ -43,16 +43,41 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+/// A failed request to the Kubernetes API, or a state that the cluster has not reached yet.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum ApiError {
+    /// The connection failed, the request timed out, or the response was too large. A write may still have taken effect.
     #[error("the API server at {address} did not answer: {reason}")]
-    NoAnswer { address: Ipv4Addr, reason: String },
+    NoAnswer {
+        /// The virtual IP, or the address of one control plane node.
+        address: Ipv4Addr,
+        /// `timed out`, or the client's error with its causes.
+        reason: String,
+    },
+    /// The server answered with an error.
     #[error("the API server at {address} answered with HTTP {status}: {body}")]
-    Status { address: Ipv4Addr, status: u16, body: String },
+    Status {
+        /// The virtual IP, or the address of one control plane node.
+        address: Ipv4Addr,
+        /// The HTTP status code, such as 404 for a missing object or 409 for a conflict.
+        status: u16,
+        /// The server's message on one line. For `/readyz`, the names of the failed checks.
+        body: String,
+    },
+    /// The server answered, but the awaited condition does not hold yet.
     #[error("{what}")]
-    NotYet { what: String },
+    NotYet {
+        /// The present state, such as `kube-scheduler has no leader yet`.
+        what: String,
+    },
+    /// A manifest, path or response could not be parsed, or a watch reported an error.
     #[error("{what} is invalid: {reason}")]
-    Invalid { what: String, reason: String },
+    Invalid {
+        /// The subject of the message, such as `manifest`.
+        what: String,
+        /// The message of the parser or the server, on one line.
+        reason: String,
+    },
 }
 
 /// Largest accepted response, in bytes. Far above any expected list; protects the host's memory from a compromised server.
@@ -61,6 +86,12 @@ const MAX_RESPONSE_BYTES: usize = 8 << 20;
 type Connector = TimeoutConnector<HttpsConnector<HttpConnector>>;
 
 /// A client for one API server address. Clones share their connections.
+///
+/// # Errors
+/// Every request can fail in three ways, and none is retried. [`ApiError::NoAnswer`]: the connection failed, the timeout passed, or the
+/// response exceeded 8 MiB. [`ApiError::Status`]: the server answered with an error; "status 404" in the description of a method means
+/// this variant. [`ApiError::Invalid`]: the response could not be parsed. A write that got no answer, or a status from 500 up, may still
+/// have taken effect.
 #[derive(Clone)]
 pub struct Api {
     connector: Connector,
@@ -71,6 +102,9 @@ pub struct Api {
 
 impl Api {
     /// A client for the virtual IP. Each request may take the plan's probe deadline.
+    ///
+    /// # Errors
+    /// A certificate or the key in `tls` cannot be parsed. No connection is opened yet.
     pub fn new(plan: &Plan, tls: &Tls) -> io::Result<Api> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
@@ -90,10 +124,12 @@ impl Api {
         Api { http: HttpClient::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(self.connector.clone()), ..self }
     }
 
+    /// A client for the API server at `address`, with the same timeout and connection pool.
     pub fn at(&self, address: Ipv4Addr) -> Api {
         Api { address, ..self.clone() }
     }
 
+    /// A client with another timeout for each request, in cluster time. The timeout for connecting stays the same.
     pub fn within(&self, timeout: Duration) -> Api {
         Api { timeout, ..self.clone() }
     }
@@ -126,46 +162,75 @@ impl Api {
     }
 
     /// Reads any path, which starts with `/`. For custom resources, and for code that treats several kinds alike.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`] if `path` is not valid in a URI, status 404 if nothing is there. Also the [request errors](Api#errors).
     pub async fn get_json(&self, path: &str) -> Result<Value, ApiError> {
         self.send(self.client().request(get(path)?)).await
     }
 
-    /// The items of the list at any path.
+    /// The items of the list at any path. Empty if the answer is not a list.
+    ///
+    /// # Errors
+    /// Those of [`Api::get_json`].
     pub async fn list(&self, path: &str) -> Result<Vec<Value>, ApiError> {
         let mut list = self.get_json(path).await?;
         Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
     }
 
     /// Succeeds if `/readyz` of the server at `address` reports that it is ready.
+    ///
+    /// # Errors
+    /// [`ApiError::Status`] with the names of the failed checks if it is not ready, [`ApiError::NoAnswer`] if it cannot be reached.
     pub async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError> {
         let server = self.at(address);
         server.send(server.client().request_text(get("/readyz")?)).await.map(drop)
     }
 
-    /// Fails with status 404 if the node is not registered.
+    /// The Node object that the node's kubelet has registered.
+    ///
+    /// # Errors
+    /// Status 404 if the node is not registered. Also the [request errors](Api#errors).
     pub async fn node(&self, node: &NodeName) -> Result<Node, ApiError> {
         self.send(self.all().get(&node.to_string())).await
     }
 
+    /// All registered Nodes, including those that ktcw-vm did not create.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn nodes(&self) -> Result<Vec<Node>, ApiError> {
         Ok(self.send(self.all().list(&ListParams::default())).await?.items)
     }
 
     /// The pods of all namespaces that match a field selector, which may be empty.
+    ///
+    /// # Errors
+    /// Status 400 if pods do not support the selector. Also the [request errors](Api#errors).
     pub async fn pods(&self, fields: &str) -> Result<Vec<Pod>, ApiError> {
         Ok(self.send(self.all().list(&ListParams::default().fields(fields))).await?.items)
     }
 
+    /// Reads one Service; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn service(&self, namespace: &str, name: &str) -> Result<Option<Service>, ApiError> {
         self.send(self.namespaced(namespace).get_opt(name)).await
     }
 
     /// Succeeds if the node's condition `Ready` is true.
+    ///
+    /// # Errors
+    /// [`ApiError::NotYet`] with the reason if it is not Ready, and those of [`Api::node`].
     pub async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
         judge_node(&self.node(node).await?).map_err(|what| ApiError::NotYet { what })
     }
 
     /// The leases of the controller manager and the scheduler, by name. One that does not exist is empty.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn leases(&self) -> Result<[(&'static str, LeaseSpec); 2], ApiError> {
         let all = self.send(self.namespaced::<Lease>("kube-system").list(&ListParams::default())).await?;
         let find = |name| all.iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec.clone();
@@ -173,7 +238,7 @@ impl Api {
     }
 
     /// When each of these leases was last renewed. Fails if one has no holder.
-    pub async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError> {
+    pub(crate) async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError> {
         let renewal = |(name, lease): (&str, LeaseSpec)| match (lease.holder_identity, lease.renew_time) {
             (Some(holder), Some(renewed)) if !holder.is_empty() => Ok(renewed.0),
             _ => Err(ApiError::NotYet { what: format!("{name} has no leader yet") }),
@@ -182,6 +247,9 @@ impl Api {
     }
 
     /// Succeeds if both leases name a holder. That holder may have stopped.
+    ///
+    /// # Errors
+    /// [`ApiError::NotYet`] names the first component without a leader. Also the [request errors](Api#errors).
     pub async fn leaders_elected(&self) -> Result<(), ApiError> {
         self.lease_renewals().await.map(drop)
     }
@@ -255,6 +323,9 @@ fn judge_node(node: &Node) -> Result<(), String> {
 
 /// Repeats a read that got no answer, for at most three attempts. A VIP that moves resets the connections to its previous holder.
 /// Not for checks and measurements, which must notice that.
+///
+/// # Errors
+/// [`ApiError::NoAnswer`] after the third attempt; any other error of `read` at once.
 pub async fn retry_read<T, F: Future<Output = Result<T, ApiError>>>(read: impl Fn() -> F) -> Result<T, ApiError> {
     for _ in 0..2 {
         match read().await {

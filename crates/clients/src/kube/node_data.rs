@@ -25,6 +25,9 @@ pub struct NodeData {
 
 impl Api {
     /// What is lost when the node is removed with its disks.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors) of listing volumes, pods and nodes. An unregistered node is not an error.
     pub async fn data_on(&self, node: &NodeName) -> Result<NodeData, ApiError> {
         let volumes = self.send(self.all().list(&ListParams::default())).await?.items;
         Ok(judge(&node.to_string(), &self.pods_on(node).await?, &volumes, &self.nodes().await?))

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Service};
-use ktcw_model::addons::Kind;
+use ktcw_model::addons::WorkloadKind;
 use ktcw_model::plan::Workload;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -15,17 +15,21 @@ use std::net::Ipv4Addr;
 /// A condition in the status of a node or pod.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Condition {
+    /// The API's field `type`, such as `Ready` or `MemoryPressure`.
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
+    /// The cause as one word, such as `KubeletNotReady`. May be empty.
     #[serde(default)]
     pub reason: String,
+    /// The cause as text for people. May be empty.
     #[serde(default)]
     pub message: String,
 }
 
 impl Condition {
+    /// `Unknown` counts as false.
     pub fn is_true(&self) -> bool {
         self.status == "True"
     }
@@ -59,6 +63,7 @@ pub fn grace_period(pod: &Pod) -> std::time::Duration {
     )
 }
 
+/// Whether the pod's phase is `Succeeded` or `Failed`, so that its containers never run again.
 pub fn has_ended(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
 }
@@ -70,6 +75,7 @@ pub fn is_serving(pod: &Pod) -> bool {
         && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
+/// The first IPv4 address in the Service's load balancer status; `None` until one is assigned.
 pub fn load_balancer_address(service: &Service) -> Option<Ipv4Addr> {
     service
         .status
@@ -89,8 +95,11 @@ pub struct LeaseSpec {
     /// The node's name and a random part, such as `controller-0_2f…`. Empty if there is no holder.
     #[serde(default)]
     pub holder_identity: String,
+    /// How long other candidates wait after the last renewal before they take over, in cluster time.
     pub lease_duration_seconds: u32,
+    /// The last renewal, by the holder's clock.
     pub renew_time: Timestamp,
+    /// How often the holder has changed.
     #[serde(default)]
     pub lease_transitions: u32,
 }
@@ -103,11 +112,11 @@ pub fn is_workload_ready(workload: &Workload, object: &Value, workers: u64) -> b
     let pod = &object["spec"]["template"]["spec"];
     let selects_nodes = pod["nodeSelector"].is_object() || pod["affinity"].is_object();
     let (field, wanted) = match workload.kind {
-        Kind::Deployment => ("/status/readyReplicas", u64::from(object["spec"]["replicas"] != 0)),
-        Kind::DaemonSet if selects_nodes => {
+        WorkloadKind::Deployment => ("/status/readyReplicas", u64::from(object["spec"]["replicas"] != 0)),
+        WorkloadKind::DaemonSet if selects_nodes => {
             ("/status/numberReady", object["status"]["desiredNumberScheduled"].as_u64().unwrap_or(workers))
         }
-        Kind::DaemonSet => ("/status/numberReady", workers),
+        WorkloadKind::DaemonSet => ("/status/numberReady", workers),
     };
     object.pointer(field).and_then(Value::as_u64).unwrap_or(0) >= wanted
 }
@@ -152,10 +161,10 @@ mod tests {
     fn a_daemon_set_needs_a_ready_pod_on_every_worker() {
         let workload = |kind| Workload { kind, namespace: "a".to_owned(), name: "b".to_owned() };
         let status = json!({"status": {"readyReplicas": 1, "numberReady": 2}});
-        assert!(is_workload_ready(&workload(Kind::Deployment), &status, 3));
-        assert!(is_workload_ready(&workload(Kind::DaemonSet), &status, 2));
-        assert!(!is_workload_ready(&workload(Kind::DaemonSet), &status, 3));
-        assert!(!is_workload_ready(&workload(Kind::Deployment), &json!({}), 0));
+        assert!(is_workload_ready(&workload(WorkloadKind::Deployment), &status, 3));
+        assert!(is_workload_ready(&workload(WorkloadKind::DaemonSet), &status, 2));
+        assert!(!is_workload_ready(&workload(WorkloadKind::DaemonSet), &status, 3));
+        assert!(!is_workload_ready(&workload(WorkloadKind::Deployment), &json!({}), 0));
     }
 
     #[test]

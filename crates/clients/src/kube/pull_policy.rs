@@ -60,6 +60,9 @@ impl ImageSet {
 
 impl Api {
     /// Creates or replaces the policy of a set. Deletes it if `references` is empty.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). The policy may have changed without its binding; another call completes the change.
     pub async fn set_pull_policy(&self, set: ImageSet, references: &BTreeSet<String>) -> Result<(), ApiError> {
         for object in set.objects(references) {
             if references.is_empty() { self.delete(&object).await? } else { self.apply(&object, true).await? }
@@ -68,6 +71,10 @@ impl Api {
     }
 
     /// Succeeds if this API server would change a pod with these images. A new policy takes about a second to take effect.
+    ///
+    /// # Errors
+    /// [`ApiError::NotYet`] until the policy is in effect. Also the [request errors](Api#errors), except that a status from 400 to 499
+    /// counts as success, because the user's own admission rules may refuse the test pod.
     pub async fn check_pull_policy(&self, images: &BTreeSet<String>) -> Result<(), ApiError> {
         let container = |(nth, image)| json!({ "name": format!("c{nth}"), "image": image, "imagePullPolicy": "Always" });
         let containers: Vec<Value> = images.iter().enumerate().map(container).collect();

@@ -10,11 +10,13 @@ use std::time::Duration;
 /// An approved request without a certificate.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WaitingRequest {
+    /// `metadata.name`, as `kubectl get csr` shows it.
     pub name: String,
     /// `spec.signerName`
     pub signer: String,
     /// `spec.request`, decoded: PKCS#10 as PEM.
     pub pem: String,
+    /// `spec.usages`, such as `digital signature` and `client auth`.
     pub usages: Vec<String>,
     /// `spec.expirationSeconds`
     pub lifetime: Option<Duration>,
@@ -22,20 +24,28 @@ pub struct WaitingRequest {
     object: CertificateSigningRequest,
 }
 
-/// Result of an update. `Conflict`: the request was changed or deleted in the meantime, and nothing was written.
+/// The result of [`Api::answer_request`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Written {
+    /// The API has stored the answer.
     Yes,
+    /// The request was changed or deleted in the meantime, and nothing was written.
     Conflict,
 }
 
 impl Api {
     /// All approved requests without a certificate, of every signer.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
     pub async fn waiting_requests(&self) -> Result<Vec<WaitingRequest>, ApiError> {
         Ok(self.send(self.all().list(&ListParams::default())).await?.into_iter().filter_map(waiting).collect())
     }
 
     /// Writes the certificate (PEM) to the request's status, or fails the request for good with a reason.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). Statuses 404 and 409 become [`Written::Conflict`].
     pub async fn answer_request(&self, request: &WaitingRequest, answer: Result<&str, &str>) -> Result<Written, ApiError> {
         let object = answered(request.object.clone(), answer);
         match self.send(self.all().replace_status(&request.name, &PostParams::default(), &object)).await {

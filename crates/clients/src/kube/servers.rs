@@ -9,21 +9,34 @@ use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
 
-/// See the methods of `Api`.
+/// The part of [`Api`] that tests can replace. Its methods have the same [request errors](Api#errors).
 #[async_trait]
 pub trait ApiServers: Send + Sync {
+    /// Succeeds if the server at `address` is ready: see [`Api::ready`].
     async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError>;
+    /// Succeeds if the node is registered and Ready: see [`Api::node_ready`].
     async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError>;
+    /// Succeeds if the controller manager and the scheduler have a leader: see [`Api::leaders_elected`].
     async fn leaders_elected(&self) -> Result<(), ApiError>;
+    /// When the leases of the controller manager and the scheduler were last renewed. [`ApiError::NotYet`] if one has no holder.
     async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError>;
+    /// Succeeds if all add-ons are ready, except those whose workload the user has deleted: see [`Api::addon_ready`].
     async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError>;
+    /// Whether all add-ons were installed from their planned manifests; `false` also if a request fails.
     async fn addons_present(&self, plan: &Plan) -> bool;
+    /// Installs or updates an add-on: see [`Api::install_addon`].
     async fn install_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError>;
+    /// Whether the Node exists and `label_node` would change nothing; `false` also if the request fails.
     async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool;
+    /// Sets the planned labels, taints and pod network: see [`Api::label_node`].
     async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError>;
+    /// Whether the Node object exists, Ready or not.
     async fn registered(&self, node: &NodeName) -> Result<bool, ApiError>;
+    /// Forbids or allows the scheduling of pods on the node: see [`Api::cordon`].
     async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError>;
+    /// Makes one round of evictions, and returns the pods that remain: see [`Api::evict`].
     async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError>;
+    /// Deletes the Node object and its pods: see [`Api::unregister`].
     async fn unregister(&self, node: &NodeName) -> Result<(), ApiError>;
 }
 

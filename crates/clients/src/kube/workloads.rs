@@ -15,16 +15,23 @@ impl<K: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Se
 pub enum Change<K> {
     /// Created or modified.
     Written(K),
+    /// Removed from the API. Holds the object's last state.
     Deleted(K),
 }
 
 impl Api {
     /// The pods of a namespace that match a label selector, which may be empty.
+    ///
+    /// # Errors
+    /// Status 400 if the selector is invalid. Also the [request errors](Api#errors).
     pub async fn pods_in(&self, namespace: &str, labels: &str) -> Result<Vec<Pod>, ApiError> {
         Ok(self.send(self.namespaced(namespace).list(&ListParams::default().labels(labels))).await?.items)
     }
 
     /// The objects of one kind in all namespaces, and the position from which `watch_all` continues.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). The list is read in one response, so it must fit into the size limit.
     pub async fn list_all<K: Watchable>(&self) -> Result<(Vec<K>, String), ApiError> {
         let list = self.send(self.all().list(&ListParams::default())).await?;
         Ok((list.items, list.metadata.resource_version.unwrap_or_default()))
@@ -32,6 +39,10 @@ impl Api {
 
     /// Reports the changes after `position`, and advances it, until the watch ends or is silent for the client's timeout.
     /// Clears `position` if the server has forgotten it.
+    ///
+    /// # Errors
+    /// [`ApiError::NoAnswer`] if the watch is silent or its connection breaks; another call continues from `position`. Also the
+    /// [request errors](Api#errors).
     pub async fn watch_all<K: Watchable>(
         &self,
         position: &mut String,
@@ -57,6 +68,9 @@ impl Api {
     }
 
     /// The last lines of a container's log. `previous`: of its run before the last restart.
+    ///
+    /// # Errors
+    /// Status 404 if the pod does not exist, and 400 if it has no such container or run. Also the [request errors](Api#errors).
     pub async fn log_tail(
         &self,
         namespace: &str,
@@ -72,6 +86,9 @@ impl Api {
 
     /// Calls `on_event` for new and repeated events of all namespaces, until the watch ends or is silent for the client's timeout.
     /// `position` is empty at first. Pass it again to continue without a gap.
+    ///
+    /// # Errors
+    /// Those of [`Api::watch_all`].
     pub async fn watch_events(&self, position: &mut String, mut on_event: impl FnMut(Event)) -> Result<(), ApiError> {
         let events = self.all::<Event>();
         if position.is_empty() {

@@ -8,6 +8,7 @@ mod copies;
 mod domains;
 mod facts;
 mod networks;
+mod pool_access;
 mod pools;
 mod snapshots;
 mod transfer;
@@ -17,7 +18,7 @@ pub(super) use volumes::lock_for_upload;
 
 use super::watch::{self, tracked_call};
 use super::xml::{self, Layout};
-use super::{Console, Host, HostFacts, Progress};
+use super::{Console, Host, HostFacts, OnUploadProgress};
 use crate::faketime;
 use crate::libvirt::{Domains, Networks, Snapshots, Volumes};
 use crate::netns::{Namespace, NetnsError};
@@ -177,7 +178,7 @@ impl Volumes for LibvirtHost {
         volume: &str,
         format: VolumeFormat,
         file: &Path,
-        progress: &mut Progress<'_>,
+        progress: &mut OnUploadProgress<'_>,
     ) -> Result<Done, HostError> {
         let image = volumes::Image { name: volume, format, file, abandoned: self.abandoned, lock_file: self.is_local() };
         self.long_call("ensure image volume", |conn| volumes::ensure_image(conn, plan, &image, progress))
@@ -223,7 +224,17 @@ impl Volumes for LibvirtHost {
     }
 
     fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
-        self.long_call("download disk", |conn| volumes::download_disk(conn, plan, volume, to, owner))
+        // A second attempt after a lost connection would append the whole disk to the part that is already written.
+        let mut unused_writer = Some(to);
+        self.long_call("download disk", |conn| {
+            let to = unused_writer.take().ok_or_else(|| HostError::Libvirt {
+                action: "download",
+                kind: "volume",
+                name: volume.to_owned(),
+                reason: "the connection was lost".to_owned(),
+            })?;
+            volumes::download_disk(conn, plan, volume, to, owner)
+        })
     }
 
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
@@ -234,7 +245,7 @@ impl Volumes for LibvirtHost {
 impl Domains for LibvirtHost {
     fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.call("ensure domain", |conn| {
-            let (pool_dir, image_dir) = pools::directories(conn, storage)?;
+            let (pool_dir, image_dir) = pool_access::directories(conn, storage)?;
             let layout = Layout { direct_io: !self.is_local() || pools::takes_direct_io(&pool_dir), pool_dir, image_dir };
             let text = xml::domain_xml(plan, storage, &layout, node, owner)?;
             domains::ensure(conn, plan, &text, owner)

@@ -23,7 +23,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use uuid::Uuid;
 
 /// Resident memory of every running fake VM.
-pub const RESIDENT_BYTES: u64 = 512 << 20;
+pub(crate) const RESIDENT_BYTES: u64 = 512 << 20;
 
 /// When an injected failure happens within a changing call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,6 +163,9 @@ impl FakeHost {
 
     /// Restores a host from the output of `to_json`; `None` for an empty host. With an `observer` that saves the host after every
     /// change, its state survives the process.
+    ///
+    /// # Errors
+    /// The parser's message if `saved` is not in the format of `to_json`.
     pub fn from_json(saved: Option<&str>, observer: Box<CallObserver>) -> Result<FakeHost, String> {
         let world = saved.map_or_else(|| Ok(World::default()), serde_json::from_str).map_err(|error| error.to_string())?;
         Ok(FakeHost { world: Mutex::new(world), observer: Some(observer), ..FakeHost::new() })
@@ -203,6 +206,7 @@ impl FakeHost {
         self.lock().domains.insert(name.to_owned(), domain);
     }
 
+    /// Adds an active network that ktcw-vm did not create, on the bridge `virbr9`.
     pub fn add_foreign_network(&self, name: &str, uuid: Uuid, subnet: ipnet::Ipv4Net) {
         let seen = ObservedNetwork {
             name: name.to_owned(),
@@ -215,6 +219,7 @@ impl FakeHost {
         self.lock().networks.insert(name.to_owned(), FakeNetwork { seen, plan: None });
     }
 
+    /// Adds an active, empty pool that ktcw-vm did not create.
     pub fn add_foreign_pool(&self, name: &str, uuid: Uuid) {
         let pool = FakePool { uuid, active: true, owner: None, volumes: BTreeMap::new() };
         self.lock().pools.insert(name.to_owned(), pool);
@@ -228,6 +233,9 @@ impl FakeHost {
     }
 
     /// Changes a VM's state from outside, such as after a crash of the guest or on a full disk.
+    ///
+    /// # Errors
+    /// [`HostError::Missing`] if there is no such VM.
     pub fn set_state(&self, domain: &str, state: DomainState) -> Result<(), HostError> {
         match self.lock().domains.get_mut(domain) {
             Some(found) => {
@@ -239,11 +247,15 @@ impl FakeHost {
     }
 
     /// Sets the number that stands for the content of the VM's memory and disks.
+    ///
+    /// # Errors
+    /// [`HostError::Missing`] if there is no such VM.
     pub fn set_content_of(&self, domain: &str, content: u64) -> Result<(), HostError> {
         let mut world = self.lock();
         world.domains.get_mut(domain).map(|found| found.content = content).ok_or_else(|| missing("domain", domain))
     }
 
+    /// The number that stands for the content of the VM's memory and disks; `None` if there is no such VM.
     pub fn content_of(&self, domain: &str) -> Option<u64> {
         self.lock().domains.get(domain).map(|found| found.content)
     }

@@ -9,7 +9,7 @@ mod host_impl;
 mod tests;
 
 use super::{Host, HostFacts};
-use crate::hosts::links::{self, Endpoint};
+use crate::hosts::links::{self, HostEndpoint};
 use crate::hosts::{self, HostEntry, Shell, SystemFacts, in_parallel};
 use ktcw_model::host::{HostError, Outage};
 use ktcw_model::host::{ObservedHost, ObservedNetwork, ObservedPool};
@@ -29,9 +29,12 @@ pub type Connector = Box<dyn Fn() -> Result<Arc<dyn Host>, HostError> + Send + S
 /// Facts about one host of a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberFacts {
+    /// What its libvirt reports, with the URI as the user gave it.
     pub libvirt: HostFacts,
+    /// What a script on the host has found.
     pub system: SystemFacts,
-    pub endpoint: Endpoint,
+    /// For measuring the network between the hosts.
+    pub endpoint: HostEndpoint,
 }
 
 enum Link {
@@ -42,7 +45,9 @@ enum Link {
 
 /// One host of a fleet. It connects when it is first needed.
 pub struct Member {
+    /// What `host add` has recorded.
     pub entry: HostEntry,
+    /// Runs scripts on the host, also while its libvirt is down.
     pub shell: Shell,
     connector: Connector,
     link: Mutex<Link>,
@@ -50,19 +55,26 @@ pub struct Member {
 }
 
 impl Member {
+    /// Does not connect yet. `connector` is called on first use, and again after an outage.
     pub fn new(entry: HostEntry, shell: Shell, connector: Connector) -> Member {
         Member { entry, shell, connector, link: Mutex::new(Link::Closed), system: OnceLock::new() }
     }
 
+    /// The name by which plans and messages refer to the host.
     pub fn name(&self) -> &HostName {
         &self.entry.name
     }
 
-    pub fn endpoint(&self) -> Endpoint {
-        Endpoint { shell: self.shell.clone(), address: self.entry.address }
+    /// The host with its address in the physical network.
+    pub fn endpoint(&self) -> HostEndpoint {
+        HostEndpoint { shell: self.shell.clone(), address: self.entry.address }
     }
 
     /// The host's libvirt. Its errors do not name the host; those of `call` do.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`] if the connection fails. For the next 5 s of real time, calls return that error without trying
+    /// again.
     pub fn libvirt(&self) -> Result<Arc<dyn Host>, HostError> {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         match &*link {
@@ -76,6 +88,10 @@ impl Member {
         }
     }
 
+    /// Runs `work` with the host's libvirt. Forgets the connection if the host turns out to be unreachable.
+    ///
+    /// # Errors
+    /// Those of [`Member::libvirt`], and those of `work` as [`HostError::on_host`] converts them.
     pub fn call<T>(&self, work: impl FnOnce(&dyn Host) -> Result<T, HostError>) -> Result<T, HostError> {
         let result = work(&*self.libvirt()?).map_err(|error| error.on_host(self.name()));
         if let Err(error @ HostError::HostUnreachable { .. }) = &result {
@@ -89,6 +105,10 @@ impl Member {
         *self.link.lock().unwrap_or_else(PoisonError::into_inner) = Link::Closed;
     }
 
+    /// Asks libvirt on every call, but reads the system facts only once.
+    ///
+    /// # Errors
+    /// [`HostError::Script`] if the inspection of the system fails, and those of [`Member::call`].
     pub fn facts(&self) -> Result<MemberFacts, HostError> {
         let libvirt = self.call(|host| host.facts())?;
         let system = match self.system.get() {
@@ -110,6 +130,7 @@ fn failed_link(error: &HostError) -> Link {
 /// The results of the hosts that answered, and the outages of the others.
 type Answers<T> = (BTreeMap<HostName, T>, BTreeMap<HostName, Outage>);
 
+/// The hosts of one cluster, as one [`Host`]. Clones share their connections.
 #[derive(Clone)]
 pub struct Fleet {
     members: Vec<Arc<Member>>,
@@ -121,6 +142,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    /// A fleet that requires all `members` to be reachable. `lost`: hosts that were declared lost, which are never contacted.
     pub fn new(members: Vec<Member>, lost: Vec<HostName>) -> Fleet {
         let names: Vec<&str> = members.iter().map(|member| member.name().as_str()).collect();
         let label = format!("hosts {}", names.join(", "));
@@ -137,10 +159,15 @@ impl Fleet {
         Fleet { skips_unreachable: false, ..self.clone() }
     }
 
+    /// All hosts, reachable or not, except those that were declared lost.
     pub fn members(&self) -> &[Arc<Member>] {
         &self.members
     }
 
+    /// Looks up a host without contacting it.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`] if it was declared lost, [`HostError::Missing`] if it is not part of the fleet.
     pub fn member(&self, name: &HostName) -> Result<&Arc<Member>, HostError> {
         self.members.iter().find(|member| member.name() == name).ok_or_else(|| match self.lost.contains(name) {
             true => Outage::lost().error(name),
@@ -148,12 +175,20 @@ impl Fleet {
         })
     }
 
-    /// Connects to all hosts. Returns the error of the first one that is unreachable.
+    /// Connects to all hosts. Connections that are already open are not tested.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`] for the first host that cannot be reached, even after [`Fleet::reachable`].
     pub fn check_reachable(&self) -> Result<(), HostError> {
         hosts::try_in_parallel(&self.members, |member| member.libvirt()).map(drop)
     }
 
-    /// Runs `work` for all hosts at once, and waits for all of them even if one fails.
+    /// Runs `work` for all hosts at once, and waits for all of them even if one fails. Returns the results of the hosts that answered,
+    /// and the outages of the others, including the lost ones.
+    ///
+    /// # Errors
+    /// The first error of `work`, in the order of the hosts; the work on the others is not undone. After [`Fleet::reachable`],
+    /// [`HostError::HostUnreachable`] counts as an outage instead.
     pub fn on_all<T: Send>(&self, work: impl Fn(&Member) -> Result<T, HostError> + Sync) -> Result<Answers<T>, HostError> {
         let (mut answers, mut outages) = Answers::default();
         for (name, result) in in_parallel(&self.members, |member| (member.name().clone(), work(member))) {
@@ -167,9 +202,12 @@ impl Fleet {
     }
 
     /// This computer as a part of the cluster's network. `None`: it is one of the hosts.
-    pub fn own_endpoint(&self) -> Result<Option<Endpoint>, HostError> {
+    ///
+    /// # Errors
+    /// [`HostError::Script`] if this computer has no route to any host.
+    pub fn own_endpoint(&self) -> Result<Option<HostEndpoint>, HostError> {
         let addresses: Vec<_> = self.members.iter().map(|member| member.entry.address).collect();
-        Ok(links::own_address(&addresses)?.map(|address| Endpoint { shell: Shell::Local, address }))
+        Ok(links::own_address(&addresses)?.map(|address| HostEndpoint { shell: Shell::Local, address }))
     }
 }
 

@@ -7,7 +7,7 @@ use ktcw_model::plan::is_disk;
 use ktcw_model::spec::NodeName;
 
 /// Volume that holds the ownership mark as JSON. It is informational: ownership follows from the pool's path.
-pub const MARK_VOLUME: &str = "ktcw-mark.json";
+pub(crate) const MARK_VOLUME: &str = "ktcw-mark.json";
 
 /// Whether a volume in the cluster's pool was created for the cluster, judged by its name: the mark, a node's disk, an unfinished
 /// copy of one, or a console log (also rotated by virtlogd). Users may have put other files into the pool.
@@ -32,7 +32,7 @@ pub fn describe_owner(owner: Option<&Owner>) -> String {
 }
 
 /// Fails with `NotOurs` unless the resource carries the cluster's mark. Call it only for resources that exist.
-pub fn check_owner(kind: &'static str, name: &str, found: Option<&Owner>, ours: &Owner) -> Result<(), HostError> {
+pub(crate) fn check_owner(kind: &'static str, name: &str, found: Option<&Owner>, ours: &Owner) -> Result<(), HostError> {
     match found {
         Some(owner) if ours.owns(owner) => Ok(()),
         other => Err(HostError::NotOurs { kind, name: name.to_owned(), whose: describe_owner(other) }),

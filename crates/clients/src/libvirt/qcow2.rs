@@ -22,25 +22,25 @@ const MAX_TABLE: u64 = 32 << 20;
 
 mod header {
     use std::ops::Range;
-    pub const CLUSTER_BITS: Range<usize> = 20..24;
-    pub const DISK_SIZE: Range<usize> = 24..32;
-    pub const SNAPSHOT_COUNT: Range<usize> = 60..64;
-    pub const SNAPSHOT_TABLE: Range<usize> = 64..72;
+    pub(crate) const CLUSTER_BITS: Range<usize> = 20..24;
+    pub(crate) const DISK_SIZE: Range<usize> = 24..32;
+    pub(crate) const SNAPSHOT_COUNT: Range<usize> = 60..64;
+    pub(crate) const SNAPSHOT_TABLE: Range<usize> = 64..72;
 }
 
 /// An entry of the snapshot table. Extra data, ID and name follow its fixed part, in this order.
 mod entry {
     use std::ops::Range;
-    pub const L1_TABLE: Range<usize> = 0..8;
-    pub const L1_ENTRIES: Range<usize> = 8..12;
-    pub const ID_SIZE: Range<usize> = 12..14;
-    pub const NAME_SIZE: Range<usize> = 14..16;
-    pub const EXTRA_SIZE: Range<usize> = 36..40;
-    pub const FIXED_SIZE: u64 = 40;
+    pub(crate) const L1_TABLE: Range<usize> = 0..8;
+    pub(crate) const L1_ENTRIES: Range<usize> = 8..12;
+    pub(crate) const ID_SIZE: Range<usize> = 12..14;
+    pub(crate) const NAME_SIZE: Range<usize> = 14..16;
+    pub(crate) const EXTRA_SIZE: Range<usize> = 36..40;
+    pub(crate) const FIXED_SIZE: u64 = 40;
 }
 
 /// Where the parts of a snapshot are in its file.
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     file: File,
     header: Vec<u8>,
     entry: Vec<u8>,
@@ -53,7 +53,7 @@ pub struct Snapshot {
 impl Snapshot {
     /// # Errors
     /// The file is damaged, has no such snapshot, or is compressed.
-    pub fn find(file: File, name: &str) -> io::Result<Snapshot> {
+    pub(crate) fn find(file: File, name: &str) -> io::Result<Snapshot> {
         let header = read(&file, 0, CLUSTER)?;
         if !header.starts_with(b"QFI\xfb") || number(&header[header::CLUSTER_BITS]) != u64::from(CLUSTER.ilog2()) {
             return Err(io::Error::other("not a qcow2 file with clusters of 64 KiB"));
@@ -71,17 +71,17 @@ impl Snapshot {
         Ok(Snapshot { file, header, entry, disk, memory })
     }
 
-    pub fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.disk.len() as u64 * CLUSTER
     }
 
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory.len() as u64 * CLUSTER
     }
 
     /// Writes the snapshot to the same offsets of an empty file. The rest stays a hole, so the copy has an empty disk and no reference
     /// counts: it needs `qemu-img check -r all` and `qemu-img snapshot -a`.
-    pub fn copy_to(&self, mut target: &File) -> io::Result<()> {
+    pub(crate) fn copy_to(&self, mut target: &File) -> io::Result<()> {
         let mut source = &self.file;
         target.set_len(source.metadata()?.len())?;
         for run in runs([&self.disk[..], &self.memory].concat()) {
@@ -97,7 +97,7 @@ impl Snapshot {
 
     /// Frees the disk space of the saved memory, after which the snapshot must be deleted. Deleting alone frees nothing once the
     /// snapshot has been loaded: see findings/qcow2-keeps-loaded-memory.sh. No metadata changes, so QEMU may have the file open.
-    pub fn discard_memory(self) -> io::Result<()> {
+    pub(crate) fn discard_memory(self) -> io::Result<()> {
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         for run in runs(self.memory) {
             match fallocate(&self.file, punch, run.start.cast_signed(), (run.end - run.start).cast_signed()) {

@@ -6,15 +6,15 @@ use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, Stora
 use ktcw_model::spec::{ClusterName, NodeName};
 use uuid::Uuid;
 
-pub fn owner_in(state_dir: &str) -> Owner {
+pub(crate) fn owner_in(state_dir: &str) -> Owner {
     Owner { cluster: ClusterName::parse("lab").expect("name"), instance: Uuid::from_u128(7), state_dir: state_dir.to_owned() }
 }
 
-pub fn layout() -> Layout {
+pub(crate) fn layout() -> Layout {
     Layout { pool_dir: "/pools/lab.7".into(), image_dir: "/pools/images".into(), direct_io: true }
 }
 
-pub fn storage() -> StoragePlan {
+pub(crate) fn storage() -> StoragePlan {
     StoragePlan {
         pool: "ktcw-lab".into(),
         pool_uuid: Uuid::from_u128(1),
@@ -27,7 +27,7 @@ pub fn storage() -> StoragePlan {
     }
 }
 
-pub fn controller(accel: Accel) -> DomainPlan {
+pub(crate) fn controller(accel: Accel) -> DomainPlan {
     let cluster = ClusterName::parse("lab").expect("name");
     let node = NodeName::controller(0);
     let disk = |target: &str, volume: &str, kind| DiskPlan { target: target.into(), volume: volume.into(), kind };
@@ -51,7 +51,7 @@ pub fn controller(accel: Accel) -> DomainPlan {
     }
 }
 
-pub fn network(isolated: bool) -> NetworkPlan {
+pub(crate) fn network(isolated: bool) -> NetworkPlan {
     NetworkPlan {
         name: "ktcw-lab".into(),
         uuid: Uuid::from_u128(3),

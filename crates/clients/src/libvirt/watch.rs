@@ -8,10 +8,11 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+/// The limit for one call, in real time.
 /// Most calls take milliseconds. Starting a VM on a busy host takes half a minute, waiting for a busy pool up to two minutes.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// For uploads, disk copies, snapshots with memory, and the removal of a pool, which may be busy several times.
-pub const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(crate) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often `blocking` checks whether the current call has timed out.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -32,7 +33,7 @@ thread_local! {
 }
 
 /// Runs `work` and reports it to `blocking` as the call `name` to the libvirt at `uri`, which may take as long as `timeout`.
-pub fn tracked_call<T>(name: &'static str, uri: &str, timeout: Duration, work: impl FnOnce() -> T) -> T {
+pub(crate) fn tracked_call<T>(name: &'static str, uri: &str, timeout: Duration, work: impl FnOnce() -> T) -> T {
     let Some(slot) = CURRENT_CALL.with_borrow(Clone::clone) else { return work() };
     let set = |call| *slot.lock().unwrap_or_else(PoisonError::into_inner) = call;
     set(Some(Call { name, uri: uri.to_owned(), began: host_time::now(), timeout }));
@@ -41,10 +42,11 @@ pub fn tracked_call<T>(name: &'static str, uri: &str, timeout: Duration, work: i
     result
 }
 
-/// Runs blocking libvirt calls on a thread of their own. A panic there is returned as an error.
+/// Runs blocking libvirt calls on a thread of their own. The thread cannot be stopped: it continues if this future is dropped.
 ///
-/// A call that exceeds its timeout fails with `Unreachable`, but its thread cannot be stopped: the change may still take effect
-/// later. The same applies when this future is dropped.
+/// # Errors
+/// [`HostError::TimedOut`] if a call exceeds its timeout in real time; its change may still take effect later. [`HostError::Libvirt`] if
+/// `work` panics. Otherwise the error of `work`.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, HostError> + Send + 'static) -> Result<T, HostError> {
     let slot = Slot::default();
     let shared = slot.clone();

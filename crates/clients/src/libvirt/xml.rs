@@ -15,11 +15,11 @@ use std::fmt::Write as _;
 use uuid::Uuid;
 
 /// Namespace of our element in libvirt's `<metadata>`.
-pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
+pub(crate) const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 
-/// CPU model under TCG, a feature to remove from it, and one to add. It is the first with x86-64-v3, which MongoDB and images based on RHEL 10 need.
-/// QEMU also calls it Haswell-v4, but older versions of libvirt do not. With `erms`, glibc would copy memory with instructions that QEMU
-/// emulates byte by byte. With `sha-ni` (QEMU 8.2), containerd verifies an image several times faster.
+/// CPU model under TCG, a feature to remove from it, and one to add. It is the first with x86-64-v3, which MongoDB and images
+/// based on RHEL 10 need. QEMU also calls it Haswell-v4, but older versions of libvirt do not. With `erms`, glibc would copy memory
+/// with instructions that QEMU emulates byte by byte. With `sha-ni` (QEMU 8.2), containerd needs less CPU time to verify an image.
 pub const TCG_CPU: (&str, &str, &str) = ("Haswell-noTSX-IBRS", "erms", "sha-ni");
 
 /// Selects version 3 of qcow2. The default of libvirt is version 2, which cannot grow while it has a snapshot.
@@ -39,7 +39,7 @@ pub struct Layout {
 impl Layout {
     /// Path of the serial console log. It is in the cluster's pool, so that it can be read from a remote libvirt and is deleted
     /// with the pool.
-    pub fn console_log(&self, domain: &str) -> String {
+    pub(crate) fn console_log(&self, domain: &str) -> String {
         format!("{}/{}", self.pool_dir, console_volume(domain))
     }
 }
@@ -111,7 +111,7 @@ struct PoolTemplate<'a> {
 
 /// A volume to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewVolume<'a> {
+pub(crate) struct NewVolume<'a> {
     pub name: &'a str,
     /// Bytes.
     pub capacity: u64,
@@ -149,6 +149,9 @@ struct SnapshotTemplate<'a> {
 ///
 /// `<genid/>` is the VM generation ID. libvirt changes it whenever it starts the VM from a snapshot, and the guest's kernel then
 /// reseeds its random number generator before any program runs.
+///
+/// # Errors
+/// [`HostError::Libvirt`] if a value cannot be formatted for the template. The plan is not validated here.
 pub fn domain_xml(
     plan: &DomainPlan,
     storage: &StoragePlan,
@@ -209,20 +212,20 @@ impl<'a> Disk<'a> {
 
 /// Renders a network, with NAT or isolated. Addresses are static, so there is no DHCP. With NAT, libvirt's dnsmasq is the VMs'
 /// DNS server.
-pub fn network_xml(plan: &NetworkPlan, owner: &Owner) -> Result<String, HostError> {
+pub(crate) fn network_xml(plan: &NetworkPlan, owner: &Owner) -> Result<String, HostError> {
     with_digest(&plan.name, |digest| {
         NetworkTemplate { namespace: NAMESPACE, plan, owner, state_dir: encode_attribute(&owner.state_dir), digest }.render()
     })
 }
 
 /// Renders a directory pool. Pools have no metadata; see `client::pools` for how their owner is determined.
-pub fn pool_xml(name: &str, uuid: Uuid, path: &str) -> Result<String, HostError> {
+pub(crate) fn pool_xml(name: &str, uuid: Uuid, path: &str) -> Result<String, HostError> {
     PoolTemplate { name, uuid, path }.render().map_err(|error| render_error(name, &error))
 }
 
-/// Renders an internal snapshot of memory and disks. The seed is excluded because it is read-only. With `domain_xml`, it describes a snapshot
-/// that already exists.
-pub fn snapshot_xml(plan: &DomainPlan, name: &str, owner: &Owner, domain_xml: Option<&str>) -> Result<String, HostError> {
+/// Renders an internal snapshot of memory and disks. The seed is excluded because it is read-only. With `domain_xml`, it describes a
+/// snapshot that already exists.
+pub(crate) fn snapshot_xml(plan: &DomainPlan, name: &str, owner: &Owner, domain_xml: Option<&str>) -> Result<String, HostError> {
     let disks = plan.disks.iter().map(|disk| SnapshotDisk {
         target: &disk.target,
         how: if matches!(disk.kind, DiskKind::Seed) { "no" } else { "internal" },
@@ -233,7 +236,7 @@ pub fn snapshot_xml(plan: &DomainPlan, name: &str, owner: &Owner, domain_xml: Op
         .map_err(|error| render_error(name, &error))
 }
 
-pub fn volume_xml(volume: &NewVolume<'_>) -> Result<String, HostError> {
+pub(crate) fn volume_xml(volume: &NewVolume<'_>) -> Result<String, HostError> {
     let format = match volume.format {
         VolumeFormat::Qcow2 => "qcow2",
         VolumeFormat::Raw => "raw",

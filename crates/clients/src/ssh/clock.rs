@@ -45,6 +45,10 @@ pub struct Corrected {
 }
 
 /// Reads a node's clock. The inner error describes an invalid answer.
+///
+/// # Errors
+/// `Connect` or `HostKey` if no shell opens, `Lost` if it closes, and `Deadline` if it does not answer. `deadline` is in cluster time,
+/// and applies once to opening the shell and once to the work in it.
 pub async fn read(
     guest: &dyn Guest,
     node: &NodeName,
@@ -56,6 +60,9 @@ pub async fn read(
 
 /// Sets a node's clock to the local time, if its offset is larger than the uncertainty of the measurement plus `tolerance_s()`. The
 /// inner error describes an invalid answer, or why the node's clock could not be set.
+///
+/// # Errors
+/// Those of [`read`]. After `Lost` or `Deadline`, the clock may have changed.
 pub async fn correct(
     guest: &dyn Guest,
     node: &NodeName,
@@ -65,7 +72,10 @@ pub async fn correct(
     with_shell(guest, node, deadline, async |shell| correct_from_shell(shell, clock).await).await
 }
 
-/// Changes a node's clock by `by_s` seconds. The inner error is the reason why it could not be set.
+/// Moves a node's clock forward by `by_s` seconds, or back if negative. The inner error is the reason why it could not be set.
+///
+/// # Errors
+/// Those of [`read`]. After `Lost` or `Deadline`, the clock may have moved, so a retry could move it twice.
 pub async fn shift(guest: &dyn Guest, node: &NodeName, by_s: f64, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     with_shell(guest, node, deadline, async |shell| shift_by(shell, by_s).await).await
 }
@@ -115,6 +125,10 @@ async fn shift_by(shell: &mut (impl AsyncRead + AsyncWrite + Unpin), by_s: f64) 
 
 /// Reads the clock of the node that the shell runs on. After a long round trip it measures again, up to three times in total, and
 /// returns the measurement with the shortest one.
+///
+/// # Errors
+/// The outer error if the shell closes, the inner one if its answer is invalid. Both are ignored once a measurement has succeeded. There
+/// is no timeout.
 pub async fn read_from_shell(
     shell: &mut (impl AsyncRead + AsyncWrite + Unpin),
     clock: Clock<'_>,
@@ -159,6 +173,9 @@ pub fn parse_shift_command(line: &str) -> Option<f64> {
 }
 
 /// Computes the offset from the node's `answer` to `TIME_COMMAND` and the local time before and after the request.
+///
+/// # Errors
+/// A message that quotes `answer`, unless it consists of seconds, a dot and exactly nine digits.
 pub fn compare(before: Timestamp, answer: &str, after: Timestamp) -> Result<ClockOffset, String> {
     let invalid = || format!("invalid time {:?}", answer.trim().chars().take(120).collect::<String>());
     let (seconds, nanos) = answer.trim().split_once('.').ok_or_else(invalid)?;

@@ -16,7 +16,9 @@ type Answer = Box<dyn FnMut(&NodeName, &Cmd) -> Reply + Send>;
 /// What a fake node does with a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
+    /// Runs it to its end with this result, which may have any exit code.
     Output(Output),
+    /// Fails the call, as a problem with SSH would.
     Error(GuestError),
     /// Does not answer, so the command fails with `Deadline` (immediately if tokio's time is paused).
     Hang,
@@ -27,6 +29,7 @@ impl Reply {
     pub fn ok(stdout: impl Into<Vec<u8>>) -> Reply {
         Reply::exit(0, stdout, "")
     }
+    /// The command ends with this exit code and output.
     pub fn exit(code: u32, stdout: impl Into<Vec<u8>>, stderr: impl Into<Vec<u8>>) -> Reply {
         Reply::Output(Output { exit: Exit::Code(code), stdout: stdout.into(), stderr: stderr.into(), truncated: false })
     }
@@ -80,6 +83,7 @@ pub struct FakeGuests {
 }
 
 impl FakeGuests {
+    /// Has no rules yet, so every command exits with code 127.
     pub fn new() -> Self {
         Self::default()
     }
@@ -121,7 +125,8 @@ impl FakeGuests {
     }
 
     /// All command lines so far, as `node: line`.
-    pub fn lines(&self) -> Vec<String> {
+    #[cfg(test)]
+    pub(crate) fn lines(&self) -> Vec<String> {
         self.state().seen.iter().map(|(node, cmd)| format!("{node}: {}", cmd.line)).collect()
     }
 

@@ -23,6 +23,7 @@ use systemd::Units;
 /// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
+    /// Exited by itself; 0 means success.
     Code(u32),
     /// Killed by a signal; no exit status was sent.
     Signal,
@@ -30,52 +31,119 @@ pub enum Exit {
     Lost,
 }
 
+/// The result of a command that has run, successfully or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Output {
+    /// How the command ended.
     pub exit: Exit,
+    /// The start of its standard output, up to [`Cmd::limit`] bytes.
     pub stdout: Vec<u8>,
+    /// The start of its error output, up to [`Cmd::limit`] bytes.
     pub stderr: Vec<u8>,
     /// The output exceeded `Cmd::limit` and was cut off.
     pub truncated: bool,
 }
 
 impl Output {
+    /// Whether the exit code is 0. The output may still be truncated.
     pub fn ok(&self) -> bool {
         self.exit == Exit::Code(0)
     }
+    /// Standard output, untrimmed, with invalid UTF-8 replaced by U+FFFD.
     pub fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
+    /// Error output, untrimmed, with invalid UTF-8 replaced by U+FFFD.
     pub fn stderr_text(&self) -> String {
         String::from_utf8_lossy(&self.stderr).into_owned()
     }
 }
 
+/// Why a command or a tunnel on a node has failed.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum GuestError {
+    /// The connection, the login or the opening of a session failed. The command has not started.
     #[error("{node}: no SSH connection to {addr}: {reason}")]
-    Connect { node: NodeName, addr: String, reason: String },
+    Connect {
+        /// The node that was not reached.
+        node: NodeName,
+        /// `IP:PORT`, or `?` if the cluster has no such node.
+        addr: String,
+        /// What failed, as text for the user.
+        reason: String,
+    },
+    /// The server presented another key than the pinned one. The command has not started.
     #[error("{node}: the host key at {addr} is {seen} instead of {pinned}; another VM may have this address")]
-    HostKey { node: NodeName, addr: String, seen: String, pinned: String },
+    HostKey {
+        /// The node that was expected at `addr`.
+        node: NodeName,
+        /// The server's `IP:PORT`.
+        addr: String,
+        /// The fingerprint (`SHA256:…`) of the key that the server presented.
+        seen: String,
+        /// The fingerprint of the expected key.
+        pinned: String,
+    },
+    /// No result arrived in time. The command may have run, or may still be running.
     #[error("{node}: {command:?} timed out after {} s", .after.as_secs())]
-    Deadline { node: NodeName, command: String, after: Duration },
+    Deadline {
+        /// Where the command was to run.
+        node: NodeName,
+        /// The command line, shortened if it is long.
+        command: String,
+        /// The deadline, in cluster time.
+        after: Duration,
+    },
+    /// The connection or the session ended without a result. The command may have run.
     #[error("{node}: connection lost during {command:?}: {reason}")]
-    Lost { node: NodeName, command: String, reason: String },
+    Lost {
+        /// Where the command was to run.
+        node: NodeName,
+        /// The command line, shortened if it is long.
+        command: String,
+        /// Why it ended, such as a keepalive timeout.
+        reason: String,
+    },
     /// The node is reachable, but could not connect to the tunnel's destination.
     #[error("{node}: the node could not connect to {to}: {reason}")]
-    TunnelFailed { node: NodeName, to: String, reason: String },
+    TunnelFailed {
+        /// Where the tunnel starts.
+        node: NodeName,
+        /// `IP:PORT`, the path of a Unix socket, or `systemd`.
+        to: String,
+        /// Such as `connection refused or no route`.
+        reason: String,
+    },
     /// A command run with `run_ok` did not exit with code 0.
     #[error("{node}: {command:?} failed ({exit:?}): {stderr}")]
-    Failed { node: NodeName, command: String, exit: Exit, stderr: String },
+    Failed {
+        /// Where the command ran.
+        node: NodeName,
+        /// The command line, without its standard input.
+        command: String,
+        /// Anything but code 0.
+        exit: Exit,
+        /// The last three lines of its error output, or of its standard output if there is none, joined into one.
+        stderr: String,
+    },
     /// Reading or writing on the local side failed: the terminal, a pipe or a file.
     #[error("{node}: local input or output error: {reason}")]
-    Local { node: NodeName, reason: String },
+    Local {
+        /// Where the command was to run.
+        node: NodeName,
+        /// The operating system's message, or the signal that interrupted the command.
+        reason: String,
+    },
     /// The local reader of the output has closed the pipe, as `head` does. Usually not a failure.
     #[error("{node}: the output pipe was closed")]
-    OutputClosed { node: NodeName },
+    OutputClosed {
+        /// Where the command ran.
+        node: NodeName,
+    },
 }
 
 impl GuestError {
+    /// The node that the failed call was for.
     pub fn node(&self) -> &NodeName {
         match self {
             GuestError::Connect { node, .. }
@@ -99,8 +167,11 @@ impl GuestError {
 /// A shell command. The caller quotes its arguments with `quote`.
 #[derive(Debug, Clone)]
 pub struct Cmd {
+    /// Run by the node's shell. It appears in error messages and in the process list, so secrets belong in `stdin`.
     pub line: String,
+    /// The command's whole input. `None`: it gets no input.
     pub stdin: Option<Vec<u8>>,
+    /// How long the call may take, including the time to connect, in cluster time.
     pub deadline: Duration,
     /// Maximum number of bytes kept of stdout and of stderr. The rest is dropped, and `Output::truncated` is set.
     pub limit: usize,
@@ -156,13 +227,20 @@ fn unreadable(node: &NodeName, file: &Path, error: &std::io::Error) -> GuestErro
     GuestError::Local { node: node.clone(), reason: format!("{}: {error}", file.display()) }
 }
 
-/// Runs a command and fails with `GuestError::Failed` unless it exits with code 0. The error contains the end of its output.
+/// Runs a command that must succeed.
+///
+/// # Errors
+/// [`GuestError::Failed`], with the end of its output, unless it exits with code 0. After `Connect` or `HostKey` it has not started;
+/// after `Deadline` or `Lost` it may have run.
 pub async fn run_ok(guest: &dyn Guest, node: &NodeName, cmd: Cmd) -> Result<Output, GuestError> {
     let command = cmd.line.clone();
     succeeded(node, &command, guest.run(node, cmd).await?)
 }
 
-/// Fails with `GuestError::Failed` unless the command has exited with code 0.
+/// Returns the output of a command that has exited with code 0. `node` and `command` are for the error.
+///
+/// # Errors
+/// [`GuestError::Failed`], with the end of the output, if it has ended in any other way.
 pub fn succeeded(node: &NodeName, command: &str, output: Output) -> Result<Output, GuestError> {
     if output.ok() {
         return Ok(output);

@@ -17,6 +17,10 @@ pub const HAS_GENERATION_ID: &str = "if compgen -G '/sys/bus/*/drivers/vmgenid/*
 
 /// Adds 32 random bytes from this host to the node's entropy pool and reseeds its generator (ioctl RNDRESEEDCRNG in
 /// `linux/random.h`). The inner error is the reason why that failed on the node.
+///
+/// # Errors
+/// `Connect` or `HostKey` if the node is not reached, `Lost` or `Deadline` (in cluster time) if no result arrives. Reseeding again is
+/// harmless.
 pub async fn reseed(guest: &dyn Guest, node: &NodeName, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     let mut bytes = [0; 32];
     if let Err(error) = rand::rngs::OsRng.try_fill_bytes(&mut bytes) {

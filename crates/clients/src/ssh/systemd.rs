@@ -1,19 +1,19 @@
 //! Queries the state of systemd units over the node's D-Bus system bus.
 //! This costs the node less than `systemctl show`, which starts a process and reads all properties, including cgroup accounting.
 
-use super::Tunnel;
 use futures::future::{try_join, try_join_all};
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use zbus::connection::{Builder, Connection, socket};
 use zbus::export::async_trait::async_trait;
 use zbus::{OwnedObjectPath, OwnedVariant};
 
 /// Socket of the system bus on a node.
-pub const BUS: &str = "/run/dbus/system_bus_socket";
+pub(crate) const BUS: &str = "/run/dbus/system_bus_socket";
 
 /// Properties of a unit, as described in `org.freedesktop.systemd1(5)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +30,7 @@ pub struct Unit {
     pub service: Option<Service>,
 }
 
+/// The properties that only a `.service` unit has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     /// `Type`: `notify`, `oneshot`, …
@@ -44,9 +45,9 @@ pub struct Service {
 pub type Units = BTreeMap<String, Unit>;
 
 /// Queries the `wanted` units, whether they exist or not, and all failed units.
-pub(super) async fn units(bus: Tunnel, wanted: &[String]) -> zbus::Result<Units> {
+pub(super) async fn units(bus: impl Transport, wanted: &[String]) -> zbus::Result<Units> {
     // To the bus, the client is the sshd process, which runs as root.
-    let manager = Manager(Builder::socket(Stream(bus)).user_id(0).build().await?);
+    let manager = Manager(Builder::socket(Stream(Box::new(bus))).user_id(0).build().await?);
     let (named, failed) =
         try_join(manager.list("ListUnitsByNames", wanted), manager.list("ListUnitsFiltered", &["failed".to_owned()])).await?;
     let listed: BTreeMap<_, _> = named.into_iter().chain(failed).map(|unit| (unit.0.clone(), unit)).collect();
@@ -99,13 +100,18 @@ impl Manager {
     }
 }
 
-/// Adapts a tunnel to the socket trait of `zbus`. It cannot transfer file descriptors.
+/// A byte stream to the bus, such as an SSH tunnel.
+pub(super) trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static> Transport for T {}
+
+/// Adapts a transport to the socket trait of `zbus`. It cannot transfer file descriptors.
 #[derive(Debug)]
-struct Stream(Tunnel);
+struct Stream(Box<dyn Transport>);
 #[derive(Debug)]
-struct Reader(tokio::io::ReadHalf<Tunnel>);
+struct Reader(tokio::io::ReadHalf<Box<dyn Transport>>);
 #[derive(Debug)]
-struct Writer(tokio::io::WriteHalf<Tunnel>);
+struct Writer(tokio::io::WriteHalf<Box<dyn Transport>>);
 
 impl socket::Socket for Stream {
     type ReadHalf = Reader;
@@ -172,7 +178,7 @@ mod tests {
     async fn serve(mut io: DuplexStream, broken: bool) {
         authenticate(&mut io).await;
         let guid = "0123456789abcdef0123456789abcdef";
-        let bus = Builder::authenticated_socket(Stream(Tunnel::of(io)), guid).p2p().build().await.expect("a bus");
+        let bus = Builder::authenticated_socket(Stream(Box::new(io)), guid).p2p().build().await.expect("a bus");
         let mut calls = MessageStream::from(&bus);
         let path = |name: &str| ObjectPath::try_from(format!("/{}", name.replace(['.', '-'], "_"))).expect("a path");
         let listed = |name: &str, active: &str| {
@@ -213,7 +219,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(16 << 10);
         tokio::spawn(serve(far, broken));
         let wanted = ["etcd.service", "multi-user.target"].map(str::to_owned);
-        tokio::time::timeout(Duration::from_secs(60), units(Tunnel::of(near), &wanted)).await.expect("in time")
+        tokio::time::timeout(Duration::from_secs(60), units(near, &wanted)).await.expect("in time")
     }
 
     #[tokio::test]
@@ -231,6 +237,6 @@ mod tests {
         query(true).await.expect_err("not a number");
         let (near, far) = tokio::io::duplex(16 << 10);
         drop(far);
-        units(Tunnel::of(near), &[]).await.expect_err("a closed connection");
+        units(near, &[]).await.expect_err("a closed connection");
     }
 }

@@ -14,11 +14,18 @@ use ktcw_state::shared;
 use std::path::PathBuf;
 
 /// The admin kubeconfig.
+///
+/// # Errors
+/// `Kind::Failed` if it is missing from the key store. `up` creates it again.
 pub fn kubeconfig(session: &Session) -> Result<Secret, OpError> {
     item(&session.keyring, &PkiItem::Kubeconfig { id: "admin".to_owned() })
 }
 
 /// Merges the admin kubeconfig into the user's file, as the current context. Returns its path.
+///
+/// # Errors
+/// `Kind::Failed` if the API is in another network namespace (with `Reason::IsFork` for a fork), the admin's credentials are missing, or
+/// the user's file cannot be parsed or written. That file is unchanged.
 pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
     let cluster = &session.plan.cluster;
     let from_here = format!("ktcw-vm kubectl -c {cluster} …, or ktcw-vm proxy -c {cluster}");

@@ -15,6 +15,9 @@ use std::time::Duration;
 const LIBVIRT: Duration = Duration::from_secs(1);
 
 /// `kubectl` of the image, with the admin kubeconfig.
+///
+/// # Errors
+/// `Kind::Failed` if the program is not in the image cache, or the kubeconfig is not in the key store.
 pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
     let kubeconfig = pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
@@ -24,15 +27,18 @@ pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpEr
 }
 
 /// `etcdctl` of the image, with every member's endpoint and the host's own client certificate.
+///
+/// # Errors
+/// `Kind::Failed` if the program is not in the image cache, or a certificate or key is not in the key store.
 pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
     let mut command = Command::new(program(session, "etcdctl")?);
     // etcdctl refuses a flag and its variable together.
-    let given = |flag: &str| {
+    let has_argument = |flag: &str| {
         let value_follows = format!("{flag}=");
         args.iter().any(|arg| arg == flag || arg.starts_with(&value_follows))
     };
-    if !given("--endpoints") {
+    if !has_argument("--endpoints") {
         command.env("ETCDCTL_ENDPOINTS", session.plan.etcd_endpoints().join(","));
     }
     // etcdctl's default timeouts, in cluster time.
@@ -40,7 +46,7 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
         [("--dial-timeout", "ETCDCTL_DIAL_TIMEOUT", 2), ("--command-timeout", "ETCDCTL_COMMAND_TIMEOUT", 5)]
     {
         // `snapshot save` has no timeout unless one is set.
-        if !given(flag) && !given("snapshot") && var(variable).is_none() {
+        if !has_argument(flag) && !has_argument("snapshot") && var(variable).is_none() {
             command.env(variable, format!("{}s", cluster_time::to_host(Duration::from_secs(seconds)).as_secs()));
         }
     }
@@ -50,7 +56,7 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
         ("--cert", "ETCDCTL_CERT", PkiItem::Cert { id: admin() }),
         ("--key", "ETCDCTL_KEY", PkiItem::Key { id: admin() }),
     ] {
-        if !given(flag) {
+        if !has_argument(flag) {
             command.env(variable, pki_path(session, &item)?);
         }
     }

@@ -15,11 +15,17 @@ use tokio::net::TcpListener;
 pub struct Proxy {
     session: Session,
     listener: TcpListener,
+    /// Where it listens, with the actual port if port 0 was requested.
     pub at: SocketAddr,
     /// The first request to type.
     pub request: String,
 }
 
+/// Binds `listen` in the user's network, and writes the CA certificate for clients to `ca.pem` in the cluster's directory.
+///
+/// # Errors
+/// `Kind::Failed` if the address cannot be bound, or the certificate is missing or cannot be written. See also the
+/// [common errors](crate#errors).
 pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
     let session = Session::open(env)?;
     let ca = item(&session.keyring, &PkiItem::CaCert { ca: Ca::Kubernetes })?;
@@ -35,6 +41,9 @@ pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
 }
 
 /// Serves until Ctrl-C.
+///
+/// # Errors
+/// `Kind::Failed` if the SSH keys are unusable, or the port cannot accept connections. A connection that fails is only reported.
 pub async fn serve(env: &Env, proxy: Proxy) -> Result<(), OpError> {
     let Proxy { session, listener, .. } = proxy;
     let via = session.plan.control_planes().map(|node| node.name.clone()).collect();

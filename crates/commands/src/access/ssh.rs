@@ -11,6 +11,10 @@ pub use ktcw_clients::libvirt::Console;
 pub use ktcw_clients::ssh::Exit;
 
 /// Runs a login shell, or a command with our standard streams. Returns its exit status.
+///
+/// # Errors
+/// `Kind::Failed` if the node does not answer or has another host key. A command that fails is no error. See also the
+/// [common errors](crate#errors).
 pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit, OpError> {
     let session = Session::open(env)?;
     let host = session.node(node)?.domain.host.clone();
@@ -38,6 +42,9 @@ fn ended(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
 }
 
 /// Opens the node's serial console.
+///
+/// # Errors
+/// `Kind::Failed` if libvirt cannot open the console, for example because the VM is off. See also the [common errors](crate#errors).
 pub async fn console(env: &Env, node: &NodeName) -> Result<Arc<dyn Console>, OpError> {
     let session = Session::open(env)?;
     let domain = session.node(node)?.domain.clone();

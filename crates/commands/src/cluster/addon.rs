@@ -10,6 +10,10 @@ use ktcw_engine::images::addons::definitions;
 use ktcw_model::wait::retry;
 
 /// Undoes the user's changes to an add-on, and returns them.
+///
+/// # Errors
+/// `Reason::NotFound` if the cluster does not have the add-on. `Kind::Failed` if the API does not accept its objects in time; some may have
+/// been reset. See also the [common errors](crate#errors).
 pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
     let command = Command::ResetAddon;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;

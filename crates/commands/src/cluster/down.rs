@@ -23,9 +23,11 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// What `down` has deleted.
 pub enum DownOutcome {
+    /// The cluster's directory, and these objects in libvirt.
     Cluster(apply::Removed),
-    /// The cluster has no directory. `found`: leftovers in libvirt, now deleted.
+    /// The cluster has no directory, so only its leftovers in libvirt were deleted.
     Orphans {
+        /// One entry for each earlier cluster of this name that had leftovers.
         found: Vec<apply::Removed>,
         /// Why libvirt could not be searched.
         libvirt_error: Option<String>,
@@ -45,6 +47,10 @@ async fn lock_after_repairs(env: &Env) -> Result<(ClusterDir, Lock), OpError> {
 }
 
 /// Deletes the cluster after asking the user.
+///
+/// # Errors
+/// `Kind::Failed` if the user declines. If libvirt fails, the cluster may be partly deleted, and another call continues. A missing cluster
+/// is no error. See also the [common errors](crate#errors).
 pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
     let (name, parent) = (&env.cluster, &env.state_dir);
     // An interrupted removal may have left keys.
@@ -61,6 +67,10 @@ pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
 }
 
 /// Deletes all clusters whose names start with `prefix`, after one question. Continues after a failure, and returns each result.
+///
+/// # Errors
+/// `Kind::Failed` if the state directory cannot be read or cleaned up, or the user declines; `Reason::NeedsTerminal` if the user cannot be
+/// asked. No cluster is deleted then. The inner errors are those of [`down`].
 pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName, Result<apply::Removed, OpError>)>, OpError> {
     ktcw_state::finish_removals(&env.state_dir)?;
     let names = ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| listed.name);
@@ -92,6 +102,10 @@ async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<appl
 }
 
 /// Shuts the cluster down to its golden snapshot after asking the user. Returns the size of the remaining disks in bytes.
+///
+/// # Errors
+/// `Kind::Failed` if there is no golden snapshot or the user declines, `Kind::Host` if `up` could not restore it; nothing is changed then.
+/// After a failed shutdown, some VMs may still run. See also the [common errors](crate#errors).
 pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
     let name = &env.cluster;
     let precheck = |session: &Session| preconditions::check(Command::DownKeepGolden, &session.dir);

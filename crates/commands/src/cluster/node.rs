@@ -1,6 +1,6 @@
 //! `ktcw-vm node add` and `node remove`.
 
-use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
@@ -21,15 +21,22 @@ use ktcw_state::{ClusterDir, Lock};
 /// Which nodes to add, and how.
 #[derive(Debug, Clone, Copy)]
 pub struct AddRequest {
+    /// A new controller also becomes an etcd member.
     pub role: Role,
+    /// How many to add, including those that an interrupted run began to add.
     pub count: u8,
+    /// Run the health checks afterwards.
     pub verify: bool,
     /// On other hosts: accept that the loss of one costs etcd its quorum.
     pub allow_unsafe: bool,
 }
 
 /// Adds nodes to a running cluster.
-pub async fn add(env: &Env, nodes: AddRequest, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// `Kind::Usage` if the cluster cannot have that many nodes, `Reason::WouldLoseQuorum` for an unsafe placement, `Reason::HostUnfit` if the
+/// host has no room; nothing is changed then. After a failed step, the same request continues. See also the [common errors](crate#errors).
+pub async fn add(env: &Env, nodes: AddRequest, events: &Events) -> Result<ApplyOutcome, OpError> {
     let AddRequest { role, count, verify, allow_unsafe } = nodes;
     let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, Command::AddNode.words())?;
     preconditions::check(Command::AddNode, &dir)?;
@@ -53,6 +60,10 @@ fn spec_with_more_nodes(dir: &ClusterDir, _held: &Lock, role: Role, count: u8) -
 }
 
 /// Checks that a node can be removed, and asks the user. Changes nothing, except that it repairs faults of an interrupted drill.
+///
+/// # Errors
+/// `Reason::NotRemovable` if the cluster needs the node, `Reason::WouldLoseData` if data exists only there, `Reason::Incompatible` if
+/// another version of ktcw-vm created the cluster, `Kind::Failed` if the user declines. See also the [common errors](crate#errors).
 pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, OpError> {
     let (name, parent) = (&env.cluster, &env.state_dir);
     // The lock keeps the checks valid until the question is answered.

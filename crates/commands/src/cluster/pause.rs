@@ -20,14 +20,19 @@ use std::time::Duration;
 
 /// The result of `pause`.
 pub struct Paused {
+    /// All requested nodes, including those that were paused before.
     pub nodes: Vec<NodeName>,
-    /// Upper bound of the time between the first VM and the last.
+    /// Upper bound of the real time between the first VM and the last.
     pub skew: Duration,
     /// All of them were paused already.
     pub was_paused: bool,
 }
 
 /// Pauses all VMs at the same moment, or only that of `node`. `force`: even if the others lose quorum.
+///
+/// # Errors
+/// `Reason::WouldLoseQuorum` if etcd needs `node`, `Kind::Failed` if a requested VM is neither running nor paused; nothing is changed then.
+/// If libvirt fails, some VMs may be paused. See also the [common errors](crate#errors).
 pub async fn pause(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Paused, OpError> {
     let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Pause, &session.dir));
     let opened = LockedCluster::new(env, "pause", check)?;
@@ -60,16 +65,23 @@ pub async fn pause(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Pa
 
 /// The result of `resume`.
 pub struct Resumed {
+    /// Those that this call has resumed. Empty if none was paused.
     pub nodes: Vec<NodeName>,
-    /// Upper bound of the time between the first VM and the last.
+    /// Upper bound of the real time between the first VM and the last.
     pub skew: Duration,
+    /// The correction of each clock that was checked, or why it failed.
     pub clocks: Vec<(NodeName, Result<Shift, String>)>,
+    /// The health checks. `None`: they were not requested, some VMs do not run, or nothing had to be done.
     pub report: Option<Report>,
     /// The state of all VMs afterwards.
     pub vms: ClusterPower,
 }
 
 /// Resumes all paused VMs, or only that of `node`, and corrects their clocks.
+///
+/// # Errors
+/// `Kind::Failed` if none of the requested VMs is paused, and not all of them run. `Reason::Unreachable` if a host does not answer; the VMs
+/// on the other hosts are resumed anyway. See also the [common errors](crate#errors).
 pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<Resumed, OpError> {
     let opened = LockedCluster::on_reachable_hosts(env, "resume", |session| {
         known(session, node).and_then(|()| preconditions::check(Command::Resume, &session.dir))

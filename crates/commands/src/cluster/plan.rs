@@ -1,6 +1,6 @@
 //! Previews what `up` would do: the plan, its steps, and assumptions that only `up` can verify. Changes nothing.
 
-use ktcw_engine::apply::{Inventory, Step, steps};
+use ktcw_engine::apply::{ApplyStep, Inventory, steps};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::preflight::resolve;
@@ -10,14 +10,22 @@ use ktcw_model::spec::ClusterSpec;
 use ktcw_state::ClusterDir;
 use serde::Serialize;
 
+/// The result of [`preview`].
 #[derive(Serialize)]
 pub struct Planned {
+    /// The cluster after all nodes have been added or removed.
     pub plan: Plan,
-    pub steps: Vec<Step>,
+    /// The steps that create it from nothing, even if it already exists.
+    pub steps: Vec<ApplyStep>,
+    /// Assumptions and warnings about the host and the image. Empty if the cluster already has a plan.
     pub notes: Vec<String>,
 }
 
 /// `existing`: the cluster that `spec` changes. Its recorded settings are kept, as in `up`.
+///
+/// # Errors
+/// `Reason::CannotChange` if `up` cannot make this change to `existing`. Also fails if no subnet fits, or the stored plan, the image or the
+/// kernel cannot be read. An unreachable libvirt only adds a note.
 pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Result<Planned, OpError> {
     let old = existing.map(ClusterDir::load_plan).transpose()?.flatten();
 

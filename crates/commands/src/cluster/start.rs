@@ -2,7 +2,7 @@
 //! Works like `up`, but with the stored plan: it reads no specification and makes no new plan.
 
 use ktcw_clients::libvirt::blocking;
-use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::locked::known;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -22,7 +22,11 @@ use ktcw_state::ClusterDir;
 use std::sync::Arc;
 
 /// Starts all VMs, or only that of `node`.
-pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// `Reason::HostUnfit` if the host cannot run the VMs now; nothing is changed then. After a failed step, some VMs may run, and another call
+/// continues. See also the [common errors](crate#errors).
+pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Events) -> Result<ApplyOutcome, OpError> {
     let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Start, &session.dir));
     let (opened, lock) = Session::open(env)?.lock("start", check)?;
     let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());

@@ -15,6 +15,10 @@ use ktcw_model::spec::NodeName;
 use std::sync::Arc;
 
 /// Shuts down all VMs, or only that of `node`. `force`: even if the others lose quorum.
+///
+/// # Errors
+/// `Reason::WouldLoseQuorum` if etcd needs `node`. `Reason::Unreachable` if a host does not answer; without `node`, the VMs on the other
+/// hosts are shut down anyway. After Ctrl-C, VMs may still be shutting down. See also the [common errors](crate#errors).
 pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec<Stopped>, OpError> {
     let opened = LockedCluster::on_reachable_hosts(env, "stop", |session| {
         known(session, node).and_then(|()| preconditions::check(Command::Stop, &session.dir))

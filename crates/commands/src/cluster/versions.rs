@@ -8,11 +8,15 @@ use std::collections::BTreeSet;
 /// A line of `ktcw-vm versions`.
 #[derive(Debug, Serialize)]
 pub struct Available {
+    /// Kubernetes or etcd.
     pub product: Product,
+    /// An exact patch release.
     pub version: Version,
+    /// Whether a new cluster gets it if no version is requested.
     pub default: bool,
     /// Pinned in the repository. Other patch releases are listed once they are built.
     pub tested: bool,
+    /// Whether it is in this computer's image cache.
     pub built: bool,
 }
 

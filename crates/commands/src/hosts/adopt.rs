@@ -18,6 +18,7 @@ use ktcw_state::ClusterDir;
 use serde::Serialize;
 use std::path::Path;
 
+/// The result of [`adopt`].
 #[derive(Debug, Serialize)]
 pub struct Adopted {
     /// When the newest copy was made.
@@ -27,6 +28,11 @@ pub struct Adopted {
 }
 
 /// Adopts the cluster of `env`. At least one of its hosts must have been added.
+///
+/// # Errors
+/// `Reason::AlreadyExists` if this computer has such a cluster, or knows another host by the name of one of its hosts. `Kind::Usage` for an
+/// invalid key file. Without a usable copy: `Reason::NotFound`, `Reason::Unreachable`, `Reason::WrongPassphrase` or `Reason::Damaged`. If
+/// only the connection to its network fails, the cluster is adopted, and `start` connects it.
 pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
     let name = &env.cluster;
     if ClusterDir::exists(&env.state_dir, name) {

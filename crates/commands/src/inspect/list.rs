@@ -12,11 +12,16 @@ use ktcw_state::{ClusterDir, Listed};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+/// A line of `ktcw-vm list`. If `problem` is set, the only other meaningful field is `name`.
 #[derive(Debug, Default, Serialize)]
-pub struct Row {
+pub struct ClusterRow {
+    /// What `--cluster` selects it by.
     pub name: String,
+    /// The number of etcd members in its specification.
     pub etcd: u8,
+    /// The number of workers in its specification.
     pub workers: u8,
+    /// `https://VIP:6443`. `None`: it has no readable plan.
     pub api: Option<String>,
     /// Set for a fork: the network namespace in which `api` is its address, and not the original's.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,11 +30,12 @@ pub struct Row {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
     /// Running VMs, when libvirt answers.
-    pub running: Option<usize>,
+    pub(crate) running: Option<usize>,
     /// The state of all VMs in one word, if libvirt answers.
     pub vms: Option<ClusterPower>,
     /// Why the state of the VMs is not known.
     pub unknown: Option<String>,
+    /// In UTC, for example `2026-01-02 03:04`.
     pub created: Option<String>,
     /// Why the cluster's directory cannot be read.
     pub problem: Option<String>,
@@ -39,7 +45,10 @@ pub struct Row {
 type Answer = Result<ObservedHost, String>;
 
 /// Lists all clusters. An error in `address` (an invalid libvirt URI) becomes the reason why their states are unknown.
-pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpError> {
+///
+/// # Errors
+/// `Kind::Failed` if the state directory cannot be listed. An unreadable cluster gets a row with a `problem`.
+pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<ClusterRow>, OpError> {
     // Ask each libvirt only once.
     let mut asked: BTreeMap<Option<String>, Answer> = BTreeMap::new();
     let mut ask = |dir: &ClusterDir| -> Answer {
@@ -58,11 +67,11 @@ pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpErro
     Ok(ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| row(listed, &mut ask)).collect())
 }
 
-fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
+fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> ClusterRow {
     let name = listed.name.to_string();
     let dir = match listed.opened {
         Ok(dir) => dir,
-        Err(error) => return Row { name, problem: Some(error.to_string()), ..Row::default() },
+        Err(error) => return ClusterRow { name, problem: Some(error.to_string()), ..ClusterRow::default() },
     };
     let plan: Option<Plan> = dir.load_plan().ok().flatten();
     let power = plan.as_ref().map(|plan| ask(&dir).map(|seen| Power::of(plan, &seen)));
@@ -72,7 +81,7 @@ fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
         None => (None, None),
     };
     let running = |power: &Power| power.0.iter().filter(|(_, state)| *state == Some(DomainState::Running)).count();
-    Row {
+    ClusterRow {
         name,
         etcd: dir.spec().etcd,
         workers: dir.spec().workers,

@@ -26,6 +26,10 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 
 /// Checks the cluster from inside every node.
+///
+/// # Errors
+/// Only if the cluster [cannot be opened](crate#errors), or its journal or lab records cannot be read. `Ok` does not mean healthy: the
+/// report has the verdict.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
     let observer = Observer::open(env)?;
     let session = &observer.session;

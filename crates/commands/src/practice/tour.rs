@@ -12,10 +12,12 @@ use std::ffi::OsString;
 /// One step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Step {
+pub struct TourStep {
     /// Chapter: `etcd`, `the API`, …
     pub part: String,
+    /// The heading within the chapter, such as `the leader`.
     pub title: String,
+    /// The explanation that comes before the command.
     pub say: String,
     /// Shell command with placeholders in braces.
     pub run: String,
@@ -23,9 +25,10 @@ pub struct Step {
     pub look: String,
     /// Text that the output of a healthy cluster contains.
     pub shows: String,
+    /// By default, any cluster is large enough.
     #[serde(default)]
     pub needs: Needs,
-    /// Timeout in seconds.
+    /// The command's timeout in seconds of cluster time. Default: 60.
     #[serde(default = "minute")]
     pub seconds: u16,
 }
@@ -34,31 +37,35 @@ fn minute() -> u16 {
     60
 }
 
+/// The minimum numbers of etcd members and workers for a step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Needs {
-    pub members: u8,
-    pub workers: u8,
+    pub(crate) members: u8,
+    pub(crate) workers: u8,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    step: Vec<Step>,
+    step: Vec<TourStep>,
 }
 
 /// Progress of the user: the number of the next step, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TourProgress {
-    pub next: u16,
+    pub(crate) next: u16,
 }
 
 /// All steps, in their order.
-pub fn steps() -> Result<Vec<Step>, String> {
+///
+/// # Errors
+/// The parser's message if the built-in `steps.toml` is invalid, which is a bug.
+pub fn steps() -> Result<Vec<TourStep>, String> {
     toml::from_str::<File>(include_str!("tour/steps.toml")).map(|file| file.step).map_err(|error| error.to_string())
 }
 
-impl Step {
+impl TourStep {
     /// Message if the cluster is too small for it; `None`: it is large enough.
     pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
         let short = |what: &str, needs: u8, has: usize| {
@@ -73,8 +80,10 @@ impl Step {
     }
 }
 
-/// The step to start with, from 1: the requested one, else the saved one, else the first.
-/// `Err`: the requested step does not exist. `Ok(None)`: the tour is finished.
+/// The step to start with, from 1: the requested one, else the saved one, else the first. `None`: the tour is finished.
+///
+/// # Errors
+/// A message with the accepted range if `asked` is not between 1 and `steps`.
 pub fn begin(asked: Option<u16>, place: Option<TourProgress>, steps: u16) -> Result<Option<u16>, String> {
     match (asked, place) {
         (Some(asked), _) if (1..=steps).contains(&asked) => Ok(Some(asked)),
@@ -100,6 +109,10 @@ pub struct Guide {
 }
 
 impl Guide {
+    /// Collects the paths and addresses that the steps need. Does not contact the VMs.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if `kubectl`, `etcdctl` or the admin's credentials are missing. See also the [common errors](crate#errors).
     pub fn open(env: &Env) -> Result<Guide, OpError> {
         let session = Session::open(env)?;
         // `ktcw-vm` sets these variables itself.
@@ -114,10 +127,18 @@ impl Guide {
         (self.session.plan.controllers().count(), self.session.plan.workers().count())
     }
 
+    /// Where the user has left the tour; `None`: no progress was saved.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if `tour.json` in the cluster's directory cannot be read or parsed.
     pub fn place(&self) -> Result<Option<TourProgress>, OpError> {
         Ok(self.session.dir.load_tour()?)
     }
 
+    /// Saves where the next tour continues. Needs no lock: the last write wins.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if `tour.json` in the cluster's directory cannot be written.
     pub fn keep(&self, place: TourProgress) -> Result<(), OpError> {
         Ok(self.session.dir.save_tour(&place)?)
     }

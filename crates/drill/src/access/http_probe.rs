@@ -2,7 +2,7 @@
 
 use super::pods::owner;
 use crate::file::application::Address;
-use crate::file::request::Request;
+use crate::file::request::ProbeRequest;
 use crate::history::failure::{Blame, Failure};
 use crate::network::host;
 use crate::network::names::{Destination, Names, pod_ip};
@@ -31,24 +31,24 @@ enum Page {
 type Groups = BTreeSet<(String, u16)>;
 
 pub(super) struct HttpProbe {
-    request: Request,
+    request: ProbeRequest,
     router: Arc<Router>,
     /// Where the first successful attempt has ended, which was before the fault.
     usual_end: OnceLock<(Address, Groups)>,
 }
 
 impl HttpProbe {
-    pub fn new(request: Request, router: Arc<Router>) -> HttpProbe {
+    pub(crate) fn new(request: ProbeRequest, router: Arc<Router>) -> HttpProbe {
         HttpProbe { request, router, usual_end: OnceLock::new() }
     }
 
     /// `turn` counts the attempts.
-    pub async fn connect_only(&self, turn: usize) -> Result<(), Failure> {
+    pub(crate) async fn connect_only(&self, turn: usize) -> Result<(), Failure> {
         self.router.connect(self.resolve(&self.request.address, turn).await?).await.map(drop)
     }
 
     /// Returns the body.
-    pub async fn fetch(&self, turn: usize) -> Result<String, Failure> {
+    pub(crate) async fn fetch(&self, turn: usize) -> Result<String, Failure> {
         let mut address = self.request.address.clone();
         let mut server = self.resolve(&address, turn).await?;
         let first = groups(&self.router.names.borrow(), &address, server);

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 /// The objects of an installation at one moment.
 #[derive(Debug, Default)]
 pub struct Installation {
+    /// In any phase, including those of Jobs.
     pub pods: Vec<Pod>,
     /// In the order of `WORKLOADS`.
     workloads: Vec<Vec<Value>>,
@@ -27,8 +28,10 @@ pub struct Installation {
     unready: BTreeSet<String>,
 }
 
+/// Whether a setup is done, should wait, or should give up.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum InstallationState {
+    /// All pods and their owners are ready, and no Job or rollout is left to wait for.
     Complete,
     /// What is missing.
     Waiting(String),
@@ -38,13 +41,20 @@ pub enum Progress {
 
 impl Installation {
     /// Everything in the cluster, except the owners. Its `uids` before a setup tell what the setup has created.
+    ///
+    /// # Errors
+    /// The first [`ApiError`] from listing pods, workloads and Jobs. There is no partial result.
     pub async fn of_cluster(api: &Api) -> Result<Installation, ApiError> {
         let workloads = WORKLOADS.map(async |(kind, _)| api.list(&format!("/apis/apps/v1/{}s", kind.to_lowercase())).await);
         let (pods, workloads, jobs) = tokio::try_join!(api.pods(""), try_join_all(workloads), api.list("/apis/batch/v1/jobs"))?;
         Ok(Installation { pods, workloads, jobs, ..Installation::default() })
     }
 
+    /// Reads the objects of the application, and those that the setup has created elsewhere.
     /// `earlier`: the `uids` of the cluster before the setup.
+    ///
+    /// # Errors
+    /// `Blame::User` if the API rejects the selector [`Scope::unready`]. `Blame::KtcwVm` if any other request to the API fails.
     pub async fn read(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, Failure> {
         let mut all = Installation::of_cluster(api).await.map_err(Failure::ours)?;
         all.narrow(scope, earlier);
@@ -85,10 +95,10 @@ impl Installation {
     }
 
     /// The most specific problem comes first: a pod explains why its owner is not ready.
-    pub fn progress(&self, scope: &Scope) -> Progress {
+    pub fn progress(&self, scope: &Scope) -> InstallationState {
         let name = |object: &Value| scope.qualify(text(object, "/metadata/name"), object["metadata"]["namespace"].as_str());
         if let Some((job, why)) = self.jobs.iter().find_map(|job| Some((job, condition(job, &["Failed"], "True")?))) {
-            return Progress::Failed(format!("Job {} has failed: {why}", name(job)));
+            return InstallationState::Failed(format!("Job {} has failed: {why}", name(job)));
         }
         let states: Vec<_> = self.pods.iter().map(|pod| (pod, scope.state(pod, &self.unready))).collect();
         let mut pods: Vec<_> = states.iter().filter(|(pod, state)| !state.ready && !has_ended(pod)).collect();
@@ -111,7 +121,7 @@ impl Installation {
             .chain(workloads)
             .chain(jobs.map(|job| format!("Job {} is still running", name(job))))
             .chain(owners.incomplete.into_values());
-        missing.next().map_or(Progress::Complete, Progress::Waiting)
+        missing.next().map_or(InstallationState::Complete, InstallationState::Waiting)
     }
 }
 

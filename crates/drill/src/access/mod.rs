@@ -40,6 +40,7 @@ use std::time::Duration;
 /// How old the list of workloads and nodes in a frame may be. They rarely change, and each request costs an emulated API server.
 const WORKLOADS_MAX_AGE: Duration = Duration::from_secs(2);
 
+/// The implementation of [`Application`] for a cluster of VMs.
 pub struct Access {
     network: ClusterNetwork,
     /// In the cluster's network, if the drill has any command.

@@ -87,7 +87,7 @@ pub(crate) struct Resources {
 
 impl Resources {
     /// Reads the known resources again, and those that own these objects, directly or through others.
-    pub async fn refresh(&mut self, api: &Api, mut children: Vec<Value>) -> Result<(), ApiError> {
+    pub(crate) async fn refresh(&mut self, api: &Api, mut children: Vec<Value>) -> Result<(), ApiError> {
         let mut read = BTreeSet::new();
         for _ in 0..MAX_DEPTH {
             for child in std::mem::take(&mut children) {
@@ -117,7 +117,7 @@ impl Resources {
     }
 
     /// The topmost resource above an object.
-    pub fn root_of(&self, object: &Value) -> Option<&Value> {
+    pub(crate) fn root_of(&self, object: &Value) -> Option<&Value> {
         let parent = |child: &Value| references(child).find_map(|owner| self.objects.get(text(owner, "/uid")));
         std::iter::successors(parent(object), |child| parent(child)).take(MAX_DEPTH).last()
     }

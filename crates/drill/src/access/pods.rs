@@ -143,7 +143,7 @@ pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
 }
 
 /// `None` unless the pod has a running container, and is not being deleted.
-pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
+pub(crate) fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
     let volumes = volumes(pod);
     let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
@@ -151,7 +151,7 @@ pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
 }
 
 /// Like `view`, with the pod's number among the pods that match a selector.
-pub fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
+pub(crate) fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
     let mut replicas: Vec<&Pod> = matching.iter().copied().filter(|other| owner(other).is_some()).collect();
     replicas.sort_by(|a, b| (&a.metadata.name, &a.metadata.namespace).cmp(&(&b.metadata.name, &b.metadata.namespace)));
     let is_same = |other: &&Pod| other.metadata.uid == pod.metadata.uid;

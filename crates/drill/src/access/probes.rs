@@ -28,7 +28,7 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub async fn new(probe: &Probe, network: &ClusterNetwork, shell: &Shell) -> Result<Prober, Failure> {
+    pub(crate) async fn new(probe: &Probe, network: &ClusterNetwork, shell: &Shell) -> Result<Prober, Failure> {
         let router = network.new_router();
         let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
         let http = probe.request(&ktcw_engine::cluster::tools::var).map_err(Failure::user)?;
@@ -37,7 +37,7 @@ impl Prober {
     }
 
     /// Returns the response or the output.
-    pub async fn attempt(&self, timeout: Duration) -> Result<String, Failure> {
+    pub(crate) async fn attempt(&self, timeout: Duration) -> Result<String, Failure> {
         let output = self.ask(self.turns.fetch_add(1, Relaxed), timeout).await.map_err(|failure| match failure.blame {
             // The command of a probe speaks for the application, and an address that has worked is no typo.
             Blame::User if self.probe.command.is_some() || self.has_passed.load(Relaxed) => {

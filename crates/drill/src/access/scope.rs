@@ -14,6 +14,10 @@ use ktcw_model::plural::counted;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
+/// The part of the cluster that counts as the application.
+///
+/// Its lists need one request for each namespace, and fail as a whole if one of them does: with [`ApiError::NoAnswer`] if the server
+/// cannot be reached in time, or with [`ApiError::Status`] if it refuses the request.
 #[derive(Debug, Clone)]
 pub struct Scope {
     /// Not empty. Objects of the first are known by their plain names, and all others as `NAME.NAMESPACE`.
@@ -31,11 +35,12 @@ fn blame(selector: &str, error: ApiError) -> Failure {
 }
 
 impl Scope {
+    /// From the drill's keys `namespace`, `other_namespaces` and `unready`.
     pub fn of(drill: &Drill) -> Scope {
         Scope { namespaces: drill.namespaces(), unready: drill.unready.clone() }
     }
 
-    pub fn qualify(&self, name: &str, namespace: Option<&str>) -> String {
+    pub(crate) fn qualify(&self, name: &str, namespace: Option<&str>) -> String {
         namespace
             .filter(|namespace| *namespace != self.namespaces[0])
             .map_or_else(|| name.to_owned(), |other| format!("{name}.{other}"))
@@ -49,17 +54,26 @@ impl Scope {
     }
 
     /// The pods that match a label selector, which may be empty.
+    ///
+    /// # Errors
+    /// See [`Scope`]. HTTP 400 means that the selector is malformed.
     pub async fn pods(&self, api: &Api, selector: &str) -> Result<Vec<Pod>, ApiError> {
         Ok(try_join_all(self.namespaces.iter().map(|namespace| api.pods_in(namespace, selector))).await?.concat())
     }
 
     /// The objects of a namespaced resource. `group`: such as `/api/v1` or `/apis/apps/v1`.
+    ///
+    /// # Errors
+    /// See [`Scope`]. The API refuses a group or a resource that it does not know.
     pub async fn objects(&self, api: &Api, group: &str, resource: &str) -> Result<Vec<Value>, ApiError> {
         let list = async |namespace| api.list(&format!("{group}/namespaces/{namespace}/{resource}")).await;
         Ok(try_join_all(self.namespaces.iter().map(list)).await?.concat())
     }
 
     /// The Deployments, StatefulSets and DaemonSets, in the order of `WORKLOADS`.
+    ///
+    /// # Errors
+    /// One of the three lists has failed; see [`Scope`].
     pub async fn workloads(&self, api: &Api) -> Result<Vec<Vec<Value>>, ApiError> {
         try_join_all(
             WORKLOADS.map(async |(kind, _)| self.objects(api, "/apis/apps/v1", &format!("{}s", kind.to_lowercase())).await),
@@ -75,6 +89,9 @@ impl Scope {
     }
 
     /// The running pods, and whether each matches the label selector.
+    ///
+    /// # Errors
+    /// `Blame::User` if the API rejects the selector. `Blame::KtcwVm` if the pods cannot be listed despite retries.
     pub async fn views(&self, api: &Api, selector: &str) -> Result<Vec<PodView>, Failure> {
         let matching = retry_read(|| self.pods(api, selector)).await.map_err(|error| blame(selector, error))?;
         let matching: Vec<&Pod> = matching.iter().collect();

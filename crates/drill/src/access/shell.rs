@@ -16,9 +16,12 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
+/// Where, and as whom, the commands of a drill run.
 #[derive(Debug, Clone)]
 pub struct Shell {
+    /// The working directory. A relative path starts at that of this program.
     pub directory: PathBuf,
+    /// Variables in addition to those of this program. A later entry overrides an earlier one.
     pub environment: Vec<(OsString, OsString)>,
     /// The user as whom commands run. `None`: the same as this program.
     pub caller: Option<Caller>,
@@ -66,18 +69,25 @@ impl Shell {
         Ok((Process { group: child.id().map(|id| Pid::from_raw(id.cast_signed())), child }, output, errors))
     }
 
-    pub fn start(&self, line: &str) -> Result<ClientPipes, Failure> {
+    pub(crate) fn start(&self, line: &str) -> Result<ClientPipes, Failure> {
         let (mut process, output, errors) = self.spawn(line)?;
         let input = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
         Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
     }
 
-    /// Returns the end of the standard output. The error has the exit status and the last lines of output.
+    /// Runs a line with `sh -e`, and returns the last MiB of its standard output. `timeout` is in cluster time.
+    ///
+    /// # Errors
+    /// `Blame::User`, with the last lines of output, if the command exits with a code other than 0, dies from a signal, or is killed at
+    /// the timeout. `Blame::KtcwVm` if its process cannot be started or waited for.
     pub async fn run(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
         self.execute(line, String::new(), timeout, |_| false).await
     }
 
     /// Like `run`, but exit code 1 means that the command has found a failure of the application.
+    ///
+    /// # Errors
+    /// `Blame::Application` for exit code 1. Otherwise as for [`run`](Self::run).
     pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<String, Failure> {
         self.execute(line, input, timeout, |code| code == Some(1)).await
     }

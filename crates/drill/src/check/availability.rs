@@ -11,7 +11,7 @@ use crate::history::host::{HostHistory, merged, overlap};
 use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap, human};
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,21 +22,22 @@ const ALWAYS: Gap = Gap { from: At::ZERO, to: At(u64::MAX) };
 /// The figures of one probe, or of the client's writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Availability {
+    /// The label of the probe, or a phrase such as "the client's writes".
     pub name: String,
     /// The longest time between two successes, shortened by the time in which our own connection was down.
     pub outage: Gap,
     /// From the end of a fault until it kept working. `None`: it never did.
-    pub recovery: Option<Gap>,
+    pub(crate) recovery: Option<Gap>,
     /// Without a fault: in the control run, and before the first fault.
-    pub usual: Tally,
-    /// From the first fault until the last repair.
+    pub(crate) usual: Tally,
+    /// From the first fault until it had recovered from the last one, which includes the boot of a node.
     pub during: Tally,
     /// From then until the end of the run.
-    pub after: Tally,
+    pub(crate) after: Tally,
 }
 
 /// Each client is judged by itself, but only the worst results of all clients are returned.
-pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, Vec<Availability>) {
+pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, Vec<Availability>) {
     let (mut checks, mut figures): (Vec<Check>, Vec<Availability>) = Default::default();
     for (index, limits) in record.drill.series().into_iter().enumerate() {
         let (attempts, usual) = (application.usable(index, ALWAYS), application.usual(index, record.first_fault()));
@@ -83,7 +84,7 @@ impl Series<'_> {
         format!("{what} of {}", self.limits.name)
     }
 
-    fn limit(&self, bound: &Bound) -> Limit<'_> {
+    fn limit(&self, bound: &DurationExpr) -> Limit<'_> {
         Limit::of(bound, self.record).disconnected_during(&self.blind_spots)
     }
 
@@ -98,7 +99,7 @@ impl Series<'_> {
         let verdict = if is_broken { Verdict::Unknown } else { Verdict::Pass };
         let check = Check::new("baseline", &self.title("failures without a fault"), verdict, describe(attempts));
         let is_ours = attempts.is_empty() && !self.blind_spots.is_empty()
-            || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.end), ..period });
+            || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.measured().to), ..period });
         check.weighing(Weight::Premise).blaming(if is_ours { Blame::KtcwVm } else { Blame::Application })
     }
 
@@ -106,8 +107,7 @@ impl Series<'_> {
     /// end of the run.
     fn recoveries(&self, observation: Gap) -> Option<Vec<Gap>> {
         let recovered = |pause: Gap| recovered_at(&self.attempts, pause, self.usual);
-        let has_fault =
-            |from: At, to: At| self.record.steps.iter().any(|step| step.fault.is_some() && (from..=to).contains(&step.began()));
+        let has_fault = |from: At, to: At| self.record.fault_starts().any(|began| (from..=to).contains(&began));
         let (mut recoveries, mut pauses) = (Vec::new(), self.record.pauses(observation.to).into_iter().peekable());
         while let Some(mut pause) = pauses.next() {
             // A command does not restart the clock of an outage that is already going on.
@@ -161,7 +161,7 @@ impl Series<'_> {
     fn gaps(&self, observation: Gap) -> Vec<Gap> {
         let all = self.application.attempts.get(self.index).into_iter().flatten();
         let successes: Vec<At> = all.filter(|attempt| attempt.is_ok()).map(|attempt| attempt.ended).collect();
-        let from = if self.record.is_control { self.record.marks.baseline } else { self.record.first_fault() };
+        let from = if self.record.is_control { self.record.marks.measured().from } else { self.record.first_fault() };
         let stalls = merged(self.record.steps.iter().filter_map(StepRecord::stalled).collect());
         let without_stalls = |gap: Gap| Gap { from: gap.from.plus(overlap(gap, &stalls)), ..gap };
         gaps(&successes, from, observation.to).into_iter().map(without_stalls).collect()
@@ -175,14 +175,12 @@ impl Series<'_> {
     /// From when on a gap is the result of a fault that lets a correct program stop. Only the limit for its recovery applies then.
     fn excused_from(&self, gap: Gap) -> Option<At> {
         // The repair is a power cut, whose effects last until the recovery. A later fault is judged as usual.
-        let end = |step: &StepRecord| {
-            let later = self.record.steps.iter().filter(|other| other.fault.is_some() && other.began() > step.repaired);
-            later.map(StepRecord::began).min().unwrap_or(At(u64::MAX))
-        };
+        let end = |step: Gap| self.record.fault_starts().filter(|began| *began > step.to).min().unwrap_or(At(u64::MAX));
         let steps = self.record.steps.iter().filter(|step| step.may_stop_programs());
         steps
-            .filter(|step| step.inject < gap.to && (gap.from < step.repaired || gap.to <= end(step)))
-            .map(|step| step.inject.max(gap.from))
+            .filter_map(StepRecord::span)
+            .filter(|step| step.from < gap.to && (gap.from < step.to || gap.to <= end(*step)))
+            .map(|step| step.from.max(gap.from))
             .min()
     }
 
@@ -200,7 +198,7 @@ impl Series<'_> {
     /// Counts every failure from the first step on, even a single hiccup. The exceptions are those of `max_gap`.
     fn failures(&self, most: usize) -> Check {
         let Record { steps, host, environment, is_control, marks, .. } = self.record;
-        let period = Gap { from: if *is_control { marks.baseline } else { self.record.first_fault() }, to: marks.end };
+        let period = if *is_control { marks.measured() } else { Gap { from: self.record.first_fault(), ..marks.measured() } };
         let is_excused = |attempt: &Attempt| {
             steps.iter().filter_map(StepRecord::stalled).any(|stall| (stall.from..stall.to).contains(&attempt.ended))
                 || self.excused_from(attempt.time()).is_some()
@@ -229,23 +227,22 @@ impl Series<'_> {
     }
 
     fn figures(&self, observation: Gap) -> Availability {
-        let (inject, repair) = (self.record.first_fault(), self.record.marks.repair.max(self.record.first_fault()));
         let is_back = !is_worse(within(&self.attempts, observation), self.usual);
+        let recoveries = self.recoveries(observation).filter(|_| is_back).unwrap_or_default();
+        let inject = self.record.first_fault();
+        let recovered = recoveries.last().map_or(observation.to, |last| last.to).max(inject);
         Availability {
             name: self.limits.name.clone(),
             outage: self.outage(observation),
-            recovery: self
-                .recoveries(observation)
-                .filter(|_| is_back)
-                .and_then(|all| all.into_iter().max_by_key(|one| one.length())),
+            recovery: recoveries.into_iter().max_by_key(|one| one.length()),
             usual: self.usual,
-            during: Tally::of(within(&self.attempts, Gap { from: inject, to: repair })),
-            after: Tally::of(within(&self.attempts, Gap { from: repair, to: observation.to })),
+            during: Tally::of(within(&self.attempts, Gap { from: inject, to: recovered })),
+            after: Tally::of(within(&self.attempts, Gap { from: recovered, to: observation.to })),
         }
     }
 }
 
-/// `20 % of 200 attempts failed (HTTP 500)`.
+/// `40 of 200 attempts failed (HTTP 500)`.
 fn describe(attempts: &[&Attempt]) -> String {
     let last_failure = attempts.iter().rev().find_map(|attempt| attempt.failure.as_ref());
     match last_failure {

@@ -21,7 +21,7 @@ use std::time::Duration;
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The findings are `None` if no read has shown anything. `is_repaired`: no fault was active during the final reads.
-pub fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
+pub(crate) fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
     let findings = writes.findings();
     let mut checks = vec![client(writes).unless_explained(writes.failed_read.and_then(|period| starved(record, period)))];
     checks.extend(findings.iter().flat_map(|findings| guarantees(record, writes, findings, is_repaired)));
@@ -29,7 +29,7 @@ pub fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec<Check>
 }
 
 /// The reads during the run. `since`: at least one must have begun after this time, or they say nothing about the faults.
-pub fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Check {
+pub(crate) fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Check {
     let stale = if consistency == Consistency::Linearizable { writes.stale_reads() } else { Vec::new() };
     let Some(StaleRead { read, replica, value, known }) = stale.first() else {
         let check = |verdict, seen: String| Check::new("reads", "reads during the run", verdict, seen);
@@ -51,7 +51,7 @@ pub fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Ch
 }
 
 /// The user's own check. It is no guarantee, because a command that cannot reach the application may exit with 1 too.
-pub fn final_check(record: &Record, application: &ApplicationHistory) -> Check {
+pub(crate) fn final_check(record: &Record, application: &ApplicationHistory) -> Check {
     let check = |verdict, seen: &str| Check::new("check", "the application's own rules", verdict, seen);
     let Some(attempt) = &application.final_check else { return check(Verdict::Unknown, "the run ended before the check") };
     match &attempt.failure {
@@ -68,7 +68,7 @@ fn client(writes: &Writes) -> Check {
     let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(|outcome| writes.count(outcome));
     let counts =
         format!("{ok} writes acknowledged, {failed} failed, {unknown} unknown ({} of them stored)", writes.unknown_but_stored());
-    let check = |verdict, seen: String| Check::new("client", "the client writes and reads", verdict, seen);
+    let check = |verdict, seen: String| Check::new("client", "the client's writes and reads", verdict, seen);
     match &writes.failure {
         Some(failure) if failure.blame == Blame::Application => check(Verdict::Fail, failure.to_string()),
         Some(failure) => check(Verdict::Unknown, failure.to_string()).blaming(failure.blame),
@@ -91,18 +91,17 @@ fn lacks_only_newest(record: &Record, writes: &Writes, lost: &[u64]) -> bool {
 }
 
 /// A client may leave out a replica that does not answer, which would hide what that one has lost. `None`: it names no replicas.
-pub fn all_replicas(record: &Record, application: &ApplicationHistory, may_leave: &[String]) -> Option<Check> {
+pub(crate) fn all_replicas(record: &Record, application: &ApplicationHistory, may_leave: &[String]) -> Option<Check> {
     let writes = Some(&application.writes).filter(|writes| writes.is_finished && !writes.first_replicas.is_empty())?;
     let (absent, time) = (application.absent_replicas(may_leave), time_to_catch_up(writes)?);
     let (verdict, seen) = match absent.is_empty() {
-        true => (Verdict::Pass, "none is missing".to_owned()),
+        true => (Verdict::Pass, "none".to_owned()),
         false => (
             Verdict::Fail,
             format!("no final read names {}; if that is right, list it in client.may_leave", one_line(&absent.join(", "))),
         ),
     };
-    let check = Check::new("absent", "the replicas of the first read still answer", verdict, seen)
-        .unless_explained(starved(record, time));
+    let check = Check::new("absent", "missing replicas", verdict, seen).unless_explained(starved(record, time));
     Some(check.unless_explained((!overlap(time, &application.disconnected).is_zero()).then_some(DISCONNECTED)))
 }
 
@@ -137,8 +136,8 @@ fn guarantees(record: &Record, writes: &Writes, findings: &Findings, is_repaired
             format!("{} lacks {}{}, {acknowledged} of them acknowledged", one_line(replica), values.len(), ranges(values))
         };
         let behind: Vec<String> = findings.behind.iter().map(lacks).collect();
-        let seen = if behind.is_empty() { format!("all {most} do") } else { behind.join("; ") };
-        checks.push(check("replicas", "the replicas agree", behind.is_empty(), seen));
+        let seen = if behind.is_empty() { format!("none among {most}") } else { behind.join("; ") };
+        checks.push(check("replicas", "differences between replicas", behind.is_empty(), seen));
     }
     checks
 }
@@ -147,12 +146,13 @@ fn sorted(some: &[u64], others: &[u64]) -> Vec<u64> {
     some.iter().chain(others).copied().collect::<BTreeSet<u64>>().into_iter().collect()
 }
 
-/// ` (3–7, 12, …)`, or nothing without values.
+/// ` (values 3–7, 12, …)`, or nothing without values.
 fn ranges(values: &[u64]) -> String {
     let shown = values.chunk_by(|a, b| b - a == 1).take(4).enumerate().map(|(nth, run)| match run {
         _ if nth == 3 => "…".to_owned(),
         [first, .., last] => format!("{first}–{last}"),
         _ => run[0].to_string(),
     });
-    if values.is_empty() { String::new() } else { format!(" ({})", shown.collect::<Vec<_>>().join(", ")) }
+    let noun = if values.len() == 1 { "value" } else { "values" };
+    if values.is_empty() { String::new() } else { format!(" ({noun} {})", shown.collect::<Vec<_>>().join(", ")) }
 }

@@ -8,7 +8,6 @@ use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
@@ -16,12 +15,12 @@ use ktcw_model::spec::{NodeName, Role};
 
 /// V1: every effect of each fault was observed, after the injection and again before the repair, and the first targets still matched
 /// the drill's rule when the fault began. `None`: the run has only commands, or faults that have failed.
-pub fn proven(record: &Record) -> Option<Check> {
+pub(crate) fn proven(record: &Record) -> Option<Check> {
     if !record.steps.is_empty() && record.steps.iter().all(|step| step.fault.is_none() || step.failure.is_some()) {
         return None;
     }
     let (mut held, mut missing) = (Vec::new(), Vec::new());
-    if let Some(target) = record.drill.target.as_ref().filter(|_| record.marks.inject != At::ZERO && record.watches_etcd()) {
+    if let Some(target) = record.drill.target.as_ref().filter(|_| record.marks.inject.is_some() && record.watches_etcd()) {
         let then = cluster_at_fault(record, silence(record).max(MAX_STALL));
         let why = target_changed(target, &record.first_step().chosen.nodes, &then);
         missing.extend(why.map(|why| format!("wrong target just before the fault: {why}")));
@@ -40,27 +39,28 @@ pub fn proven(record: &Record) -> Option<Check> {
         (Verdict::Unknown, examples(&missing))
     };
     // If the cluster did not recover from the first part of a fault, the rest was not injected and cannot be proven.
-    let weight = if record.unmet.is_some() { Weight::Expectation } else { Weight::Premise };
-    Some(Check::new("V1", "the fault took effect", verdict, seen).weighing(weight))
+    let weight = if record.missed_recovery.is_some() { Weight::Expectation } else { Weight::Premise };
+    Some(Check::new("V1", "proof of the fault", verdict, seen).weighing(weight))
 }
 
 /// A step that could not be done keeps the run from passing, but not from failing: a broken application may be the reason.
-pub fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
+pub(crate) fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
     let failure = step.failure.as_ref()?;
-    let incomplete = |seen: String| Check::new("schedule", "each step is done", Verdict::Unknown, seen).blaming(Blame::User);
+    let incomplete = |seen: String| Check::new("schedule", "incomplete schedule", Verdict::Unknown, seen).blaming(Blame::User);
     Some(match failure.cause {
         Cause::Defect => refused_drain(record, step, failure),
-        Cause::NotApplicable if step.inject != At::ZERO => incomplete(format!("not applicable: {failure}")),
+        Cause::NotApplicable if step.has_begun() => incomplete(format!("not applicable: {failure}")),
         _ => incomplete(failure.to_string()),
     })
 }
 
 /// An application that blocks a drain fails, because it prevents the maintenance of its nodes.
 fn refused_drain(record: &Record, step: &StepRecord, failure: &FaultError) -> Check {
-    let (check, time) =
-        (Check::new("drain", "the pods can be evicted", Verdict::Fail, failure), Gap { from: step.inject, to: step.injected });
+    let (check, time) = (Check::new("drain", "blocked eviction", Verdict::Fail, failure), step.injection());
     let is_other = |other: &&StepRecord| !std::ptr::eq(*other, step) && other.fault.is_some() && other.failure.is_none();
-    let other_fault = record.steps.iter().filter(is_other).find(|other| other.began() <= time.to && other.ended() >= time.to);
+    let was_active =
+        |other: &&StepRecord| other.began().zip(other.ended()).is_some_and(|(from, to)| (from..=to).contains(&time.to));
+    let other_fault = record.steps.iter().filter(is_other).find(was_active);
     let frame = record.application.iter().flat_map(|history| &history.frames).rfind(|frame| frame.at <= time.to);
     let mut pods = frame.iter().flat_map(|frame| &frame.pods);
     let has_stayed = pods.any(|pod| {
@@ -75,12 +75,14 @@ fn refused_drain(record: &Record, step: &StepRecord, failure: &FaultError) -> Ch
 }
 
 /// Whether the injector confirmed an effect, after the injection and, if it had to last, before the repair. And the evidence.
-pub fn confirmed(step: &StepRecord, claim: &Claim) -> (bool, String) {
-    let last = |still: bool| step.proofs.iter().rev().find(|check| check.claim == *claim && check.still == still);
+pub(crate) fn confirmed(step: &StepRecord, claim: &Claim) -> (bool, String) {
+    let last = |before_repair: bool| {
+        step.proofs.iter().rev().find(|check| check.claim == *claim && check.before_repair == before_repair)
+    };
     match (last(false), last(true)) {
-        (Some(first), Some(still)) => {
-            let shown = if first.proof.held { &still.proof } else { &first.proof };
-            (first.proof.held && still.proof.held, shown.evidence.clone())
+        (Some(first), Some(second)) => {
+            let shown = if first.proof.held { &second.proof } else { &first.proof };
+            (first.proof.held && second.proof.held, shown.evidence.clone())
         }
         (Some(first), None) if !first.proof.held || !step.needs_second_proof(claim) => {
             (first.proof.held, first.proof.evidence.clone())
@@ -92,18 +94,18 @@ pub fn confirmed(step: &StepRecord, claim: &Claim) -> (bool, String) {
 
 /// A run whose faults were all on workers without a pod of the application cannot pass. It can fail, because the application may
 /// depend on other pods there. `None`: they did reach it.
-pub fn missed_the_application(record: &Record, application: &ApplicationHistory) -> Option<Check> {
-    let pods = || application.frames.iter().filter(|frame| frame.at <= record.marks.repair).flat_map(|frame| &frame.pods);
+pub(crate) fn missed_the_application(record: &Record, application: &ApplicationHistory) -> Option<Check> {
+    let pods = || application.frames.iter().filter(|frame| frame.at <= record.marks.fault().to).flat_map(|frame| &frame.pods);
     let matters =
         |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.active && pod.node == node.to_string());
     let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
     let seen = format!("no pod in namespace {} runs on {}", record.drill.namespaces().join(" or "), names.join(" or "));
-    let check = Check::new("effect", "the fault reaches the application", Verdict::Unknown, seen).blaming(Blame::User);
+    let check = Check::new("effect", "effect of the fault on the application", Verdict::Unknown, seen).blaming(Blame::User);
     (!names.is_empty() && !record.touched().iter().any(matters)).then_some(check)
 }
 
 /// While a fault is still active, nothing can be expected to recover.
-pub fn repaired(record: &Record) -> Check {
+pub(crate) fn repaired(record: &Record) -> Check {
     let (verdict, seen) = match &record.after.leftovers {
         Ok(all) if all.is_empty() => (Verdict::Pass, "nothing is left".to_owned()),
         Ok(all) => (Verdict::Unknown, format!("still there: {}", examples(all))),

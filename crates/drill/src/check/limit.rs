@@ -4,12 +4,12 @@ use crate::check::result::Check;
 use crate::history::host::overlap;
 use crate::history::record::Record;
 use ktcw_fault::model::clock::{Gap, human};
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::event::Verdict;
 use std::time::Duration;
 
 /// Ends the message of every check that is `unknown` because of a slow host.
-pub const TOO_SLOW: &str = "this host is too slow to judge the cluster";
+pub(crate) const TOO_SLOW: &str = "this host is too slow to judge the cluster";
 
 /// Is in the message of every check that is `unknown` because the host stalled.
 pub const STALLED: &str = "ktcw-vm itself was paused";
@@ -18,12 +18,12 @@ pub const OVERLOADED: &str = "the host was overloaded";
 /// Is in the message of every check that is `unknown` because a node needed longer than with KVM.
 pub(super) const SLOW_BOOT: &str = "an emulated node booted slowly";
 /// Is in the message of every check that is `unknown` because probes and the client could not get into the cluster.
-pub const DISCONNECTED: &str = "ktcw-vm's own connection to the cluster was down";
+pub(crate) const DISCONNECTED: &str = "ktcw-vm's own connection to the cluster was down";
 
 /// A drill's time limit, evaluated with the timers and the latency of one run.
-pub struct Limit<'a> {
+pub(crate) struct Limit<'a> {
     record: &'a Record,
-    bound: Bound,
+    bound: DurationExpr,
     /// The limit. Its latency is capped at a tenth of the election timeout, so that a slow cluster does not relax its own limits.
     pub limit: Duration,
     /// The limit with the latency that writes really had before the fault.
@@ -34,7 +34,7 @@ pub struct Limit<'a> {
 }
 
 impl<'a> Limit<'a> {
-    pub fn of(bound: &Bound, record: &'a Record) -> Limit<'a> {
+    pub(crate) fn of(bound: &DurationExpr, record: &'a Record) -> Limit<'a> {
         let timing = &record.environment.timing;
         let latency_ms = timing.latency_ms.max(u64::try_from(record.baseline.p99.as_millis()).unwrap_or(u64::MAX));
         let uncapped = bound.of(&Timing { latency_ms, ..timing.clone() });
@@ -42,12 +42,12 @@ impl<'a> Limit<'a> {
         Limit { record, bound: bound.clone(), limit: bound.of(timing), uncapped, disconnected: &[], slow_boots }
     }
 
-    pub fn disconnected_during(self, disconnected: &'a [Gap]) -> Limit<'a> {
+    pub(crate) fn disconnected_during(self, disconnected: &'a [Gap]) -> Limit<'a> {
         Limit { disconnected, ..self }
     }
 
     /// Checks that none of the periods is too long. Without any, what they measure never happened.
-    pub fn check(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
+    pub(crate) fn check(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
         let Some(longest) = periods.iter().max_by_key(|period| period.length()) else {
             return Check { expected: self.expected(), ..Check::new(id, title, Verdict::Fail, "it never happened") };
         };
@@ -57,7 +57,7 @@ impl<'a> Limit<'a> {
     }
 
     /// Checks that the periods together are not too long.
-    pub fn check_sum(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
+    pub(crate) fn check_sum(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
         self.compare(id, title, periods, periods.iter().map(|period| self.unexplained(*period)).sum())
     }
 
@@ -92,7 +92,7 @@ impl<'a> Limit<'a> {
     }
 
     /// The limit as text, for example `≤ 3.10 s (3 election + 10 latency)`.
-    pub fn expected(&self) -> Option<String> {
+    pub(crate) fn expected(&self) -> Option<String> {
         let limit = human(self.limit);
         // Do not repeat a limit that does not depend on timers.
 

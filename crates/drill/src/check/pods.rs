@@ -12,15 +12,15 @@ use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 
 /// `None`: the run ended before its observation.
-pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
+pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
     let observation = application.observation?;
     let check = |verdict, seen: String| Check::new("pods", "ready replicas", verdict, seen);
-    if application.last_frame_at < observation.to {
+    let Some(last_frame_at) = application.last_frame_at.filter(|at| *at >= observation.to) else {
         return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
-    }
+    };
     let pods = record.pod_history(&application.frames);
     // The final reads and the check belong to the run, so the frames after the observation count too.
-    let period = Gap { from: if record.is_control { record.marks.baseline } else { observation.from }, to: At(u64::MAX) };
+    let period = Gap { from: if record.is_control { record.marks.measured().from } else { observation.from }, to: At(u64::MAX) };
     let (mut problems, restarted) = (pods.problems(period), pods.restarted(period));
     problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
     if problems.is_empty() && application.pods_wait == Wait::RecoveredLate {
@@ -40,8 +40,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
     }
     let has_crashed = restarted.iter().any(|pod| !pod.exits.iter().any(Exit::was_killed));
     let was_observed = !pods.problems(observation).is_empty() || !pods.restarted(observation).is_empty();
-    let troubled =
-        if was_observed { observation } else { Gap { from: observation.to.minus(STEADY), to: application.last_frame_at } };
+    let troubled = if was_observed { observation } else { Gap { from: observation.to.minus(STEADY), to: last_frame_at } };
     let explanation = match application.pods_wait {
         _ if has_crashed => None,
         Wait::TimedOut => None,

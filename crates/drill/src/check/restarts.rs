@@ -22,11 +22,11 @@ const LIVENESS: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Restart {
     /// When the API first showed it.
-    pub at: At,
-    pub pod: String,
-    pub exit: Exit,
+    pub(crate) at: At,
+    pub(crate) pod: String,
+    pub(crate) exit: Exit,
     /// The container's last lines. Empty if its kubelet did not answer in time.
-    pub log: Vec<String>,
+    pub(crate) log: Vec<String>,
 }
 
 impl fmt::Display for Restart {
@@ -54,7 +54,8 @@ pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
             _ => exit.ended_with_its_node() && is_on(act.powers_off()),
         };
         let lets_it_stop = |step: &StepRecord| {
-            step.may_stop_programs() && is_on(&step.chosen.nodes) && (step.inject..=step.repaired).contains(at)
+            let was_active = step.span().is_some_and(|span| (span.from..=span.to).contains(at));
+            step.may_stop_programs() && is_on(&step.chosen.nodes) && was_active
         };
         pods.has_ended(std::slice::from_ref(&exit.id))
             || acts.iter().any(|(_, act)| has_ended_it(act))
@@ -71,7 +72,7 @@ pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
 }
 
 /// `None`: the drill sets no limit.
-pub fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
+pub(crate) fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
     let most = record.drill.recovery.max_restarts?;
     let verdict = if restarts.len() <= most { Verdict::Pass } else { Verdict::Fail };
     let seen = if restarts.is_empty() { "none".to_owned() } else { examples(restarts) };

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 
+/// How a check that does not pass affects the verdict of its run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Weight {
@@ -17,12 +18,16 @@ pub enum Weight {
     Expectation,
 }
 
+/// One question about a run, with its answer and the evidence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
     /// Such as `I1`, `V1`, `write-gap` or `recovery`. Several probes have the same.
     pub id: String,
+    /// What is checked, such as "Kubernetes is healthy again after the repair".
     pub title: String,
+    /// It is `unknown` if evidence is missing, or if the host or our connection can explain a failure.
     pub verdict: Verdict,
+    /// Decides whether a failure makes the run a FAIL or INVALID.
     pub weight: Weight,
     /// Whose fault it is. `None`: it has passed.
     pub blame: Option<Blame>,
@@ -40,7 +45,7 @@ pub struct Check {
 
 impl Check {
     /// An expectation.
-    pub fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
+    pub(crate) fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
         let (id, title, seen) = (id.to_owned(), title.to_owned(), seen.to_string());
         Check {
             id,
@@ -55,17 +60,17 @@ impl Check {
         }
     }
 
-    pub fn weighing(self, weight: Weight) -> Check {
+    pub(crate) fn weighing(self, weight: Weight) -> Check {
         Check { weight, ..self }
     }
 
     /// Without this, a failure is the application's, and missing evidence is ours.
-    pub fn blaming(self, blame: Blame) -> Check {
+    pub(crate) fn blaming(self, blame: Blame) -> Check {
         Check { blame: Some(blame), ..self }
     }
 
     /// Turns a failure into `unknown`, if the host or our connection can explain it.
-    pub fn unless_explained(self, explanation: Option<impl Display>) -> Check {
+    pub(crate) fn unless_explained(self, explanation: Option<impl Display>) -> Check {
         match explanation.filter(|_| self.verdict == Verdict::Fail) {
             Some(why) => {
                 Check { verdict: Verdict::Unknown, too_slow: false, seen: format!("{}, but {why}", self.finding()), ..self }
@@ -75,7 +80,7 @@ impl Check {
     }
 
     /// What was observed and, for a failed check, what was expected instead.
-    pub fn finding(&self) -> String {
+    pub(crate) fn finding(&self) -> String {
         match &self.expected {
             Some(expected) if self.verdict == Verdict::Fail => format!("{} (expected: {expected})", self.seen),
             _ => self.seen.clone(),
@@ -83,7 +88,7 @@ impl Check {
     }
 
     /// One line for the reasons of a verdict.
-    pub fn reason(&self) -> String {
-        format!("{} ({}): {}", self.id, self.title, self.finding())
+    pub(crate) fn reason(&self) -> String {
+        format!("{}: {} [check: {}]", self.title, self.finding(), self.id)
     }
 }

@@ -1,10 +1,9 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
-use crate::file::drill::{Drill, one};
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::selector::{self, is_dns_name};
+use ktcw_fault::model::selector::is_dns_name;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use url::{Position, Url};
 
-/// Runs in this order: images, manifests, command. The result is saved as a snapshot, and every run starts from it.
+/// Runs in this order: images, manifests, command. The result is saved as a snapshot, to which a drill returns after a fault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Setup {
@@ -31,7 +30,7 @@ pub struct Setup {
     pub inputs: Vec<PathBuf>,
     /// For each manifest, for the command, and then for each further pod to become ready, until all probes pass.
     #[serde(default = "seconds::<120>")]
-    pub timeout: Bound,
+    pub timeout: DurationExpr,
 }
 
 /// One of `http`, `tcp`, `command` and `condition`, repeated before, during and after the fault.
@@ -42,31 +41,31 @@ pub struct Probe {
     pub name: Option<String>,
     /// `http://NAME[:PORT]/PATH` or `https://…` answers a GET with a status of 2xx. NAME is a Service or a pod. Redirects are
     /// followed, and must end on the same page as before the fault, on any replica. Certificates are not verified.
-    pub http: Option<String>,
+    pub(crate) http: Option<String>,
     /// Headers for `http`. `${NAME}` stands for an environment variable. No report has their values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub headers: BTreeMap<String, String>,
+    pub(crate) headers: BTreeMap<String, String>,
     /// `USER:PASSWORD` for `http`. `${NAME}` stands for an environment variable. No report has it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub basic_auth: Option<String>,
+    pub(crate) basic_auth: Option<String>,
     /// `NAME:PORT` of a Service or a pod accepts a connection.
-    pub tcp: Option<String>,
+    pub(crate) tcp: Option<String>,
     /// A shell command on this computer exits with 0.
-    pub command: Option<String>,
+    pub(crate) command: Option<String>,
     /// A condition, then the objects that must have it: `Available deployment/web`, or `Ready pods -l app=web`.
-    pub condition: Option<String>,
+    pub(crate) condition: Option<String>,
     /// Text that the response of `http`, or the output of `command`, must contain.
-    pub contains: Option<String>,
+    pub(crate) contains: Option<String>,
     /// For one attempt.
     #[serde(default = "seconds::<2>")]
-    pub timeout: Bound,
+    pub timeout: DurationExpr,
     /// The longest accepted time between two successes. Default: no limit.
-    pub max_gap: Option<Bound>,
+    pub max_gap: Option<DurationExpr>,
     /// How many attempts may fail from the first step on, down to 0. Default: no limit.
-    pub max_failures: Option<usize>,
+    pub(crate) max_failures: Option<usize>,
     /// The longest accepted time from the end of a fault until the probe keeps passing.
     #[serde(default = "seconds::<90>")]
-    pub recover: Bound,
+    pub recover: DurationExpr,
 }
 
 /// A long-lived program that answers `add` and `read` requests in JSON lines.
@@ -74,22 +73,22 @@ pub struct Probe {
 #[serde(deny_unknown_fields)]
 pub struct Client {
     /// A shell command, which runs on this computer.
-    pub command: String,
+    pub(crate) command: String,
     /// Without an answer for this long, the outcome of an `add` is unknown.
     #[serde(default = "seconds::<5>")]
-    pub timeout: Bound,
+    pub(crate) timeout: DurationExpr,
     /// How long a `read` may take, and how long replicas may need to catch up after the last write.
     #[serde(default = "seconds::<15>")]
-    pub settle: Bound,
+    pub(crate) settle: DurationExpr,
     /// The longest accepted time between two acknowledged writes. Default: no limit.
-    pub max_gap: Option<Bound>,
+    pub max_gap: Option<DurationExpr>,
     /// How many writes of each copy may fail or time out from the first step on, down to 0. Default: no limit.
-    pub max_failures: Option<usize>,
+    pub(crate) max_failures: Option<usize>,
     /// The replicas of the first `read` that the final reads need not name, such as a standby that gets promoted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub may_leave: Vec<String>,
+    pub(crate) may_leave: Vec<String>,
     /// The longest accepted time from the end of a fault until writes keep succeeding. Default: the longest of the probes, or 90 s.
-    pub recover: Option<Bound>,
+    pub recover: Option<DurationExpr>,
     /// How many copies of the program write at once, 1 to 64. Each is judged by itself, and finds its number in `KTCW_CLIENT`.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = MAX_CLIENTS))]
@@ -98,18 +97,19 @@ pub struct Client {
     pub reads: Option<Consistency>,
     /// The pause between two of those reads.
     #[serde(default = "seconds::<1>")]
-    pub read_interval: Bound,
+    pub(crate) read_interval: DurationExpr,
 }
 
-const MAX_CLIENTS: u8 = 64;
+pub(super) const MAX_CLIENTS: u8 = 64;
 
 impl Client {
     /// How long the first `read` may take. All copies of the program start meanwhile, so a short `settle` does not apply to it.
-    pub fn start_timeout(&self, timing: &Timing) -> Duration {
+    pub(crate) fn start_timeout(&self, timing: &Timing) -> Duration {
         self.settle.of(timing).max(Duration::from_secs(15))
     }
 }
 
+/// What the application promises of reads while clients write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {
@@ -125,8 +125,9 @@ pub enum Consistency {
 pub struct FinalCheck {
     /// A shell command, which runs on this computer. Exit code 1 is a FAIL. Any other error makes the run INVALID.
     pub command: String,
+    /// A command that takes longer is killed, which makes the run INVALID. Default: 60 s.
     #[serde(default = "seconds::<60>")]
-    pub timeout: Bound,
+    pub timeout: DurationExpr,
 }
 
 /// An application has recovered when its probes pass, each owner of pods has its ready replicas, no rollout is stuck, no
@@ -135,9 +136,9 @@ pub struct FinalCheck {
 #[serde(deny_unknown_fields, default)]
 pub struct Recovery {
     /// How long the remaining replicas may take, once the probes pass.
-    pub pods: Bound,
+    pub pods: DurationExpr,
     /// For how long no pod may restart, and probes must fail no more often than in the control run. At least 1 s.
-    pub observe: Bound,
+    pub observe: DurationExpr,
     /// How many restarts of containers a run may have that no fault has caused, down to 0. Default: they are only listed.
     pub max_restarts: Option<usize>,
 }
@@ -157,46 +158,51 @@ impl Recovery {
 /// What a probe and the client's writes have in common.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeriesLimits {
+    /// The label of the probe, or a phrase such as "the client's writes".
     pub name: String,
-    pub timeout: Bound,
-    pub max_gap: Option<Bound>,
+    pub(crate) timeout: DurationExpr,
+    /// The longest accepted time between two successes. `None`: no limit.
+    pub max_gap: Option<DurationExpr>,
+    /// How many attempts may fail from the first step on. `None`: no limit.
     pub max_failures: Option<usize>,
-    pub recover: Bound,
+    /// The longest accepted time from the end of a fault until attempts keep succeeding.
+    pub recover: DurationExpr,
     /// How many attempts an observation needs.
-    pub min_attempts: usize,
+    pub(crate) min_attempts: usize,
 }
-
-/// With this many attempts, a lasting failure rate of 20 % shows at least twice in all but two of 10,000 observations.
-const MIN_ATTEMPTS: usize = 50;
 
 /// Either `fault` with `target` and `hold`, or `command`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Then {
     /// Counted from the moment at which the first fault is confirmed. Without a first fault, from the end of the baseline.
-    pub at: Bound,
-    pub fault: Option<Fault>,
-    pub target: Option<FaultTarget>,
-    pub hold: Option<Bound>,
+    pub(crate) at: DurationExpr,
+    pub(crate) fault: Option<Fault>,
+    pub(crate) target: Option<FaultTarget>,
+    pub(crate) hold: Option<DurationExpr>,
     /// A shell command, which runs on this computer.
-    pub command: Option<String>,
+    pub(crate) command: Option<String>,
     /// For the command. Default: 2 m.
-    pub timeout: Option<Bound>,
+    pub(crate) timeout: Option<DurationExpr>,
     /// What reports call the command.
     pub name: Option<String>,
     /// Leaves out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Only with the target
     /// `replicas`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub optional: bool,
+    pub(crate) optional: bool,
 }
 
-fn seconds<const N: u16>() -> Bound {
-    Bound::seconds(N.into())
+pub(super) fn one() -> u8 {
+    1
+}
+
+pub(super) fn seconds<const N: u16>() -> DurationExpr {
+    DurationExpr::seconds(N.into())
 }
 
 /// The parts of `http://HOST:PORT/PATH`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
+pub(crate) struct Address {
     pub is_tls: bool,
     /// A Service or a pod.
     pub host: String,
@@ -213,17 +219,17 @@ impl Address {
     }
 
     /// The path without the query.
-    pub fn page(&self) -> &str {
+    pub(crate) fn page(&self) -> &str {
         self.path.split('?').next().unwrap_or_default()
     }
 
     /// `web:80/shop`
-    pub fn without_query(&self) -> String {
+    pub(crate) fn without_query(&self) -> String {
         one_line(&format!("{}:{}{}", self.host, self.port, self.page()))
     }
 
     /// Where a redirect leads. `None`: neither to HTTP nor to HTTPS.
-    pub fn join(&self, location: &str) -> Option<Address> {
+    pub(crate) fn join(&self, location: &str) -> Option<Address> {
         let scheme = if self.is_tls { "https" } else { "http" };
         Address::of(&Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path)).ok()?.join(location).ok()?)
     }
@@ -253,7 +259,7 @@ impl Probe {
     }
 
     /// The condition, and kubectl's arguments for its objects. `None`: it has no valid `condition`.
-    pub fn condition(&self) -> Option<(String, Vec<String>)> {
+    pub(crate) fn condition(&self) -> Option<(String, Vec<String>)> {
         let mut words: Vec<String> = Vec::new();
         for word in shlex::split(self.condition.as_ref()?)? {
             // A selector such as `app in (web, api)` is one argument, even without quotes.
@@ -271,7 +277,7 @@ impl Probe {
     }
 
     /// The label selector in its `condition`.
-    fn selector(&self) -> Option<String> {
+    pub(super) fn selector(&self) -> Option<String> {
         let mut words = self.condition()?.1.into_iter();
         let attached = words.find_map(|word| Some(word.strip_prefix("--selector").or(word.strip_prefix("-l"))?.to_owned()))?;
         let first =
@@ -285,13 +291,13 @@ impl Probe {
     }
 
     /// `None`: it has no valid `http` or `tcp`.
-    pub fn address(&self) -> Option<Address> {
+    pub(crate) fn address(&self) -> Option<Address> {
         let Some(tcp) = &self.tcp else { return Address::of(&self.url()?) };
         let authority: http::uri::Authority = tcp.parse().ok().filter(|_| !tcp.contains('@'))?;
         Some(Address { is_tls: false, host: authority.host().to_owned(), port: authority.port_u16()?, path: "/".to_owned() })
     }
 
-    fn problem(&self) -> Option<&'static str> {
+    pub(super) fn problem(&self) -> Option<&'static str> {
         let (address, condition) = (self.address(), self.condition());
         let rules = [
             (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
@@ -330,93 +336,7 @@ fn is_condition(text: &str) -> bool {
         && ["true", "false", "unknown"].contains(&status.to_lowercase().as_str())
 }
 
-impl Drill {
-    /// Each probe, and then the writes of each client.
-    pub fn series(&self) -> Vec<SeriesLimits> {
-        let of_probe = |(index, probe): (usize, &Probe)| {
-            let Probe { timeout, max_gap, max_failures, recover, .. } = probe.clone();
-            // A condition is a state, so asking more often shows nothing new.
-            let min_attempts = if probe.condition.is_some() { 1 } else { MIN_ATTEMPTS };
-            SeriesLimits { name: probe.label(index), timeout, max_gap, max_failures, recover, min_attempts }
-        };
-        let longest = self.probes.iter().map(|probe| &probe.recover).max_by_key(|bound| bound.of(&Timing::native()));
-        let of_client = |(number, client): (u8, &Client)| {
-            let Client { timeout, max_gap, max_failures, recover, count, .. } = client.clone();
-            let name = if count == 1 { "the client's writes".to_owned() } else { format!("the writes of client {number}") };
-            let recover = recover.or(longest.cloned()).unwrap_or_else(seconds::<90>);
-            SeriesLimits { name, timeout, max_gap, max_failures, recover, min_attempts: MIN_ATTEMPTS }
-        };
-        let clients = self.client.iter().flat_map(|client| (0..client.count).map(move |number| (number, client)));
-        self.probes.iter().enumerate().map(of_probe).chain(clients.map(of_client)).collect()
-    }
-
-    /// Whether a command that runs between the final reads of one run and the first read of the next may delete data on purpose.
-    pub fn may_reset_data(&self) -> bool {
-        self.after_restore.is_some() || self.check.is_some()
-    }
-
-    /// The longest `recover` of all probes and the client.
-    pub fn recovery_limit(&self, timing: &Timing) -> Duration {
-        self.series().iter().map(|limits| limits.recover.of(timing)).max().unwrap_or_default()
-    }
-}
-
+/// Whether Kubernetes accepts it as the name of a namespace: 1 to 63 lower-case letters, digits and inner hyphens (RFC 1123).
 pub fn is_namespace(name: &str) -> bool {
     is_dns_name(name) && name.len() <= 63 && !name.contains('.')
-}
-
-/// What is wrong with the keys that describe the application.
-pub(super) fn problems(drill: &Drill) -> Vec<String> {
-    let mut problems = Vec::new();
-    let needs_pods = |(fault, target): (&Fault, &FaultTarget)| fault.is_for_pods() || target.needs_pods();
-    let names_pods = drill.namespace.is_some() || !drill.other_namespaces.is_empty() || drill.unready.is_some();
-    let describes_one = drill.setup.is_some() || names_pods || !drill.recovery.is_default() || !drill.commands().is_empty();
-    if !drill.watches_application() && (describes_one || drill.faults().any(needs_pods)) {
-        problems.push("a drill for an application needs at least one [[probe]], or a [client]".to_owned());
-    }
-    for (nth, _) in drill.namespaces().iter().enumerate().filter(|(_, name)| !is_namespace(name)) {
-        let key = if nth == 0 { "namespace" } else { "other_namespaces" };
-        problems.push(format!("{key}: accepted: up to 63 lower-case letters a-z and digits, with '-' between them"));
-    }
-    problems.extend(drill.unready.iter().filter_map(|text| selector::check(text).err()).map(|why| format!("unready: {why}")));
-    if drill.commands().iter().any(|command| command.trim().is_empty()) {
-        problems.push("a command is empty".to_owned());
-    }
-    if drill.series().iter().filter_map(|limits| limits.max_gap.as_ref()).any(|gap| gap.of(&Timing::native()).is_zero()) {
-        problems.push(
-            "max_gap: there is always a pause between two attempts; to allow no failure, write max_failures = 0".to_owned(),
-        );
-    }
-    if let Some(Client { count, .. }) = drill.client.as_ref().filter(|client| !(1..=MAX_CLIENTS).contains(&client.count)) {
-        problems.push(format!("client.count: {count} is out of range; accepted: 1 to {MAX_CLIENTS}"));
-    }
-    let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]);
-    let timeouts = timeouts.chain(drill.check.iter().map(|check| &check.timeout));
-    let of_commands =
-        drill.then.iter().map(|then| &then.timeout).chain(drill.search.actions.iter().map(|action| &action.timeout));
-    let timeouts = timeouts.chain(of_commands.flatten());
-    if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {
-        problems.push("timeout, settle and read_interval must be above 0".to_owned());
-    }
-    if drill.recovery.observe.of(&Timing::native()) < Duration::from_secs(1) {
-        problems.push("recovery.observe: that is too short to see anything; accepted: at least 1 s".to_owned());
-    }
-    for (index, probe) in drill.probes.iter().enumerate() {
-        // Whether a variable is set is not a property of the file.
-        let problem = probe.problem().map(str::to_owned).or_else(|| probe.request(&|_| Some("any:value".to_owned())).err());
-        let problem = problem.or_else(|| Some(selector::check(&probe.selector()?).err()?.message));
-        problems.extend(problem.map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
-    }
-    for Then { at, fault, target, hold, command, timeout, name, optional } in &drill.then {
-        if *optional && !matches!(target, Some(FaultTarget::Replicas { .. })) {
-            problems.push(format!("then at {at}: optional needs the target replicas"));
-        }
-        if (name.is_some() || timeout.is_some()) && command.is_none() {
-            problems.push(format!("then at {at}: only a command has a name or a timeout"));
-        }
-        if [fault.is_some(), target.is_some(), hold.is_some()] != [command.is_none(); 3] {
-            problems.push(format!("then at {at}: accepted: either fault, target and hold, or command"));
-        }
-    }
-    problems
 }

@@ -8,14 +8,33 @@ use ktcw_model::suggest::did_you_mean;
 use serde::Deserialize;
 use std::path::Path;
 
+/// Why a drill could not be loaded. Commands report each of these as a usage error.
 #[derive(Debug, thiserror::Error)]
 pub enum CatalogueError {
+    /// No built-in drill has this name or id.
     #[error("there is no drill {name:?}{near}")]
-    Unknown { name: String, near: String },
+    Unknown {
+        /// As the user has typed it.
+        name: String,
+        /// Suggestions to append to the message, with their punctuation. Empty if no name is similar.
+        near: String,
+    },
+    /// The file cannot be read as text, or is larger than 256 KiB.
     #[error("cannot read the drill {path}: {source}")]
-    Unreadable { path: String, source: std::io::Error },
+    Unreadable {
+        /// As the user has typed it.
+        path: String,
+        /// The error from opening or reading it.
+        source: std::io::Error,
+    },
+    /// The text is not a valid drill, its name is reserved, or its `directory` cannot be resolved.
     #[error("{path} is not a drill: {reason}")]
-    Malformed { path: String, reason: String },
+    Malformed {
+        /// As the user has typed it, or `catalogue.toml` for the built-in drills.
+        path: String,
+        /// One problem, or a list with a line for each.
+        reason: String,
+    },
 }
 
 impl From<CatalogueError> for OpError {
@@ -34,6 +53,9 @@ struct File {
 }
 
 /// The built-in drills, in the order of the catalogue.
+///
+/// # Errors
+/// [`CatalogueError::Malformed`] if the embedded `catalogue.toml` cannot be parsed, which is a bug in ktcw-vm.
 pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
     let file: Result<File, _> = toml::from_str(include_str!("catalogue.toml"));
     let malformed =
@@ -42,6 +64,9 @@ pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
 }
 
 /// Finds a built-in drill by name or id, or reads a drill file (any path with a '/' or ending in `.toml`).
+///
+/// # Errors
+/// [`CatalogueError::Unknown`] for a name, and [`CatalogueError::Unreadable`] or [`CatalogueError::Malformed`] for a file.
 pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     if name.contains('/') || name.ends_with(".toml") {
         return read_file(Path::new(name));
@@ -89,7 +114,11 @@ fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
     Ok(drill)
 }
 
-/// Parses and validates a drill file. The error lists all problems.
+/// Parses and validates a drill file.
+///
+/// # Errors
+/// A message for the user: the first TOML error, or else all problems that the validation finds. A TOML error does not quote a line
+/// that looks like a login or a command.
 pub fn parse(text: &str) -> Result<Drill, String> {
     let drill: Drill = toml::from_str(text).map_err(|error| {
         let hint = match error.span().and_then(|span| text.get(span)) {

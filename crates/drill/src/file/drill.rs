@@ -1,11 +1,11 @@
 //! The definition of a drill, as in `catalogue.toml` and in users' drill files: the fault, its target, the load, how long the
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
-use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then};
+use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then, one};
 use super::search::SearchSettings;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,12 +29,15 @@ pub struct Drill {
     pub story: String,
     /// The first fault, with its `target` and `hold`. A drill for an application may have only `then`, and a file for a search neither.
     pub fault: Option<Fault>,
+    /// Which nodes or pods the first fault hits.
     pub target: Option<FaultTarget>,
+    /// The requests with which the drill measures etcd and the Kubernetes API.
     #[serde(default)]
     pub load: Load,
     /// How long the fault lasts after it is confirmed. At least half a second if it is confirmed by members that do not respond,
     /// or by an alarm.
-    pub hold: Option<Bound>,
+    pub hold: Option<DurationExpr>,
+    /// What etcd and Kubernetes must do during and after the first fault.
     #[serde(default)]
     pub expect: Expect,
     /// Minimum number of etcd members.
@@ -102,33 +105,30 @@ impl Drill {
     }
 }
 
-pub fn one() -> u8 {
-    1
-}
-
+/// The requests that ktcw-vm's own clients send before, during and after the fault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Load {
     /// Milliseconds between two writes of one client, 5 to 1000. Raised automatically on slow clusters.
     #[schemars(range(min = MIN_INTERVAL_MS, max = MAX_INTERVAL_MS))]
-    pub interval_ms: u32,
+    pub(crate) interval_ms: u32,
     /// Whether clients overwrite a few keys, or create a new key with each write.
-    pub keys: Keys,
+    pub(crate) keys: Keys,
     /// How long the load runs before the fault.
-    pub baseline: Bound,
+    pub baseline: DurationExpr,
     /// Whether to probe the Kubernetes API too.
-    pub api: bool,
+    pub(crate) api: bool,
 }
 
 impl Default for Load {
     fn default() -> Load {
-        Load { interval_ms: 25, keys: Keys::Registers, baseline: Bound::seconds(2.0), api: false }
+        Load { interval_ms: 25, keys: Keys::Registers, baseline: DurationExpr::seconds(2.0), api: false }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Keys {
+pub(crate) enum Keys {
     /// Overwrite two keys: one for the fail-over client, one shared by all others.
     Registers,
     /// Create a new key with each write. A restore needs this, because it deletes the history of keys.
@@ -140,39 +140,40 @@ pub enum Keys {
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
     /// Longest time in which no client can write.
-    pub write_gap: Option<Bound>,
+    pub write_gap: Option<DurationExpr>,
     /// Longest total time in which no client can write. Counts only gaps longer than five times the 99th percentile of the
     /// latency before the fault.
-    pub gap_total: Option<Bound>,
+    pub(crate) gap_total: Option<DurationExpr>,
     /// Maximum number of failed or unanswered requests of the client that switches members.
     pub failed_writes: Option<u32>,
     /// Longest time from the fault to a new leader.
-    pub new_leader: Option<Bound>,
+    pub new_leader: Option<DurationExpr>,
     /// What happens to the leader during the fault.
     pub leader: Option<LeaderExpectation>,
     /// Longest time from the repair until every member follows one leader.
-    pub full_membership: Option<Bound>,
+    pub full_membership: Option<DurationExpr>,
     /// Longest time from the repair to the first acknowledged write.
-    pub first_write: Option<Bound>,
+    pub first_write: Option<DurationExpr>,
     /// Which members must not acknowledge writes during the fault. Members without a majority never may, even if this is not set.
     pub no_acks: Option<NoAcks>,
     /// Alarm that the fault must raise and the repair must clear. Only `NOSPACE`, with the fault `fill-quota`.
     #[schemars(regex(pattern = "^NOSPACE$"))]
-    pub alarm: Option<String>,
+    pub(crate) alarm: Option<String>,
     /// Longest time without a response from the API through the virtual address, on new connections.
-    pub api_gap: Option<Bound>,
+    pub api_gap: Option<DurationExpr>,
     /// Longest time until another node takes over the lease, or the load balancer's address.
-    pub takeover: Option<Bound>,
+    pub(crate) takeover: Option<DurationExpr>,
     /// Earliest and latest time after the fault at which Kubernetes reports the node as not Ready.
-    pub not_ready: Option<(Bound, Bound)>,
+    pub not_ready: Option<(DurationExpr, DurationExpr)>,
     /// Which members must answer serializable reads during the fault. The data may be old.
     pub serial_reads: Option<MemberScope>,
     /// What happens to the pods on the targets.
-    pub pods: Option<PodExpectation>,
+    pub(crate) pods: Option<PodExpectation>,
     /// Ids of the invariants that this drill violates by design.
-    pub waive: Vec<String>,
+    pub(crate) waive: Vec<String>,
 }
 
+/// What must happen to etcd's leader during the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderExpectation {
@@ -184,6 +185,7 @@ pub enum LeaderExpectation {
     Lost,
 }
 
+/// Which etcd members must not acknowledge writes during the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NoAcks {
@@ -193,6 +195,7 @@ pub enum NoAcks {
     Targets,
 }
 
+/// On which etcd members an expectation must hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberScope {
@@ -204,7 +207,7 @@ pub enum MemberScope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum PodExpectation {
+pub(crate) enum PodExpectation {
     /// They keep running.
     Stay,
     /// They die and are restarted, without being replaced.
@@ -212,9 +215,9 @@ pub enum PodExpectation {
 }
 
 /// Maximum length of a name, because it becomes part of file names and etcd keys.
-pub const MAX_NAME_LEN: usize = 63;
+pub(crate) const MAX_NAME_LEN: usize = 63;
 
 /// Allowed range of `load.interval_ms`. Shorter intervals would mostly measure the load itself; longer ones would make the
 /// baseline take minutes.
-pub const MIN_INTERVAL_MS: u32 = 5;
-pub const MAX_INTERVAL_MS: u32 = 1000;
+pub(crate) const MIN_INTERVAL_MS: u32 = 5;
+pub(crate) const MAX_INTERVAL_MS: u32 = 1000;

@@ -1,6 +1,7 @@
 //! Drill files and the catalogue: their format, their validation, and the schedule that they describe.
 
 pub mod application;
+mod application_rules;
 pub mod catalogue;
 pub mod drill;
 pub mod request;

@@ -13,9 +13,9 @@ const MIN_SECRET_LEN: usize = 4;
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// What an `http` or `tcp` probe sends, and where.
-pub struct Request {
-    pub address: Address,
-    pub headers: HeaderMap,
+pub struct ProbeRequest {
+    pub(crate) address: Address,
+    pub(crate) headers: HeaderMap,
     secrets: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ impl Probe {
     ///
     /// # Errors
     /// A variable is not set, or a header or the login is malformed. The message has no value.
-    pub fn request(&self, variables: Variables) -> Result<Option<Request>, String> {
+    pub fn request(&self, variables: Variables) -> Result<Option<ProbeRequest>, String> {
         let Some(mut address) = self.address() else { return Ok(None) };
         let (mut headers, mut secrets) = (HeaderMap::new(), Vec::new());
         if address.page().contains("$%7B") || address.host.contains('$') {
@@ -73,7 +73,7 @@ impl Probe {
             }
             secrets.extend([if password.is_empty() { user } else { password }.to_owned(), STANDARD.encode(&login)]);
         }
-        Ok(Some(Request { address, headers, secrets }))
+        Ok(Some(ProbeRequest { address, headers, secrets }))
     }
 }
 
@@ -91,7 +91,7 @@ impl Secrets {
     }
 
     /// Adds the words of these commands, because programs often quote their own arguments.
-    pub fn and_words_of(mut self, commands: &[String]) -> Secrets {
+    pub(crate) fn and_words_of(mut self, commands: &[String]) -> Secrets {
         let words = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c)));
         // As in `mysql -pSECRET`.
         let values = words.clone().filter_map(|word| word.strip_prefix('-')?.get(1..));
@@ -117,7 +117,7 @@ mod tests {
         parse(&text).map_err(|error| error.to_string())
     }
 
-    fn request(probe: &str) -> Result<Request, String> {
+    fn request(probe: &str) -> Result<ProbeRequest, String> {
         Ok(drill(probe)?.probes[0].request(&|name| (name == "WORD").then(|| "a/b@c".to_owned()))?.expect("a request"))
     }
 

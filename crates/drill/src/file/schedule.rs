@@ -2,10 +2,10 @@
 
 use crate::file::application::Then;
 use crate::file::drill::{Drill, Expect};
-use ktcw_fault::choose::{Request, check_size};
+use ktcw_fault::choose::{TargetRequest, check_size};
 use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
@@ -13,31 +13,43 @@ use std::time::Duration;
 /// Stands for a command or a login wherever a drill is recorded.
 const HIDDEN: &str = "(hidden)";
 
+/// One entry of a schedule: the drill's first fault, or one of its `[[then]]` tables.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// See [`Then::at`].
-    pub at: Bound,
+    /// Counted from the moment at which the first fault is confirmed. Without a first fault, from the end of the baseline.
+    pub at: DurationExpr,
+    /// What begins at that time.
     pub action: Action,
 }
 
+/// What a step does.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Action {
-    /// `is_optional`: see [`Then::optional`]. The first step never is.
+    /// Injects a fault, keeps it active, and repairs it.
     Fault {
+        /// As in the file, so a power cut may still lack its default stall.
         fault: Fault,
+        /// The rule that chooses its nodes or pods.
         target: FaultTarget,
-        hold: Bound,
+        /// How long the fault lasts after it is confirmed.
+        hold: DurationExpr,
+        /// Leave out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Never set for the first
+        /// fault.
         is_optional: bool,
     },
+    /// Runs a shell command of the user on this computer.
     Command {
+        /// The command line. It may hold a password, so it must not appear in reports.
         text: String,
+        /// What reports call the command.
         name: Option<String>,
-        timeout: Option<Bound>,
+        /// `None`: two minutes.
+        timeout: Option<DurationExpr>,
     },
 }
 
 impl Step {
-    pub fn fault(&self) -> Option<(&Fault, &FaultTarget)> {
+    pub(crate) fn fault(&self) -> Option<(&Fault, &FaultTarget)> {
         match &self.action {
             Action::Fault { fault, target, .. } => Some((fault, target)),
             Action::Command { .. } => None,
@@ -45,9 +57,9 @@ impl Step {
     }
 
     /// The same step, some seconds later. It starts at 0 s at the earliest.
-    pub fn shifted(&self, seconds: f64) -> Step {
+    pub(crate) fn shifted(&self, seconds: f64) -> Step {
         let at = (self.at.of(&Timing::native()).as_secs_f64() + seconds).max(0.0);
-        Step { at: Bound::seconds((at * 1000.0).round() / 1000.0), action: self.action.clone() }
+        Step { at: DurationExpr::seconds((at * 1000.0).round() / 1000.0), action: self.action.clone() }
     }
 
     fn to_then(&self) -> Then {
@@ -72,14 +84,14 @@ impl Step {
 
 impl Drill {
     /// The fault at the top of the file, with its target and its hold.
-    pub fn first_fault(&self) -> Option<(&Fault, &FaultTarget, &Bound)> {
+    pub fn first_fault(&self) -> Option<(&Fault, &FaultTarget, &DurationExpr)> {
         Some((self.fault.as_ref()?, self.target.as_ref()?, self.hold.as_ref()?))
     }
 
     /// The first fault, and then the steps of `then`, which may overlap. Empty in a file that is only meant for searches.
     pub fn schedule(&self) -> Vec<Step> {
         let first = self.first_fault().map(|(fault, target, hold)| Step {
-            at: Bound::seconds(0.0),
+            at: DurationExpr::seconds(0.0),
             action: Action::Fault { fault: fault.clone(), target: target.clone(), hold: hold.clone(), is_optional: false },
         });
         first.into_iter().chain(self.later_steps()).collect()
@@ -99,7 +111,7 @@ impl Drill {
     }
 
     /// The same application with another schedule, which is moved so that its earliest step starts at 0 s. `None`: it is empty.
-    pub fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
+    pub(crate) fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
         let start = |step: &Step| step.at.of(&Timing::native());
         let mut later = steps.to_vec();
         later.sort_by_key(start);
@@ -117,7 +129,7 @@ impl Drill {
     }
 
     /// How long the schedule is planned to last. A control run waits that long instead.
-    pub fn length(&self, timing: &Timing) -> Duration {
+    pub(crate) fn length(&self, timing: &Timing) -> Duration {
         let end = |step: Step| match step.action {
             Action::Fault { hold, .. } => step.at.of(timing) + hold.of(timing),
             Action::Command { .. } => step.at.of(timing),
@@ -143,7 +155,7 @@ impl Drill {
 
     /// How long before its `at` a later step begins: a power cut is due then, so its stall comes first. Zero if it would overtake
     /// another step, or the end of another power cut.
-    pub fn lead_time(&self, step: &Step, timing: &Timing) -> Duration {
+    pub(crate) fn lead_time(&self, step: &Step, timing: &Timing) -> Duration {
         let stall_ms = step.fault().map_or(0, |(fault, _)| self.with_default_stall(fault).stall_ms());
         let due = step.at.of(timing);
         let (stall, steps) = (due.saturating_sub(Duration::from_millis(stall_ms.into()))..due, self.schedule());
@@ -156,15 +168,15 @@ impl Drill {
     }
 
     /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the default.
-    pub fn derived_stall_ms(&self) -> u32 {
+    pub(crate) fn derived_stall_ms(&self) -> u32 {
         let own = self.faults().find_map(|(fault, _)| if let Fault::PowerOff { stall_ms } = fault { *stall_ms } else { None });
         own.unwrap_or(self.default_stall_ms())
     }
 
     /// What is needed to choose the targets of one of its faults.
-    pub fn request(&self, fault: &Fault, target: &FaultTarget) -> Request {
+    pub(crate) fn request(&self, fault: &Fault, target: &FaultTarget) -> TargetRequest {
         let Drill { min_members, min_control_planes, min_workers, .. } = *self;
-        Request {
+        TargetRequest {
             name: self.name.clone(),
             fault: fault.clone(),
             target: target.clone(),
@@ -174,6 +186,8 @@ impl Drill {
         }
     }
 
+    /// Checks the minimum numbers of nodes, which needs no running cluster.
+    ///
     /// # Errors
     /// A cluster with these numbers of nodes is too small for the drill, or for one of its faults.
     pub fn check_size(&self, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
@@ -195,6 +209,7 @@ impl Drill {
         !self.watches_application() || self.expect != Expect::default() || self.load.api || self.faults().any(is_about_etcd)
     }
 
+    /// The application's main namespace: `default`, unless the file names another.
     pub fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
     }
@@ -210,6 +225,7 @@ impl Drill {
         all
     }
 
+    /// Where commands run and relative paths start. The current directory, if none is set.
     pub fn directory(&self) -> &Path {
         self.directory.as_deref().unwrap_or(Path::new("."))
     }
@@ -220,7 +236,7 @@ impl Drill {
     }
 
     /// The drill as a record has it. Records end up in JUnit files and support bundles, so they have no command and no login.
-    pub fn without_secrets(&self) -> Drill {
+    pub(crate) fn without_secrets(&self) -> Drill {
         let mut drill = self.clone();
         drill.commands_mut().for_each(|command| HIDDEN.clone_into(command));
         for (index, probe) in drill.probes.iter_mut().enumerate() {

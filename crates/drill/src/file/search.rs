@@ -1,14 +1,15 @@
 //! The table `[search]` of a drill file. Its doc comments are part of the published JSON schema.
 
 use ktcw_fault::kinds::PRESETS;
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The key of `at_most` that counts all faults together.
-pub const ANY_FAULT: &str = "any";
+pub(crate) const ANY_FAULT: &str = "any";
 
+/// Limits the faults that `drill search` combines, and adds your own actions to them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SearchSettings {
@@ -16,21 +17,21 @@ pub struct SearchSettings {
     /// `{ power-off = 1, fill-disk = 0 }`. The key `any` limits the number of replicas that are hit at all.
     /// `fail-disk` also counts as `power-off`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub at_most: BTreeMap<String, usize>,
+    pub(crate) at_most: BTreeMap<String, usize>,
     /// What an administrator may do at any time, such as a switchover.
     #[serde(rename = "action", skip_serializing_if = "Vec::is_empty")]
-    pub actions: Vec<UserAction>,
+    pub(crate) actions: Vec<UserAction>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct UserAction {
+pub(crate) struct UserAction {
     /// For reports.
     pub name: String,
     /// A shell command, which runs on this computer. It must wait until its work is done.
     pub command: String,
     /// For the command. Default: 2 m.
-    pub timeout: Option<Bound>,
+    pub timeout: Option<DurationExpr>,
 }
 
 impl SearchSettings {

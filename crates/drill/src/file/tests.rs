@@ -86,12 +86,12 @@ fn the_schema_has_the_same_ranges_as_the_parser() {
         ("leader-kill", "/name", json!("My Drill"), false),
         ("leader-kill", "/name", json!("../up"), false),
     ];
-    for (drill, pointer, given, accepted) in rows {
+    for (drill, pointer, replacement, accepted) in rows {
         let mut value = serde_json::to_value(find(drill).expect("there")).expect("JSON");
-        *value.pointer_mut(pointer).expect("a field") = given.clone();
-        assert_eq!(validator.is_valid(&value), accepted, "{pointer}: {given} by the schema");
+        *value.pointer_mut(pointer).expect("a field") = replacement.clone();
+        assert_eq!(validator.is_valid(&value), accepted, "{pointer}: {replacement} by the schema");
         let read: Drill = serde_json::from_value(value).expect("reads");
-        assert_eq!(problems(&read).is_empty(), accepted, "{pointer}: {given} by the parser");
+        assert_eq!(problems(&read).is_empty(), accepted, "{pointer}: {replacement} by the parser");
     }
 }
 
@@ -106,11 +106,11 @@ fn drills_that_can_never_pass_are_refused() {
         ("leader-kill", "/min_workers", json!(60), "min_workers"),
         ("cert-expiry", "/fault/seconds", json!(100_000), "fault.seconds"),
     ];
-    for (drill, pointer, given, field) in rows {
+    for (drill, pointer, replacement, field) in rows {
         let mut value = serde_json::to_value(find(drill).expect("there")).expect("JSON");
-        *value.pointer_mut(pointer).expect("a field") = given.clone();
+        *value.pointer_mut(pointer).expect("a field") = replacement.clone();
         let error = problems(&serde_json::from_value(value).expect("reads"));
-        assert!(error.iter().any(|line| line.starts_with(field)), "{pointer} = {given}: {error:?}");
+        assert!(error.iter().any(|line| line.starts_with(field)), "{pointer} = {replacement}: {error:?}");
     }
 }
 

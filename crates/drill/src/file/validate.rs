@@ -8,7 +8,7 @@ use ktcw_fault::kinds::{Scene, script};
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{FaultTarget, TargetPod};
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName, Role};
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     if problems.is_empty() {
         problems.extend(overlap_problems(drill));
     }
-    problems.extend(super::application::problems(drill));
+    problems.extend(super::application_rules::problems(drill));
     problems.extend(drill.search.problems());
     problems.extend(gate_problems(drill));
     problems.extend(alarm_problem(drill));
@@ -148,7 +148,7 @@ fn load_problems(drill: &Drill) -> Vec<String> {
 }
 
 /// Faults that end before they can be confirmed by a status sample.
-fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &Bound) -> Option<String> {
+fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Option<String> {
     let hits_members = target.is_members() || target.is_host() || *target == FaultTarget::Everything;
     let nodes = match target {
         FaultTarget::Node(node) => [node.clone()],
@@ -367,7 +367,7 @@ mod tests {
         let held = |name: &str, hold: &str| changed(name, |drill| drill.hold = Some(hold.parse().expect("a bound")));
         for name in ["leader-kill", "leader-pause", "leader-freeze", "blackout", "quorum-loss", "cert-expiry", "full-quota"] {
             for hold in ["0 s", "499 ms", "1 latency", "0 grace"] {
-                let hold: ktcw_fault::model::time_bounds::Bound = hold.parse().expect("a bound");
+                let hold: ktcw_fault::model::time_bounds::DurationExpr = hold.parse().expect("a bound");
                 let message = held(name, &hold.to_string());
                 assert!(message.starts_with("hold:") && message.contains(&hold.to_string()), "{message:?}");
             }
@@ -382,7 +382,10 @@ mod tests {
         {
             assert_eq!(held(name, "0 s"), "", "{name}");
         }
-        assert_eq!(changed("apiserver-kill", |drill| drill.hold = Some(ktcw_fault::model::time_bounds::Bound::seconds(0.0))), "");
+        assert_eq!(
+            changed("apiserver-kill", |drill| drill.hold = Some(ktcw_fault::model::time_bounds::DurationExpr::seconds(0.0))),
+            ""
+        );
     }
 
     /// The name becomes part of file names.

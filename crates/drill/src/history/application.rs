@@ -10,44 +10,44 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The evidence about the application from one run: the attempts of its probes, its data and its pods.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplicationHistory {
     /// The attempts of each probe of the drill, and then the writes of each client.
-    pub attempts: Vec<Vec<Attempt>>,
+    pub(crate) attempts: Vec<Vec<Attempt>>,
     /// The same series in the control run. Empty in the control run itself.
-    pub control: Vec<Tally>,
+    pub(crate) control: Vec<Tally>,
     /// The control run was done again after this run, so the cluster no longer shows what happened.
-    #[serde(default)]
-    pub control_was_repeated: bool,
+    pub(crate) control_was_repeated: bool,
+    /// What the client has written and read. Empty if the drill has no client.
     pub writes: Writes,
     /// One for each change.
-    pub frames: Vec<Frame>,
-    /// When the last request for a frame was sent that the API has answered.
-    pub last_frame_at: At,
+    pub(crate) frames: Vec<Frame>,
+    /// When the last request for a frame was sent that the API has answered. `None`: it has answered none.
+    pub(crate) last_frame_at: Option<At>,
     /// When our own way into the cluster did not work. Attempts at these times say nothing about the application.
     pub disconnected: Vec<Gap>,
     /// Kubernetes' events about the application's namespace and the nodes.
-    pub events: Vec<Note>,
+    pub(crate) events: Vec<Note>,
     /// `POD/CONTAINER (STATUS)` → its last lines.
-    pub logs: BTreeMap<String, Vec<String>>,
+    pub(crate) logs: BTreeMap<String, Vec<String>>,
     /// The ID of a container that has ended during the run → its last lines.
-    #[serde(default)]
-    pub exit_logs: BTreeMap<String, Vec<String>>,
+    pub(crate) exit_logs: BTreeMap<String, Vec<String>>,
     /// The nodes whose kubelets were restarted before the run, to reset their back-off.
-    pub back_off_reset: Vec<NodeName>,
-    pub probes_wait: Wait,
-    pub pods_wait: Wait,
+    pub(crate) back_off_reset: Vec<NodeName>,
+    pub(crate) probes_wait: Wait,
+    pub(crate) pods_wait: Wait,
     /// The observation after the recovery. `None`: the run ended before it.
-    pub observation: Option<Gap>,
+    pub(crate) observation: Option<Gap>,
     /// The user's own check, as a single attempt. `None`: it has not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub final_check: Option<Attempt>,
+    pub(crate) final_check: Option<Attempt>,
 }
 
 /// How the wait for a recovery ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Wait {
+pub(crate) enum Wait {
     #[default]
     Skipped,
     Recovered,
@@ -62,13 +62,15 @@ pub enum Wait {
 /// An action or event, for the list in the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Note {
+    /// When ktcw-vm noted it.
     pub at: At,
+    /// For people to read, such as "kill pod db-0".
     pub text: String,
 }
 
 impl ApplicationHistory {
     /// The attempts of one series that began in `period`, without those for which we are to blame.
-    pub fn usable(&self, series: usize, period: Gap) -> Vec<&Attempt> {
+    pub(crate) fn usable(&self, series: usize, period: Gap) -> Vec<&Attempt> {
         let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
         let is_ours = |attempt: &Attempt| {
             attempt.is_our_failure() || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
@@ -78,18 +80,18 @@ impl ApplicationHistory {
     }
 
     /// How often a series fails without a fault: in the control run, and in this run until `first_fault`.
-    pub fn usual(&self, series: usize, first_fault: At) -> Tally {
+    pub(crate) fn usual(&self, series: usize, first_fault: At) -> Tally {
         Tally::of(&self.baseline(series, first_fault)).plus(self.control.get(series).copied().unwrap_or_default())
     }
 
     /// The usable attempts that were over before the first fault.
-    pub fn baseline(&self, series: usize, first_fault: At) -> Vec<&Attempt> {
+    pub(crate) fn baseline(&self, series: usize, first_fault: At) -> Vec<&Attempt> {
         let begun = self.usable(series, Gap { from: At::ZERO, to: first_fault });
         begun.into_iter().filter(|attempt| attempt.ended <= first_fault).collect()
     }
 
     /// When a series could not see the application through a fault of ours. In order, and without overlaps.
-    pub fn blind_spots(&self, series: usize) -> Vec<Gap> {
+    pub(crate) fn blind_spots(&self, series: usize) -> Vec<Gap> {
         let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
         let ours =
             all.windows(2).filter(|pair| pair[1].is_our_failure()).map(|pair| Gap { from: pair[0].ended, to: pair[1].ended });
@@ -99,7 +101,7 @@ impl ApplicationHistory {
     /// The replicas of the first read that no final read names, although they should still exist. `may_leave`: see [`Client`].
     ///
     /// [`Client`]: crate::file::application::Client
-    pub fn absent_replicas(&self, may_leave: &[String]) -> Vec<&str> {
+    pub(crate) fn absent_replicas(&self, may_leave: &[String]) -> Vec<&str> {
         let Writes { first_replicas, reads, .. } = &self.writes;
         // A replica that was behind in an early read must not get away by vanishing.
         let has_settled = reads.iter().any(|read| read.is_settled);
@@ -124,7 +126,7 @@ impl ApplicationHistory {
     }
 
     /// All series of a control run, to which the runs with faults are compared.
-    pub fn tallies(&self) -> Vec<Tally> {
+    pub(crate) fn tallies(&self) -> Vec<Tally> {
         (0..self.attempts.len()).map(|series| self.usual(series, At(u64::MAX))).collect()
     }
 }

@@ -10,43 +10,47 @@ use std::time::Duration;
 /// Failures in a row that end within this time are one hiccup. A single failure is one too, however long its timeout is.
 const HICCUP: Duration = Duration::from_secs(1);
 /// How long things must look well before the observation begins. Services need a moment to follow their pods.
-pub const STEADY: Duration = Duration::from_secs(3);
+pub(crate) const STEADY: Duration = Duration::from_secs(3);
 /// With this many attempts, or this many failures, 20 % can be told from a few percent.
 const CONCLUSIVE_ATTEMPTS: usize = 200;
 const CONCLUSIVE_FAILURES: usize = 30;
 
+/// One try of a probe, one write of the client, or the user's final check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Attempt {
-    pub sent: At,
+    pub(crate) sent: At,
     /// When the answer came, or the timeout.
-    pub ended: At,
+    pub(crate) ended: At,
     /// `None`: it succeeded in time.
-    pub failure: Option<Failure>,
+    pub(crate) failure: Option<Failure>,
 }
 
 impl Attempt {
-    pub fn is_ok(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         self.failure.is_none()
     }
 
-    pub fn is_our_failure(&self) -> bool {
+    pub(crate) fn is_our_failure(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| failure.blame == Blame::KtcwVm)
     }
 
-    pub fn time(&self) -> Gap {
+    pub(crate) fn time(&self) -> Gap {
         Gap { from: self.sent, to: self.ended }
     }
 }
 
+/// How often a series of attempts has failed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tally {
-    pub attempts: usize,
+    pub(crate) attempts: usize,
+    /// Counts each failed attempt, also several in a row.
     pub failures: usize,
     /// Series of failures in a row.
-    pub episodes: usize,
+    pub(crate) episodes: usize,
 }
 
 impl Tally {
+    /// Counts attempts, which must be in the order of time so that failures in a row are recognised.
     pub fn of(attempts: &[&Attempt]) -> Tally {
         Tally {
             attempts: attempts.len(),
@@ -55,12 +59,12 @@ impl Tally {
         }
     }
 
-    pub fn plus(self, other: Tally) -> Tally {
+    pub(crate) fn plus(self, other: Tally) -> Tally {
         let (attempts, failures) = (self.attempts + other.attempts, self.failures + other.failures);
         Tally { attempts, failures, episodes: self.episodes + other.episodes }
     }
 
-    /// Of failures, 0 to 1.
+    /// The share of attempts that have failed, 0 to 1.
     pub fn share(self) -> f64 {
         self.failures as f64 / self.attempts.max(1) as f64
     }
@@ -72,14 +76,12 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Rounded up, so that a failure never shows as 0 %.
-        let percent = (self.failures * 100).div_ceil(self.attempts.max(1));
-        f.pad(&if self.attempts == 0 { "–".to_owned() } else { format!("{percent} % of {}", self.attempts) })
+        f.pad(&if self.attempts == 0 { "–".to_owned() } else { format!("{} of {}", self.failures, self.attempts) })
     }
 }
 
 /// Those of these ordered attempts that began in `period`.
-pub fn within<'a, 'b>(attempts: &'a [&'b Attempt], period: Gap) -> &'a [&'b Attempt] {
+pub(crate) fn within<'a, 'b>(attempts: &'a [&'b Attempt], period: Gap) -> &'a [&'b Attempt] {
     let rest = &attempts[attempts.partition_point(|attempt| attempt.sent < period.from)..];
     &rest[..rest.partition_point(|attempt| attempt.sent < period.to)]
 }
@@ -105,7 +107,7 @@ fn are_outages<'a>(episodes: impl IntoIterator<Item = &'a [&'a Attempt]>, attemp
 }
 
 /// Whether these attempts fail more often than `usual`, beyond chance. One hiccup is always forgiven.
-pub fn is_worse(attempts: &[&Attempt], usual: Tally) -> bool {
+pub(crate) fn is_worse(attempts: &[&Attempt], usual: Tally) -> bool {
     if are_outages(episodes(attempts), attempts.len(), usual) {
         return true;
     }
@@ -117,7 +119,7 @@ pub fn is_worse(attempts: &[&Attempt], usual: Tally) -> bool {
 }
 
 /// Whether attempts without any fault are too unreliable to compare others with.
-pub fn is_unreliable(attempts: &[&Attempt]) -> bool {
+pub(crate) fn is_unreliable(attempts: &[&Attempt]) -> bool {
     let all = Tally::of(attempts);
     let forgiven = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
     all.failures == all.attempts
@@ -147,14 +149,14 @@ fn tail<'a, 'b>(attempts: &'a [&'b Attempt], least: usize) -> &'a [&'b Attempt] 
 }
 
 /// Whether these attempts have lasted for `STEADY`, and end as well as `usual`.
-pub fn is_steady(attempts: &[&Attempt], usual: Tally) -> bool {
+pub(crate) fn is_steady(attempts: &[&Attempt], usual: Tally) -> bool {
     let (Some(first), Some(last)) = (attempts.first(), attempts.last()) else { return false };
     last.is_ok() && last.ended.since(first.sent) >= STEADY && Tally::of(tail(attempts, 5)).share() <= usual.share() * 2.0
 }
 
 /// Whether an observation has enough attempts for `is_worse`. A slow probe needs more time for that, and so does one that fails now
 /// and then.
-pub fn is_conclusive(attempts: &[&Attempt], min_attempts: usize) -> bool {
+pub(crate) fn is_conclusive(attempts: &[&Attempt], min_attempts: usize) -> bool {
     let Tally { attempts: count, failures, .. } = Tally::of(attempts);
     let failing = &attempts[attempts.iter().rposition(|attempt| attempt.is_ok()).map_or(0, |last| last + 1)..];
     match failing.len() {
@@ -169,7 +171,7 @@ pub fn is_conclusive(attempts: &[&Attempt], min_attempts: usize) -> bool {
 
 /// When the attempts of `period` began to work for good: after the failures with which it starts, and after the last trouble that
 /// is not mere chance. `None`: not within the period.
-pub fn recovered_at(attempts: &[&Attempt], period: Gap, usual: Tally) -> Option<At> {
+pub(crate) fn recovered_at(attempts: &[&Attempt], period: Gap, usual: Tally) -> Option<At> {
     let own = within(attempts, period);
     let first_success = own.iter().position(|attempt| attempt.is_ok())?;
     let later = &own[first_success..];

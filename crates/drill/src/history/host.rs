@@ -5,32 +5,32 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// When the host was too busy to give a run its full speed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostHistory {
     /// When ktcw-vm itself was paused, because the host was busy or suspended.
-    pub stalls: Vec<Gap>,
+    pub(crate) stalls: Vec<Gap>,
     /// When more threads wanted to run than the host has processors. In order, and outside of `stalls`.
-    pub overload: Vec<Overload>,
+    pub(crate) overload: Vec<Overload>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Overload {
+pub(crate) struct Overload {
     pub time: Gap,
     /// The share of that time in which a thread that wanted to run had to wait, 1 to 100.
     pub waiting_percent: u8,
     /// The part of `waiting_percent` that the cluster's own workers have caused. A livelock in the application looks like that.
-    #[serde(default)]
     pub workers_percent: u8,
 }
 
 impl HostHistory {
     /// By how much the host can have delayed work that was going on throughout `period`.
-    pub fn delay(&self, period: Gap) -> Duration {
+    pub(crate) fn delay(&self, period: Gap) -> Duration {
         self.sum(period, |overload| overload.waiting_percent)
     }
 
     /// The part of `delay` that the application cannot have caused. Only this part can excuse an application that never recovers.
-    pub fn foreign_delay(&self, period: Gap) -> Duration {
+    pub(crate) fn foreign_delay(&self, period: Gap) -> Duration {
         self.sum(period, |overload| overload.waiting_percent.saturating_sub(overload.workers_percent))
     }
 
@@ -42,18 +42,18 @@ impl HostHistory {
     }
 
     /// Whether the host took more than half of `period`. That explains a timeout, even a generous one.
-    pub fn was_starved(&self, period: Gap) -> bool {
+    pub(crate) fn was_starved(&self, period: Gap) -> bool {
         self.delay(period) * 2 > period.length()
     }
 }
 
 /// How much of `gap` is covered by `others`, which must not overlap each other.
-pub fn overlap(gap: Gap, others: &[Gap]) -> Duration {
+pub(crate) fn overlap(gap: Gap, others: &[Gap]) -> Duration {
     others.iter().map(|other| other.to.min(gap.to).since(other.from.max(gap.from))).sum()
 }
 
 /// The same times in order, and without overlaps.
-pub fn merged(mut periods: Vec<Gap>) -> Vec<Gap> {
+pub(crate) fn merged(mut periods: Vec<Gap>) -> Vec<Gap> {
     periods.sort_by_key(|period| period.from);
     periods.dedup_by(|next, period| {
         let is_part = next.from <= period.to;

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// One probe of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ApiProbe {
-    #[serde(alias = "door")] // in older reports
+pub(crate) struct ApiProbe {
     pub endpoint: ApiEndpoint,
     /// Uses a new connection instead of an open one.
     pub fresh: bool,
@@ -20,15 +19,15 @@ pub struct ApiProbe {
     pub error: Option<String>,
 }
 
+/// The probes of the Kubernetes API, the samples of its leases and nodes, and the pods before and after the fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KubeRecord {
     /// Empty if the drill does not probe the API.
-    pub probes: Vec<ApiProbe>,
-    pub samples: Vec<KubeSample>,
+    pub(crate) probes: Vec<ApiProbe>,
+    pub(crate) samples: Vec<KubeSample>,
     /// `Err`: listing the pods failed. `None`: not attempted.
-    pub pods_before: Option<Result<Vec<ObservedPod>, String>>,
-    pub pods_after: Option<Result<Vec<ObservedPod>, String>>,
+    pub(crate) pods_before: Option<Result<Vec<ObservedPod>, String>>,
+    pub(crate) pods_after: Option<Result<Vec<ObservedPod>, String>>,
     /// Interval between two probes of one kind through the virtual address, in microseconds; 0 if there were no probes.
-    #[serde(default)]
-    pub every_us: u64,
+    pub(crate) every_us: u64,
 }

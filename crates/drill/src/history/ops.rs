@@ -10,7 +10,7 @@ pub type Member = usize;
 /// A client. Its requests may overlap, because clients do not wait for the previous response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Session {
+pub(crate) enum Session {
     /// Writes, and switches to another member when one fails.
     Failover,
     /// Writes to one member only.
@@ -23,7 +23,7 @@ pub enum Session {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub(crate) enum OpKind {
     Write,
     /// Linearizable read.
     Read,
@@ -35,6 +35,7 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
+    /// Acknowledged: it has been applied.
     Ok,
     /// Definitely rejected: it has not been applied and never will be.
     Failed,
@@ -44,7 +45,7 @@ pub enum Outcome {
 
 /// The response to an acknowledged request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Answer {
+pub(crate) struct Answer {
     /// Revision in the response header. For a write, the revision that it created.
     pub revision: i64,
     /// Reads: revision of the last change of the key, 0 if the key does not exist.
@@ -56,41 +57,41 @@ pub struct Answer {
 /// One request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Op {
-    pub session: Session,
-    pub kind: Kind,
+    pub(crate) session: Session,
+    pub(crate) kind: OpKind,
     /// Key below the run's prefix.
-    pub key: String,
+    pub(crate) key: String,
     /// Writes: the unique value. Reads: the returned value, `None` if the key does not exist.
-    pub value: Option<u64>,
+    pub(crate) value: Option<u64>,
     /// The member that it was sent to.
-    pub member: Member,
+    pub(crate) member: Member,
     /// When it was sent.
-    pub inv: At,
+    pub(crate) inv: At,
     /// When the response came or the client gave up.
-    pub ret: At,
-    pub outcome: Outcome,
+    pub(crate) ret: At,
+    pub(crate) outcome: Outcome,
     /// Only for `Outcome::Ok`.
-    pub answer: Option<Answer>,
+    pub(crate) answer: Option<Answer>,
     /// The error message, if there was no success.
-    pub error: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 impl Op {
-    pub fn acked(&self) -> bool {
+    pub(crate) fn acked(&self) -> bool {
         self.outcome == Outcome::Ok
     }
-    pub fn is_write(&self) -> bool {
-        self.kind == Kind::Write
+    pub(crate) fn is_write(&self) -> bool {
+        self.kind == OpKind::Write
     }
     /// Time from the request to the response.
-    pub fn latency(&self) -> std::time::Duration {
+    pub(crate) fn latency(&self) -> std::time::Duration {
         self.ret.since(self.inv)
     }
 }
 
 /// One change in etcd, from a watch or from the final log.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct Change {
+pub(crate) struct Change {
     pub revision: i64,
     pub key: String,
     pub value: u64,
@@ -98,22 +99,22 @@ pub struct Change {
 
 /// gRPC status codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Code(pub i32);
+pub(crate) struct Code(pub i32);
 
 impl Code {
-    pub const INVALID_ARGUMENT: Code = Code(3);
-    pub const NOT_FOUND: Code = Code(5);
-    pub const ALREADY_EXISTS: Code = Code(6);
-    pub const PERMISSION_DENIED: Code = Code(7);
-    pub const FAILED_PRECONDITION: Code = Code(9);
-    pub const OUT_OF_RANGE: Code = Code(11);
-    pub const UNIMPLEMENTED: Code = Code(12);
-    pub const UNAUTHENTICATED: Code = Code(16);
+    pub(crate) const INVALID_ARGUMENT: Code = Code(3);
+    pub(crate) const NOT_FOUND: Code = Code(5);
+    pub(crate) const ALREADY_EXISTS: Code = Code(6);
+    pub(crate) const PERMISSION_DENIED: Code = Code(7);
+    pub(crate) const FAILED_PRECONDITION: Code = Code(9);
+    pub(crate) const OUT_OF_RANGE: Code = Code(11);
+    pub(crate) const UNIMPLEMENTED: Code = Code(12);
+    pub(crate) const UNAUTHENTICATED: Code = Code(16);
 }
 
 /// Only errors that etcd returns before it proposes a write to the cluster are definite failures.
 /// Timeouts, broken connections and "no space" are not: according to etcd's documentation the write may still be applied.
-pub fn classify(code: Option<Code>) -> Outcome {
+pub(crate) fn classify(code: Option<Code>) -> Outcome {
     match code {
         Some(
             Code::INVALID_ARGUMENT
@@ -133,9 +134,9 @@ pub fn classify(code: Option<Code>) -> Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Restored {
     /// Requests sent before this moment went to the old cluster.
-    pub at: At,
+    pub(crate) at: At,
     /// Last revision in the snapshot.
-    pub snapshot_revision: i64,
+    pub(crate) snapshot_revision: i64,
 }
 
 #[cfg(test)]

@@ -15,79 +15,77 @@ const COMMAND_LAG: Duration = Duration::from_secs(3);
 /// What the API reported from `at` on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Frame {
-    pub at: At,
-    pub not_ready_nodes: Vec<NodeName>,
+    pub(crate) at: At,
+    pub(crate) not_ready_nodes: Vec<NodeName>,
+    /// All pods in the application's namespaces, in any phase.
     pub pods: Vec<PodState>,
     /// The owners that say how many replicas they want, by names such as `Deployment/web`.
-    pub workloads: BTreeMap<String, Workload>,
+    pub(crate) workloads: BTreeMap<String, Workload>,
     /// The custom resources above the pods, such as `Cluster/db` → the numbers of replicas in their specification, by their paths.
-    #[serde(default)]
-    pub resources: BTreeMap<String, BTreeMap<String, usize>>,
+    pub(crate) resources: BTreeMap<String, BTreeMap<String, usize>>,
     /// A workload or a resource → the topmost resource above it, which is the one that the user edits.
-    #[serde(default)]
-    pub roots: BTreeMap<String, String>,
+    pub(crate) roots: BTreeMap<String, String>,
     /// A workload with an unfinished rollout, or a resource that says it is not ready → a sentence about that.
-    #[serde(default)]
-    pub incomplete: BTreeMap<String, String>,
+    pub(crate) incomplete: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Workload {
+pub(crate) struct Workload {
     pub replicas: usize,
     /// An operator has set `replicas`. Scaling it down is then a reaction of the application, unless the resource has shrunk too.
     pub is_managed: bool,
     /// An autoscaler has set its size, or that of the resource above it.
-    #[serde(default)]
     pub is_autoscaled: bool,
 }
 
+/// A pod of the application, as the API reported it at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PodState {
+    /// `NAME` in the drill's main namespace, and `NAME.NAMESPACE` in the others.
     pub name: String,
-    pub uid: String,
+    pub(crate) uid: String,
     /// Such as `StatefulSet/db`, or `Pod/NAME` if it has none. `None`: it belongs to a Job, or has finished its work.
-    pub owner: Option<String>,
+    pub(crate) owner: Option<String>,
     /// Empty until it is scheduled.
-    pub node: String,
-    pub ready: bool,
+    pub(crate) node: String,
+    pub(crate) ready: bool,
     /// It has neither ended, nor is it being deleted.
-    pub active: bool,
+    pub(crate) active: bool,
     /// As in `kubectl get pods`.
-    pub status: String,
-    pub restarts: i32,
+    pub(crate) status: String,
+    pub(crate) restarts: i32,
     /// The previous run of each container that has one.
-    #[serde(default)]
-    pub exits: Vec<Exit>,
+    pub(crate) exits: Vec<Exit>,
     /// The IDs of its running containers.
-    pub containers: Vec<String>,
+    pub(crate) containers: Vec<String>,
 }
 
 /// How one run of a container has ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exit {
     /// Its name in the pod.
-    pub container: String,
+    pub(crate) container: String,
     /// containerd's ID of that run.
-    pub id: String,
-    pub code: i32,
+    pub(crate) id: String,
+    pub(crate) code: i32,
     /// Such as `Error` or `OOMKilled`.
-    pub reason: String,
+    pub(crate) reason: String,
 }
 
 impl Exit {
     /// By SIGKILL or SIGTERM, as after a failed liveness probe.
-    pub fn was_killed(&self) -> bool {
+    pub(crate) fn was_killed(&self) -> bool {
         [137, 143].contains(&self.code) && self.reason != "OOMKilled"
     }
 
     /// containerd has found it gone after a boot.
-    pub fn ended_with_its_node(&self) -> bool {
+    pub(crate) fn ended_with_its_node(&self) -> bool {
         self.reason == "Unknown"
     }
 }
 
 /// The containers that have ended since the first frame, each with the time and the pod of the frame that first shows it.
-pub fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
+pub(crate) fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
     let (mut seen, mut exits) = (BTreeSet::new(), Vec::new());
     for (index, frame) in frames.iter().enumerate() {
         for pod in frame.pods.iter().filter(|pod| pod.active && pod.owner.is_some()) {
@@ -116,7 +114,7 @@ pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Optio
 
 /// The replicas of one owner at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     pub owner: String,
     pub ready: usize,
     pub wanted: usize,
@@ -147,7 +145,7 @@ impl Frame {
     }
 
     /// What a run that began now would not judge, because it is broken already: a name → a sentence about it.
-    pub fn broken(&self) -> BTreeMap<String, String> {
+    pub(crate) fn broken(&self) -> BTreeMap<String, String> {
         let wants_pods = |owner: &&String| {
             self.workloads.get(*owner).map_or_else(|| self.pods_of(owner).any(|pod| pod.active), |workload| workload.replicas > 0)
         };
@@ -156,14 +154,14 @@ impl Frame {
     }
 
     /// The names of all other owners and resources.
-    pub fn healthy(&self) -> BTreeSet<String> {
+    pub(crate) fn healthy(&self) -> BTreeSet<String> {
         let broken = self.broken();
         self.owners().chain(self.resources.keys()).filter(|name| !broken.contains_key(*name)).cloned().collect()
     }
 }
 
 /// What the frames of a run say about its pods, given what the run has done to them.
-pub struct PodHistory<'a> {
+pub(crate) struct PodHistory<'a> {
     frames: &'a [Frame],
     /// Owner → its most ready replicas at any time before the first fault.
     before: BTreeMap<&'a str, usize>,
@@ -177,7 +175,7 @@ pub struct PodHistory<'a> {
 
 impl<'a> PodHistory<'a> {
     /// `acts`: each injected act, with its time.
-    pub fn new(frames: &'a [Frame], first_fault: At, acts: &[(At, &'a Act)], commands: Vec<Gap>) -> PodHistory<'a> {
+    pub(crate) fn new(frames: &'a [Frame], first_fault: At, acts: &[(At, &'a Act)], commands: Vec<Gap>) -> PodHistory<'a> {
         let incomplete_before = frames.iter().take(1).flat_map(|frame| frame.incomplete.keys().map(String::as_str)).collect();
         let mut history = PodHistory { frames, before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands };
         for frame in frames.iter().take_while(|frame| frame.at <= first_fault) {
@@ -214,12 +212,12 @@ impl<'a> PodHistory<'a> {
     }
 
     /// Owners that wanted replicas, but had no ready one even before the first fault. Nothing is expected of them.
-    pub fn ignored(&self) -> Vec<&'a str> {
+    pub(crate) fn ignored(&self) -> Vec<&'a str> {
         self.before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
     }
 
     /// The rollouts and resources of which nothing is expected either.
-    pub fn incomplete_before(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn incomplete_before(&self) -> impl Iterator<Item = &str> {
         self.incomplete_before.iter().copied()
     }
 
@@ -272,7 +270,7 @@ impl<'a> PodHistory<'a> {
     }
 
     /// Whether a fault has ended one of these containers.
-    pub fn has_ended(&self, containers: &[String]) -> bool {
+    pub(crate) fn has_ended(&self, containers: &[String]) -> bool {
         containers.iter().any(|id| self.dead.contains(id.as_str()))
     }
 
@@ -293,12 +291,12 @@ impl<'a> PodHistory<'a> {
     }
 
     /// The replicas of each owner at one moment.
-    pub fn replicas(&self, moment: At) -> Vec<Replicas> {
+    pub(crate) fn replicas(&self, moment: At) -> Vec<Replicas> {
         self.at(moment).map(|frame| self.replicas_in(frame)).unwrap_or_default()
     }
 
     /// The owners that lack replicas at any time in `period`, each as it was at the last such time.
-    pub fn lacking(&self, period: Gap) -> Vec<Replicas> {
+    pub(crate) fn lacking(&self, period: Gap) -> Vec<Replicas> {
         let all = self.during(period).iter().flat_map(|frame| self.replicas_in(frame));
         let last: BTreeMap<String, Replicas> =
             all.filter(|replicas| replicas.ready < replicas.wanted).map(|replicas| (replicas.owner.clone(), replicas)).collect();
@@ -306,7 +304,7 @@ impl<'a> PodHistory<'a> {
     }
 
     /// The same as sentences, followed by the rollouts and resources that are incomplete at any time in `period`.
-    pub fn problems(&self, period: Gap) -> Vec<String> {
+    pub(crate) fn problems(&self, period: Gap) -> Vec<String> {
         let counts = |name: &str| !self.incomplete_before.contains(name) && self.before.get(name) != Some(&0);
         let incomplete: BTreeMap<_, _> = self
             .during(period)
@@ -318,7 +316,7 @@ impl<'a> PodHistory<'a> {
     }
 
     /// Whether a replica that was ready at some time of the run is still shutting down.
-    pub fn has_terminating_replica(&self) -> bool {
+    pub(crate) fn has_terminating_replica(&self) -> bool {
         let was_ready = |pod: &PodState| {
             self.frames.iter().flat_map(|frame| &frame.pods).any(|old| old.active && old.ready && old.uid == pod.uid)
         };
@@ -327,7 +325,7 @@ impl<'a> PodHistory<'a> {
     }
 
     /// The pods whose containers restart in `period`, in their last state.
-    pub fn restarted(&self, period: Gap) -> Vec<&'a PodState> {
+    pub(crate) fn restarted(&self, period: Gap) -> Vec<&'a PodState> {
         let frames = self.during(period);
         let earlier = |pod: &PodState| frames[0].pods.iter().find(|earlier| earlier.uid == pod.uid).map_or(0, |pod| pod.restarts);
         let counts = |pod: &PodState| pod.owner.as_deref().is_some_and(|owner| self.before.get(owner) != Some(&0));

@@ -8,13 +8,13 @@ use crate::history::application::{ApplicationHistory, Note};
 use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
 use crate::history::host::HostHistory;
-use crate::history::ops::{Answer, Change, Kind, Member, Op, Outcome, Session};
+use crate::history::ops::{Answer, Change, Member, Op, OpKind, Outcome, Session};
 use crate::history::pods::{Frame, PodState};
 use crate::history::record::{Baseline, ClaimCheck, FinalState, Hashed, LogSource, Marks, Record, Sample, StepRecord, WatchLog};
 use crate::history::writes::{Add, Read, Writes};
 use ktcw_clients::etcd;
 use ktcw_clients::etcd::{Id, Status};
-use ktcw_fault::etcd::Endpoint;
+use ktcw_fault::etcd::MemberUrls;
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::At;
@@ -34,17 +34,17 @@ fn ms(n: u64) -> At {
 /// follows from 5.3 s on. The run ends at 7 s.
 pub fn leader_kill() -> Record {
     let drill = find("leader-kill").expect("in the catalogue");
-    let members: Vec<Endpoint> = (0..3).map(endpoint).collect();
+    let members: Vec<MemberUrls> = (0..3).map(endpoint).collect();
     let nodes: Vec<NodeName> = members.iter().map(|m| m.node.clone()).collect();
     let timing = Timing::native();
     let script = script(drill.fault.as_ref().expect("a fault"), &nodes[..1], &nodes, &timing, "");
     let (ops, log) = load();
     let log_revision = log.last().map_or(0, |change| change.revision);
     let claim = Claim::Down { node: nodes[0].clone(), process: Process::Etcd };
-    let look = |at, still| ClaimCheck {
+    let look = |at, before_repair| ClaimCheck {
         at: ms(at),
         claim: claim.clone(),
-        still,
+        before_repair,
         proof: Proof { held: true, evidence: "no process".to_owned() },
     };
     let list: Vec<etcd::Member> = members
@@ -79,11 +79,11 @@ pub fn leader_kill() -> Record {
             chosen: Chosen { nodes: nodes[..1].to_vec(), pods: Vec::new(), why: "the leader".to_owned() },
             script,
             proofs: vec![look(2015, false), look(4990, true)],
-            inject: ms(2000),
-            injected: ms(2010),
-            proven: ms(2020),
-            repair: ms(5000),
-            repaired: ms(5010),
+            inject: Some(ms(2000)),
+            injected: Some(ms(2010)),
+            proven: Some(ms(2020)),
+            repair: Some(ms(5000)),
+            repaired: Some(ms(5010)),
             ..StepRecord::default()
         }],
         environment: Environment {
@@ -107,14 +107,14 @@ pub fn leader_kill() -> Record {
             sampling: Duration::from_millis(100),
         },
         marks: Marks {
-            baseline: ms(100),
-            inject: ms(2000),
-            injected: ms(2010),
-            proven: ms(2020),
-            repair: ms(5000),
-            repaired: ms(5010),
-            settled: ms(5400),
-            end: ms(7000),
+            baseline: Some(ms(100)),
+            inject: Some(ms(2000)),
+            injected: Some(ms(2010)),
+            proven: Some(ms(2020)),
+            repair: Some(ms(5000)),
+            repaired: Some(ms(5010)),
+            settled: Some(ms(5400)),
+            end: Some(ms(7000)),
         },
         notes: vec![Note { at: ms(2000), text: "kill etcd on controller-0".to_owned() }],
         application: None,
@@ -139,7 +139,7 @@ pub fn leader_kill() -> Record {
             incarnations: vec![Some("d".to_owned()), Some("b".to_owned()), Some("c".to_owned())],
             processes: Ok(servers()),
         },
-        unmet: None,
+        missed_recovery: None,
         aborted: None,
         ops,
         members,
@@ -156,9 +156,9 @@ fn servers() -> Vec<ObservedProcess> {
     (0..3).map(server).collect()
 }
 
-fn endpoint(i: u8) -> Endpoint {
+fn endpoint(i: u8) -> MemberUrls {
     let url = |port| format!("https://10.0.0.1{i}:{port}");
-    Endpoint { node: NodeName::controller(i), client_url: url(2379), peer_url: url(2380) }
+    MemberUrls { node: NodeName::controller(i), client_url: url(2379), peer_url: url(2380) }
 }
 
 /// Each client writes every 50 ms. No member responds between 2.0 and 3.2 s, and member 0 only from 5.3 s on.
@@ -183,7 +183,7 @@ fn load() -> (Vec<Op>, Vec<Change>) {
             });
             ops.push(Op {
                 session,
-                kind: Kind::Write,
+                kind: OpKind::Write,
                 key: key.to_owned(),
                 value: Some(value),
                 member,
@@ -268,8 +268,8 @@ pub fn power_cut() -> Record {
     let (title, fault) = (script.inject[0].to_string(), drill.fault.clone());
     Record {
         nodes: vec![NodeName::controller(0), NodeName::worker(0), NodeName::worker(1)],
-        steps: vec![StepRecord { title, fault, script, inject: at(5), repaired: at(8), ..StepRecord::default() }],
-        marks: Marks { inject: at(5), repair: at(8), end: at(20), ..Marks::default() },
+        steps: vec![StepRecord { title, fault, script, inject: Some(at(5)), repaired: Some(at(8)), ..StepRecord::default() }],
+        marks: Marks { inject: Some(at(5)), repair: Some(at(8)), end: Some(at(20)), ..Marks::default() },
         application: Some(application),
         ..Record::new(&drill, leader_kill().environment)
     }

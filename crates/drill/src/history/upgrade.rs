@@ -5,7 +5,7 @@ use crate::file::drill::{Drill, Expect, Load};
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,17 +13,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpgradeRecord {
     /// The finished steps.
-    pub steps: Vec<TimedStep>,
+    pub(crate) steps: Vec<TimedStep>,
     /// When a watch through the virtual address received events.
-    pub watch_events: Vec<At>,
+    pub(crate) watch_events: Vec<At>,
     /// How long the snapshot had suspended all VMs before the measurements began, in milliseconds. `None`: this run took no snapshot.
-    #[serde(default)]
     pub suspended_ms: Option<u64>,
 }
 
 /// The upgrade of etcd or Kubernetes on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TimedStep {
+pub(crate) struct TimedStep {
     pub what: String,
     pub time: Gap,
     /// The version that the running server reported afterwards.
@@ -43,7 +42,7 @@ pub fn drill(name: &str, title: String) -> Drill {
         // Much slower than in a drill, because this load competes with starting servers for minutes. The writers take turns, so
         // a cluster of three still gets ten writes a second.
         load: Load { interval_ms: 400, api: true, ..Load::default() },
-        hold: Some(Bound::seconds(1.0)),
+        hold: Some(DurationExpr::seconds(1.0)),
         expect: Expect::default(),
         min_members: 1,
         min_control_planes: 1,

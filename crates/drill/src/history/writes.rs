@@ -8,37 +8,42 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// One `add` request to the client. Its value follows from its position among the run's adds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Add {
-    #[serde(default)]
+    /// When the request went to the client.
     pub sent: At,
     /// `None`: the client never answered.
     pub answered: Option<At>,
+    /// It is `unknown` unless the client has given a clear answer.
     pub outcome: Outcome,
 }
 
 /// Replica → its values, in any order. A plain list of values has the name "".
 pub type ReplicaValues = BTreeMap<String, Vec<u64>>;
 
+/// A successful `read` of all values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Read {
+    /// When the answer arrived. An `add` that was answered later may or may not be in it.
     pub answered: At,
     /// It began after the replicas had had their time to catch up, so it must be complete.
     pub is_settled: bool,
+    /// The values of each replica, in any order. A plain list of values has the name "".
     pub replicas: ReplicaValues,
 }
 
 /// A read while the clients write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InterimRead {
-    pub sent: At,
-    pub answered: At,
+    pub(crate) sent: At,
+    pub(crate) answered: At,
     /// The first and the last of each series of consecutive values. A run has hundreds of these reads, and each has all values so far.
-    pub replicas: BTreeMap<String, Vec<(u64, u64)>>,
+    pub(crate) replicas: BTreeMap<String, Vec<(u64, u64)>>,
 }
 
 impl InterimRead {
-    pub fn new(sent: At, answered: At, replicas: ReplicaValues) -> InterimRead {
+    pub(crate) fn new(sent: At, answered: At, replicas: ReplicaValues) -> InterimRead {
         let compress = |(replica, mut values): (String, Vec<u64>)| {
             values.sort_unstable();
             (replica, values.chunk_by(|a, b| b - a == 1).map(|series| (series[0], series[series.len() - 1])).collect())
@@ -60,7 +65,7 @@ fn contains(ranges: &[(u64, u64)], value: u64) -> bool {
 
 /// How we know that the application has stored a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub(crate) enum Known {
     BeforeTheRun,
     Acknowledged(At),
     /// Its write had no clear answer, but a read has returned it.
@@ -78,7 +83,7 @@ impl Known {
 
 /// A read that lacks a value, although the value was known before the read began. Jepsen's checker `set-full` calls it stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StaleRead<'a> {
+pub(crate) struct StaleRead<'a> {
     pub read: &'a InterimRead,
     pub replica: &'a str,
     /// One of the values that it lacks.
@@ -86,6 +91,7 @@ pub struct StaleRead<'a> {
     pub known: Known,
 }
 
+/// Everything that the copies of the client have written and read in one run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Writes {
     /// Value → its number of copies before the run. These values must stay too.
@@ -117,16 +123,16 @@ pub struct Findings {
     /// Acknowledged, and in some reads but not in others.
     pub intermittent: Vec<u64>,
     /// More than once on some replica.
-    pub duplicated: Vec<u64>,
+    pub(crate) duplicated: Vec<u64>,
     /// Stored, although they were never added, or their `add` failed.
-    pub unexpected: Vec<u64>,
+    pub(crate) unexpected: Vec<u64>,
     /// Replica → the values that it lacks, although another replica has them in the same read.
     pub behind: BTreeMap<String, Vec<u64>>,
 }
 
 impl Writes {
     /// Starts with the answer to a first `read`.
-    pub fn after(read: &ReplicaValues) -> Writes {
+    pub(crate) fn after(read: &ReplicaValues) -> Writes {
         let mut existing = BTreeMap::new();
         for values in read.values() {
             let mut sorted = values.clone();
@@ -155,7 +161,7 @@ impl Writes {
     }
 
     /// The value of the first `add`.
-    pub fn first_value(&self) -> u64 {
+    pub(crate) fn first_value(&self) -> u64 {
         self.existing.keys().next_back().map_or(1, |last| last.saturating_add(1))
     }
 
@@ -165,21 +171,21 @@ impl Writes {
     }
 
     /// Whether the value was acknowledged in this run, or existed before it.
-    pub fn is_acknowledged(&self, value: u64) -> bool {
+    pub(crate) fn is_acknowledged(&self, value: u64) -> bool {
         self.add_of(value).map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
     }
 
     /// All such values, in ascending order.
-    pub fn acknowledged(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn acknowledged(&self) -> impl Iterator<Item = u64> {
         self.existing.keys().copied().chain(self.added(Outcome::Ok))
     }
 
-    pub fn add_of(&self, value: u64) -> Option<&Add> {
+    pub(crate) fn add_of(&self, value: u64) -> Option<&Add> {
         self.adds.get(usize::try_from(value.checked_sub(self.first_value())?).ok()?)
     }
 
     /// Each replica's answer counts as a read of its own.
-    pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
+    pub(crate) fn stale_reads(&self) -> Vec<StaleRead<'_>> {
         let answered = |value| self.add_of(value).and_then(|add| add.answered);
         let acknowledged =
             self.acknowledged().map(|value| (value, answered(value).map_or(Known::BeforeTheRun, Known::Acknowledged)));
@@ -198,12 +204,13 @@ impl Writes {
         stale
     }
 
+    /// How many writes of this run have this outcome. Values from before the run do not count.
     pub fn count(&self, outcome: Outcome) -> usize {
         self.adds.iter().filter(|add| add.outcome == outcome).count()
     }
 
     /// Whether a read lacks anything that it should have in the end.
-    pub fn is_incomplete(&self, read: &Read) -> bool {
+    pub(crate) fn is_incomplete(&self, read: &Read) -> bool {
         let Findings { lost, behind, .. } = self.check_read(read);
         !lost.is_empty() || !behind.is_empty()
     }
@@ -232,7 +239,7 @@ impl Writes {
     }
 
     /// How many writes without a clear answer are in the last read.
-    pub fn unknown_but_stored(&self) -> usize {
+    pub(crate) fn unknown_but_stored(&self) -> usize {
         let stored: BTreeSet<&u64> = self.reads.last().into_iter().flat_map(|read| read.replicas.values().flatten()).collect();
         self.added(Outcome::Unknown).filter(|value| stored.contains(value)).count()
     }

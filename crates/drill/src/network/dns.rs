@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 const DEFAULT_UDP_BYTES: u16 = 512;
 
 /// A query, and what the cluster knows about it.
-pub struct Lookup<'a> {
+pub(crate) struct Lookup<'a> {
     query: Packet<'a>,
     answers: Vec<ResourceRecord<'a>>,
     code: RCODE,
@@ -23,7 +23,7 @@ pub struct Lookup<'a> {
 impl<'a> Lookup<'a> {
     /// `host_domains`: the search path of the host. `turn` chooses the first endpoint of a headless Service.
     /// `None`: the message is no query.
-    pub fn new(message: &'a [u8], names: &Names, host_domains: &[String], turn: usize) -> Option<Lookup<'a>> {
+    pub(crate) fn new(message: &'a [u8], names: &Names, host_domains: &[String], turn: usize) -> Option<Lookup<'a>> {
         let query = Packet::parse(message).ok()?;
         let (mut name, wanted) = query.questions.first().map(|question| (question.qname.to_string(), question.qtype))?;
         let mut lookup = Lookup { query, answers: Vec::new(), code: RCODE::NameError, external: None, headless: None };
@@ -106,14 +106,14 @@ impl<'a> Lookup<'a> {
     }
 
     /// What to ask the host's resolver, if anything.
-    pub fn external_query(&self) -> Option<Vec<u8>> {
+    pub(crate) fn external_query(&self) -> Option<Vec<u8>> {
         let mut query = self.query.clone();
         query.questions = vec![Question { qname: dns_name(self.external.as_ref()?), ..self.query.questions[0].clone() }];
         query.build_bytes_vec().ok()
     }
 
     /// `external`: the answer to `external_query`, if there was one.
-    pub fn reply(self, external: Option<&'a [u8]>, is_udp: bool) -> Option<Vec<u8>> {
+    pub(crate) fn reply(self, external: Option<&'a [u8]>, is_udp: bool) -> Option<Vec<u8>> {
         if let (Some(external), []) = (external, &self.answers[..]) {
             return Some(external.to_vec());
         }

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Gateway {
+pub(crate) struct Gateway {
     guest: Arc<dyn Guest>,
     /// Those with a kube-proxy. Not empty.
     controllers: Vec<NodeName>,
@@ -42,7 +42,7 @@ struct State {
 }
 
 impl Gateway {
-    pub fn new(guest: Arc<dyn Guest>, plan: &Plan) -> Gateway {
+    pub(crate) fn new(guest: Arc<dyn Guest>, plan: &Plan) -> Gateway {
         let controllers: Vec<NodeName> = plan.control_planes().map(|node| node.name.clone()).collect();
         let current = controllers[0].clone();
         let state = State { proven: Some(current.clone()), current, avoided: BTreeSet::new(), moved: CancellationToken::new() };
@@ -60,7 +60,7 @@ impl Gateway {
     }
 
     /// Is cancelled when the connections that are open now must be closed, so that clients open new ones.
-    pub fn moved(&self) -> CancellationToken {
+    pub(crate) fn moved(&self) -> CancellationToken {
         lock(&self.state).moved.clone()
     }
 
@@ -77,7 +77,7 @@ impl Gateway {
     }
 
     /// Replaces the nodes to avoid. Returns whether another node has taken over.
-    pub fn avoid(&self, avoided: &BTreeSet<NodeName>) -> bool {
+    pub(crate) fn avoid(&self, avoided: &BTreeSet<NodeName>) -> bool {
         lock(&self.state).avoided.clone_from(avoided);
         let (current, best) = (self.node(), self.candidates()[0]);
         let must_move = avoided.contains(&current) && (!avoided.contains(best) || self.workers.contains(&current));
@@ -88,7 +88,7 @@ impl Gateway {
     }
 
     /// Moves to the best node that works, which may be the same again.
-    pub async fn fail_over(&self) {
+    pub(crate) async fn fail_over(&self) {
         let mut answers = FuturesOrdered::new();
         for node in self.candidates() {
             answers.push_back(async move { self.works(node).await.then_some(node) });
@@ -102,7 +102,7 @@ impl Gateway {
     }
 
     /// Whether the current node works, and is not a worker that a controller should relieve.
-    pub async fn is_settled(&self) -> bool {
+    pub(crate) async fn is_settled(&self) -> bool {
         let node = self.node();
         let is_proven = lock(&self.state).proven.as_ref() == Some(&node);
         let works = async { if is_proven { self.heartbeat(&node).await.is_some() } else { self.works(&node).await } };
@@ -136,7 +136,7 @@ impl Gateway {
         }
     }
 
-    pub async fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<Tunnel, Failure> {
+    pub(crate) async fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<Tunnel, Failure> {
         self.guest.tunnel(&self.node(), to, timeout).await.map_err(|error| match error {
             GuestError::TunnelFailed { reason, .. } => Failure::application(reason),
             other => Failure::ours(other),

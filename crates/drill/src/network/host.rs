@@ -10,14 +10,14 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
 /// For one name server, in real time. Resolvers wait five seconds for us.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
-pub const MAX_DATAGRAM: usize = 1 << 16;
+pub(crate) const MAX_DATAGRAM: usize = 1 << 16;
 
-pub async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+pub(crate) async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     in_caller_network(if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })??.connect(to).await
 }
 
 /// A socket in the calling thread's namespace, which talks only to `to`.
-pub fn udp_socket(to: SocketAddr) -> io::Result<std::net::UdpSocket> {
+pub(crate) fn udp_socket(to: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = std::net::UdpSocket::bind((any, 0))?;
     socket.connect(to)?;
@@ -25,18 +25,18 @@ pub fn udp_socket(to: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket)
 }
 
-pub fn connect_udp(to: SocketAddr) -> io::Result<UdpSocket> {
+pub(crate) fn connect_udp(to: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(in_caller_network(|| udp_socket(to))??)
 }
 
 /// Prefers IPv4, which is all that pods have.
-pub async fn resolve(name: String, port: u16) -> io::Result<SocketAddr> {
+pub(crate) async fn resolve(name: String, port: u16) -> io::Result<SocketAddr> {
     let found = tokio::task::spawn_blocking(move || in_caller_network(|| (name, port).to_socket_addrs())?).await??;
     found.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
 }
 
 /// The reply of the first name server that answers.
-pub async fn ask_name_servers(servers: &[SocketAddr], query: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+pub(crate) async fn ask_name_servers(servers: &[SocketAddr], query: &[u8], is_udp: bool) -> Option<Vec<u8>> {
     for server in servers {
         if let Ok(Ok(reply)) = host_time::timeout(DNS_TIMEOUT, ask_name_server(*server, query, is_udp)).await {
             return Some(reply);
@@ -57,12 +57,12 @@ async fn ask_name_server(server: SocketAddr, query: &[u8], is_udp: bool) -> io::
 }
 
 /// Over TCP, each DNS message follows its length.
-pub async fn read_dns_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+pub(crate) async fn read_dns_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await.map(|_| message)
 }
 
-pub async fn write_dns_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
+pub(crate) async fn write_dns_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }

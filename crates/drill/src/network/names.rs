@@ -11,31 +11,31 @@ use ktcw_clients::kube::objects::has_ended;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-pub const DOMAIN: &str = "cluster.local";
+pub(crate) const DOMAIN: &str = "cluster.local";
 /// Ends a loop of `ExternalName` Services.
-pub const MAX_ALIASES: usize = 8;
+pub(crate) const MAX_ALIASES: usize = 8;
 
 /// A namespace and a name.
-pub type Key = (String, String);
+pub(crate) type Key = (String, String);
 
-pub fn key(object: &ObjectMeta) -> Key {
+pub(crate) fn key(object: &ObjectMeta) -> Key {
     (object.namespace.clone().unwrap_or_default(), object.name.clone().unwrap_or_default())
 }
 
 /// The objects of all namespaces.
 #[derive(Default)]
-pub struct Names {
+pub(crate) struct Names {
     /// The namespace of names that have none.
-    pub home: String,
-    pub services: BTreeMap<Key, Service>,
-    pub slices: BTreeMap<Key, EndpointSlice>,
-    pub pods: BTreeMap<Key, Pod>,
+    pub(crate) home: String,
+    pub(crate) services: BTreeMap<Key, Service>,
+    pub(crate) slices: BTreeMap<Key, EndpointSlice>,
+    pub(crate) pods: BTreeMap<Key, Pod>,
     /// Every object so far. One that is missing now is an outage, not a mistake in the drill file.
-    pub seen: BTreeSet<Key>,
+    pub(crate) seen: BTreeSet<Key>,
 }
 
 /// What a name means.
-pub enum Meaning<'a> {
+pub(crate) enum Meaning<'a> {
     Service(&'a Service),
     Address(Ipv4Addr),
     /// A Service or a pod that was deleted, or has no address yet.
@@ -44,14 +44,14 @@ pub enum Meaning<'a> {
 
 /// Where a probe connects.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Destination {
+pub(crate) enum Destination {
     Address(SocketAddrV4),
     /// An `ExternalName` Service leads to this name outside the cluster.
     External(String),
 }
 
 /// One address behind a Service.
-pub struct Endpoint<'a> {
+pub(crate) struct Endpoint<'a> {
     pub ip: Ipv4Addr,
     /// The first label of its DNS name.
     pub hostname: String,
@@ -65,14 +65,14 @@ pub struct Endpoint<'a> {
 
 impl Endpoint<'_> {
     /// Its own address for a port of its Service.
-    pub fn address(&self, port: &ServicePort) -> Option<SocketAddrV4> {
+    pub(crate) fn address(&self, port: &ServicePort) -> Option<SocketAddrV4> {
         let name = port.name.as_deref().unwrap_or_default();
         let own = self.ports.iter().find(|own| own.name.as_deref().unwrap_or_default() == name)?;
         Some(SocketAddrV4::new(self.ip, own.port?.try_into().ok()?))
     }
 }
 
-pub fn tcp_ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
+pub(crate) fn tcp_ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
     let all = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     all.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"))
 }
@@ -86,12 +86,12 @@ fn setting(service: &Service, field: fn(&ServiceSpec) -> &Option<String>) -> Opt
 }
 
 /// `None`: the Service is headless, or an alias.
-pub fn cluster_ip(service: &Service) -> Option<Ipv4Addr> {
+pub(crate) fn cluster_ip(service: &Service) -> Option<Ipv4Addr> {
     setting(service, |spec| &spec.cluster_ip)?.parse().ok()
 }
 
 /// The full name for which an `ExternalName` Service stands.
-pub fn alias(service: &Service) -> Option<&str> {
+pub(crate) fn alias(service: &Service) -> Option<&str> {
     let name = setting(service, |spec| &spec.external_name)?.trim_end_matches('.');
     (setting(service, |spec| &spec.type_) == Some("ExternalName")).then_some(name)
 }
@@ -106,18 +106,18 @@ fn is_sticky(service: &Service) -> bool {
 }
 
 /// The address of a pod that has ended may already belong to another.
-pub fn pod_ip(pod: &Pod) -> Option<Ipv4Addr> {
+pub(crate) fn pod_ip(pod: &Pod) -> Option<Ipv4Addr> {
     pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok().filter(|_| !has_ended(pod))
 }
 
 impl Names {
     /// The domains that a pod appends to a short name.
-    pub fn search_path(&self) -> [String; 3] {
+    pub(crate) fn search_path(&self) -> [String; 3] {
         [format!("{}.svc.{DOMAIN}", self.home), format!("svc.{DOMAIN}"), DOMAIN.to_owned()]
     }
 
     /// `name`: a full name in lower case, without the last dot. A Service comes before a pod of the same name.
-    pub fn find(&self, name: &str) -> Option<Meaning<'_>> {
+    pub(crate) fn find(&self, name: &str) -> Option<Meaning<'_>> {
         let labels: Vec<&str> = name.strip_suffix(DOMAIN)?.strip_suffix('.')?.split('.').collect();
         let service = |namespace: &str, name: &str| self.services.get(&(namespace.to_owned(), name.to_owned()));
         match labels[..] {
@@ -144,7 +144,7 @@ impl Names {
     }
 
     /// Like `find`, for any name that a pod can use.
-    pub fn search(&self, name: &str) -> Option<Meaning<'_>> {
+    pub(crate) fn search(&self, name: &str) -> Option<Meaning<'_>> {
         let name = name.trim_end_matches('.').to_lowercase();
         let candidates = self.search_path().map(|domain| format!("{name}.{domain}"));
         candidates
@@ -182,7 +182,7 @@ impl Names {
     }
 
     /// Each consecutive `turn` begins with the next one that serves.
-    pub fn ready_endpoints(&self, service: &Service, turn: usize) -> Vec<Endpoint<'_>> {
+    pub(crate) fn ready_endpoints(&self, service: &Service, turn: usize) -> Vec<Endpoint<'_>> {
         let mut ready = self.endpoints(service);
         ready.retain(|endpoint| endpoint.is_ready);
         ready.sort_by_key(|endpoint| !endpoint.is_serving);
@@ -192,14 +192,14 @@ impl Names {
     }
 
     /// Whether all connections of one client may reach the same endpoint, so that it never notices a broken one.
-    pub fn hides_endpoints(&self, service: &Service) -> bool {
+    pub(crate) fn hides_endpoints(&self, service: &Service) -> bool {
         cluster_ip(service).is_none()
             || is_sticky(service)
             || is_node_local(service)
             || self.endpoints(service).iter().any(|endpoint| endpoint.has_hints)
     }
 
-    pub fn service_at(&self, ip: Ipv4Addr) -> Option<&Service> {
+    pub(crate) fn service_at(&self, ip: Ipv4Addr) -> Option<&Service> {
         self.services.values().find(|service| cluster_ip(service) == Some(ip))
     }
 
@@ -208,7 +208,7 @@ impl Names {
     ///
     /// # Errors
     /// The application's failure, if we must choose and no endpoint is ready.
-    pub fn route(&self, service: &Service, port: u16, turn: Option<usize>) -> Result<SocketAddrV4, Failure> {
+    pub(crate) fn route(&self, service: &Service, port: u16, turn: Option<usize>) -> Result<SocketAddrV4, Failure> {
         let (ip, declared) = (cluster_ip(service), tcp_port(service, port));
         let must_choose = declared.is_some() && (is_node_local(service) || turn.is_some() && self.hides_endpoints(service));
         if let Some(ip) = ip.filter(|_| !must_choose) {
@@ -228,7 +228,7 @@ impl Names {
     ///
     /// # Errors
     /// The application's failure if nothing is behind the name now. The user's if it means nothing; that lists what exists.
-    pub fn resolve(&self, host: &str, port: u16, turn: usize) -> Result<Destination, Failure> {
+    pub(crate) fn resolve(&self, host: &str, port: u16, turn: usize) -> Result<Destination, Failure> {
         let by_address = |ip| self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service);
         let mut meaning = host.parse().map_or_else(|_| self.search(host), |ip| Some(by_address(ip)));
         for _ in 0..MAX_ALIASES {
@@ -260,13 +260,13 @@ impl Names {
     }
 
     /// The endpoints behind a Service's address, ready or not. Any other address stands for itself.
-    pub fn servers(&self, address: SocketAddrV4) -> Vec<SocketAddrV4> {
+    pub(crate) fn servers(&self, address: SocketAddrV4) -> Vec<SocketAddrV4> {
         let Some(service) = self.service_at(*address.ip()) else { return vec![address] };
         self.endpoints(service).iter().filter_map(|endpoint| endpoint.address(tcp_port(service, address.port())?)).collect()
     }
 
     /// The Services that have this endpoint, ready or not, each with the endpoint's hostname.
-    pub fn services_of(&self, ip: Ipv4Addr) -> impl Iterator<Item = (&Key, String)> {
+    pub(crate) fn services_of(&self, ip: Ipv4Addr) -> impl Iterator<Item = (&Key, String)> {
         let hostname = move |service| Some(self.endpoints(service).into_iter().find(|endpoint| endpoint.ip == ip)?.hostname);
         self.services.iter().filter_map(move |(key, service)| Some((key, hostname(service)?)))
     }

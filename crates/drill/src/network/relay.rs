@@ -40,14 +40,14 @@ enum Mark {
 }
 
 /// The variables of `sandbox.sh`.
-pub fn rule_variables() -> impl Iterator<Item = (&'static str, String)> {
+pub(crate) fn rule_variables() -> impl Iterator<Item = (&'static str, String)> {
     let marks = [("ACCEPTED", Mark::Accepted), ("REFUSED", Mark::Refused), ("HELD", Mark::Held)];
     let addresses = ["ADDRESS_V4", "ADDRESS_V6"].into_iter().zip(OWN_ADDRESSES.map(|ip| ip.to_string()));
     addresses.chain(marks.map(|(name, mark)| (name, (mark as u16).to_string())))
 }
 
 /// The sockets inside a sandbox for one version of IP.
-pub struct Sockets {
+pub(crate) struct Sockets {
     /// Receives the held packets.
     pub capture: OwnedFd,
     /// Sends whole IP packets.
@@ -56,7 +56,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    pub fn open(family: Domain) -> io::Result<Sockets> {
+    pub(crate) fn open(family: Domain) -> io::Result<Sockets> {
         let listener = Socket::new(family, Type::STREAM.nonblocking(), None)?;
         let (any, ethernet_type): (IpAddr, _) = if family == Domain::IPV4 {
             (Ipv4Addr::UNSPECIFIED.into(), libc::ETH_P_IP)
@@ -107,7 +107,7 @@ impl Flow {
 }
 
 /// Methods that return `None` have lost a packet or a connection, as any network may.
-pub struct Relay {
+pub(crate) struct Relay {
     router: Arc<Router>,
     /// A process in the sandbox.
     process: u32,
@@ -122,7 +122,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub fn new(sockets: Sockets, process: u32, router: Arc<Router>) -> io::Result<Arc<Relay>> {
+    pub(crate) fn new(sockets: Sockets, process: u32, router: Arc<Router>) -> io::Result<Arc<Relay>> {
         Ok(Arc::new(Relay {
             router,
             process,
@@ -136,7 +136,7 @@ impl Relay {
     }
 
     /// Never returns.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut packet) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
         loop {
             tokio::select! {

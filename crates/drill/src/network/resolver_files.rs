@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// What the host's `resolv.conf` says.
 #[derive(Debug, Clone, Default)]
-pub struct HostResolver {
+pub(crate) struct HostResolver {
     pub servers: Vec<SocketAddr>,
     /// In lower case, without the last dot.
     pub domains: Vec<String>,
@@ -17,7 +17,7 @@ fn words(line: &str) -> Vec<&str> {
 
 impl HostResolver {
     /// As resolv.conf(5) describes: the last search list counts, and the default server is this computer.
-    pub fn parse(text: &str) -> HostResolver {
+    pub(crate) fn parse(text: &str) -> HostResolver {
         let mut resolver = HostResolver::default();
         for line in text.lines() {
             match &words(line)[..] {
@@ -39,12 +39,12 @@ impl HostResolver {
 }
 
 /// Like the file that a kubelet gives a pod.
-pub fn resolv_conf(server: Ipv4Addr, names: &Names, host: &HostResolver) -> String {
+pub(crate) fn resolv_conf(server: Ipv4Addr, names: &Names, host: &HostResolver) -> String {
     format!("nameserver {server}\nsearch {}\noptions ndots:5\n", [&names.search_path(), &host.domains[..]].concat().join(" "))
 }
 
 /// Multicast DNS would claim every name in `.local`, and systemd's resolver would bypass `resolv.conf`.
-pub fn nsswitch_conf(original: &str) -> String {
+pub(crate) fn nsswitch_conf(original: &str) -> String {
     let change = |line: &str| match line.trim_start().strip_prefix("hosts:") {
         Some(sources) => {
             let harmless = words(sources).into_iter().filter(|source| *source == "myhostname" || source.ends_with("_minimal"));
@@ -56,7 +56,7 @@ pub fn nsswitch_conf(original: &str) -> String {
 }
 
 /// Developers often point a Service's name at their own computer. A drill would then test the server there, and pass.
-pub fn hosts(original: &str, names: &Names) -> String {
+pub(crate) fn hosts(original: &str, names: &Names) -> String {
     let kept = |line| words(line).into_iter().filter(|word| names.search(word).is_none()).collect::<Vec<_>>();
     original.lines().map(kept).filter(|words| words.len() > 1).map(|words| words.join(" ") + "\n").collect()
 }

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// After this long, a connection without an answer is refused. Most programs give up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Copies in both directions until the connection ends.
     fn splice(mut self: Box<Self>, mut socket: TcpStream) -> BoxFuture<'static, ()> {
         Box::pin(async move { drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) })
@@ -39,7 +39,7 @@ impl Stream for Tunnel {
     }
 }
 
-pub struct Router {
+pub(crate) struct Router {
     pub names: watch::Receiver<Names>,
     pub plan: NetworkPlan,
     pub(super) host_resolver: HostResolver,
@@ -62,7 +62,7 @@ struct Steering {
 }
 
 impl Router {
-    pub fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
+    pub(crate) fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
         let host_resolver = HostResolver::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
         Router {
             names,
@@ -76,19 +76,19 @@ impl Router {
     }
 
     /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
-    pub fn steer(&self, turn: Option<usize>) {
+    pub(crate) fn steer(&self, turn: Option<usize>) {
         let mut steering = lock(&self.steering);
         steering.turn = turn;
         steering.refused.clear();
     }
 
     /// Whether a server outside the cluster has accepted a connection, and none inside was asked.
-    pub fn has_missed_cluster(&self) -> bool {
+    pub(crate) fn has_missed_cluster(&self) -> bool {
         self.has_left_cluster.load(Relaxed) && !self.has_tried_cluster.load(Relaxed)
     }
 
     /// How many turns reach every hidden endpoint of the Services that have been used.
-    pub fn hidden_endpoints(&self) -> usize {
+    pub(crate) fn hidden_endpoints(&self) -> usize {
         let services = lock(&self.steering).services.clone();
         let names = self.names.borrow();
         services
@@ -117,7 +117,7 @@ impl Router {
         matches!(ip, IpAddr::V4(ip) if self.plan.subnet.contains(&ip))
     }
 
-    pub fn is_in_cluster(&self, ip: IpAddr) -> bool {
+    pub(crate) fn is_in_cluster(&self, ip: IpAddr) -> bool {
         self.is_internal(ip) || self.is_node(ip)
     }
 
@@ -134,7 +134,7 @@ impl Router {
     ///
     /// # Errors
     /// Ours if the gateway does not answer, and otherwise the application's.
-    pub async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
+    pub(crate) async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
         self.has_tried_cluster.fetch_or(self.is_in_cluster(to.ip()), Relaxed);
         let direct = match to {
             _ if self.is_name_server(to) => {

@@ -20,20 +20,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 /// Connections to this port get no answer.
 const SILENT_PORT: u16 = 9;
 
-pub fn plan() -> Plan {
+pub(crate) fn plan() -> Plan {
     let mut plan = samples::plan("lab", 1, 2, Accel::Tcg);
     plan.network.pod_cidr = "10.0.0.0/16".parse().expect("a network");
     plan.network.service_cidr = "10.96.0.0/16".parse().expect("a network");
     plan
 }
 
-pub fn router(nodes: &Arc<Nodes>, names: Names) -> Router {
+pub(crate) fn router(nodes: &Arc<Nodes>, names: Names) -> Router {
     let plan = plan();
     Router::new(Arc::new(Gateway::new(nodes.clone(), &plan)), tokio::sync::watch::channel(names).1, plan.network)
 }
 
 /// The namespace `shop`, with three replicas behind each kind of Service. db-2 is not ready. No Service has a selector.
-pub fn names() -> Names {
+pub(crate) fn names() -> Names {
     let (mut names, replicas) = (Names { home: "shop".to_owned(), ..Names::default() }, ["db-0", "db-1", "db-2"]);
     replicas.iter().enumerate().for_each(|(nth, name)| names.add_pod(name, &format!("10.0.{nth}.1")));
     names.add_pod("maintenance-0", "10.0.3.1");
@@ -52,7 +52,7 @@ fn key(name: &str) -> Key {
 
 impl Names {
     /// Its name begins with that of its StatefulSet.
-    pub fn add_pod(&mut self, name: &str, ip: &str) {
+    pub(crate) fn add_pod(&mut self, name: &str, ip: &str) {
         let owners = json!([{ "kind": "StatefulSet", "name": name.split('-').next() }]);
         let metadata = json!({ "name": name, "namespace": "shop", "ownerReferences": owners });
         let spec = json!({ "containers": [{ "name": "db", "ports": [{ "name": "sql", "containerPort": 5432 }] }] });
@@ -64,7 +64,7 @@ impl Names {
     }
 
     /// It leads from port 80 to 8080.
-    pub fn add_service(&mut self, name: &str, mut spec: Value, pods: &[&str]) {
+    pub(crate) fn add_service(&mut self, name: &str, mut spec: Value, pods: &[&str]) {
         spec["ports"] = json!([{ "name": "http", "port": 80, "targetPort": 8080 }]);
         let metadata = json!({ "name": name, "namespace": "shop", "labels": { "kubernetes.io/service-name": name } });
         let endpoint = |pod: &&str| json!({ "addresses": [pod_ip(&self.pods[&key(pod)])], "hostname": pod, "conditions": { "ready": *pod != "db-2" } });
@@ -80,14 +80,14 @@ type Server = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
 /// Nodes that only open tunnels.
 #[derive(Default)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     pub silent: Mutex<BTreeSet<NodeName>>,
     servers: Mutex<BTreeMap<String, Server>>,
 }
 
 impl Nodes {
     /// Answers one request on each connection to `IP:PORT`.
-    pub fn serve(&self, address: &str, answer: impl Fn(&str) -> String + Send + Sync + 'static) {
+    pub(crate) fn serve(&self, address: &str, answer: impl Fn(&str) -> String + Send + Sync + 'static) {
         lock(&self.servers).insert(address.to_owned(), Arc::new(answer));
     }
 }

@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 type Table<K> = fn(&mut Names) -> &mut BTreeMap<Key, K>;
 
 /// Returns when the names are complete. They follow the cluster while `tasks` run. `home`: the namespace of short names.
-pub async fn start(api: &Api, home: &str, tasks: &mut JoinSet<()>) -> Result<watch::Receiver<Names>, ApiError> {
+pub(crate) async fn start(api: &Api, home: &str, tasks: &mut JoinSet<()>) -> Result<watch::Receiver<Names>, ApiError> {
     let (names, receiver) = watch::channel(Names { home: home.to_owned(), ..Names::default() });
     let watcher = Watcher { api: api.clone(), names };
     watcher.start(|names| &mut names.services, tasks).await?;

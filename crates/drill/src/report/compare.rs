@@ -7,6 +7,7 @@ use crate::check::result::Check;
 use serde_json::json;
 use std::fmt::Write as _;
 
+/// Plain text with a column for each report, headed A and B, followed by the checks whose verdicts differ.
 pub fn compare(a: &Report, b: &Report) -> String {
     let mut out = String::new();
     let title = |report: &Report| format!("{} {}", report.record.drill.name, report.record.started);
@@ -29,7 +30,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
     // Checks of A, then those that only B has.
     let find_check = |report: &Report, wanted: &Check| {
         // All probes have the same IDs.
-        let is_of_a_probe = ["baseline", "recovery", "gap"].contains(&wanted.id.as_str());
+        let is_of_a_probe = ["baseline", "recovery", "gap", "failures"].contains(&wanted.id.as_str());
         let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || !is_of_a_probe);
         report.judgement.checks.iter().find(is_same).cloned()
     };

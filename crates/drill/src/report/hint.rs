@@ -10,7 +10,7 @@ use ktcw_model::dilation::Dilation;
 use ktcw_model::event::Verdict;
 
 /// `saved`: path of the saved report. Returns `None` if the run passed.
-pub fn hint(report: &Report, saved: &str) -> Option<String> {
+pub(crate) fn hint(report: &Report, saved: &str) -> Option<String> {
     match report.judgement.result {
         DrillOutcome::Pass => None,
         DrillOutcome::Invalid => Some(invalid(report) + &larger_factor(report).unwrap_or_default()),
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_member_that_never_came_back_was_not_merely_slow() {
         let (result, hint) = hinted(|record| {
-            let repair = record.marks.repair;
+            let repair = record.marks.repair.expect("a repair");
             let own = record.samples.iter_mut().filter(|sample| sample.member == 0 && sample.sent >= repair);
             own.for_each(|sample| sample.status = None);
         });

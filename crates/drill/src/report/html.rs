@@ -11,7 +11,6 @@ use crate::history::attempts::Attempt;
 use crate::history::record::{Record, StepRecord};
 use crate::verdict::DrillOutcome;
 use askama::Template;
-use ktcw_fault::model::clock::At;
 use serde_json::json;
 
 #[derive(Template)]
@@ -51,6 +50,10 @@ struct CheckRow {
     expected: String,
 }
 
+/// The report as a complete page, with its drawings and scripts embedded.
+///
+/// # Errors
+/// [`ReportError::Page`] if the template cannot format a value, which is a bug in ktcw-vm.
 pub fn html(report: &Report) -> Result<String, ReportError> {
     let (record, judgement) = (&report.record, &report.judgement);
     let Record { environment, drill, .. } = record;
@@ -115,10 +118,10 @@ fn scene(record: &Record, application: &ApplicationHistory) -> String {
         json!({ "name": limits.name, "states": states })
     };
     let scene = json!({
-        "start": record.marks.baseline,
-        "end": record.marks.end,
+        "start": record.marks.measured().from,
+        "end": record.marks.measured().to,
         "nodes": record.nodes,
-        "steps": record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect::<Vec<_>>(),
+        "steps": record.steps.iter().filter(|step| step.has_begun()).map(step).collect::<Vec<_>>(),
         "probes": record.drill.series().into_iter().zip(&application.attempts).map(probe).collect::<Vec<_>>(),
         "frames": application.frames,
         "events": application.events,

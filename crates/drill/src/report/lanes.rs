@@ -12,12 +12,12 @@ use ktcw_fault::model::clock::{At, Gap};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-pub struct Row {
+pub(crate) struct Row {
     pub name: String,
     pub bars: Vec<Bar>,
 }
 
-pub struct Bar {
+pub(crate) struct Bar {
     pub time: Gap,
     /// A class in `templates/report.css`.
     pub class: &'static str,
@@ -44,14 +44,15 @@ fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
     Row { name: name.to_string(), bars: joined }
 }
 
-pub fn rows(report: &Report) -> Vec<Row> {
+pub(crate) fn rows(report: &Report) -> Vec<Row> {
     let Report { record, judgement, .. } = report;
     let step = |step: &StepRecord| {
+        let span = step.span()?;
         let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the power cut"));
-        let active = bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
-        row(&step.title, stall.into_iter().chain([active]))
+        let active = bar(span.from, span.to, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
+        Some(row(&step.title, stall.into_iter().chain([active])))
     };
-    let mut rows: Vec<Row> = record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect();
+    let mut rows: Vec<Row> = record.steps.iter().filter_map(step).collect();
     for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {
         let name = record.member_name(index);
         rows.push(row(&name, lanes.iter().map(|lane| member_bar(&name, lane))));
@@ -68,7 +69,7 @@ pub fn rows(report: &Report) -> Vec<Row> {
             let stale = application.writes.stale_reads().into_iter();
             rows.push(row("stale reads", stale.map(|stale| bar(stale.read.sent, stale.read.answered, "bad", "stale"))));
         }
-        rows.extend(pod_rows(&application.frames, record.marks.end));
+        rows.extend(pod_rows(&application.frames, record.marks.measured().to));
         rows.push(row(
             "Kubernetes events",
             application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text)),
@@ -95,7 +96,7 @@ fn member_bar(name: &str, lane: &Lane) -> Bar {
     Bar { label, ..bar(lane.from, lane.to, class, format!("{name} {does}{term}")) }
 }
 
-pub fn attempt_bars(attempts: &[Attempt]) -> Vec<Bar> {
+pub(crate) fn attempt_bars(attempts: &[Attempt]) -> Vec<Bar> {
     let one = |(index, attempt): (usize, &Attempt)| {
         let to = attempts.get(index + 1).map_or(attempt.ended, |next| next.sent);
         match &attempt.failure {

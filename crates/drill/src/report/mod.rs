@@ -7,16 +7,18 @@ mod html;
 mod lanes;
 mod series;
 mod svg;
+pub(crate) mod table;
 mod text;
 mod truncate;
 
 pub use compare::compare;
-pub use data::{FORMAT, Report, ReportError};
-pub use hint::hint;
+pub use data::{Report, ReportError};
+pub(crate) use hint::hint;
 pub use html::html;
-pub use series::{RunSummary, Runs, SERIES_FORMAT, Series, Spread};
-pub use text::{headline, quote_logs, text, timeline};
-pub use truncate::{MAX_REPORT_BYTES, Shortened, shortened};
+pub use series::{RunSummary, Runs, SERIES_FORMAT, Series};
+pub use text::{headline, quote_logs, text};
+pub use truncate::MAX_REPORT_BYTES;
+pub(crate) use truncate::{Shortened, shortened};
 
 /// JSON schema of a saved report.
 pub fn schema() -> schemars::Schema {

@@ -11,13 +11,16 @@ use std::fmt;
 use std::time::Duration;
 
 /// Format version of the JSON output. Changes with every incompatible change.
-pub const SERIES_FORMAT: &str = "ktcw-vm/drill-series/1";
+pub const SERIES_FORMAT: &str = "ktcw-vm/drill-series/2";
 
 /// The JSON output of `drill run all` and `drill run --repeat`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Runs {
-    pub form: String,
+    /// The name and version of this format. It changes with every incompatible change.
+    pub format: String,
+    /// One entry for each run, and for each drill that was skipped.
     pub runs: Vec<RunSummary>,
+    /// The statistics of these runs, by drill.
     pub series: Vec<Series>,
     /// Why there are fewer runs than requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -28,14 +31,19 @@ pub struct Runs {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum RunSummary {
+    /// The drill has run, and has a verdict.
     Judged {
+        /// The name of the drill, such as `leader-kill`.
         drill: String,
+        /// The name of the run, as `drill report` takes it.
         run: String,
         /// Random seed for choosing the targets. The same seed chooses the same targets.
         seed: u64,
+        /// The verdict, as in the full report.
         result: DrillOutcome,
+        /// What failed, or what makes the run invalid; one line each. Empty for a PASS.
         reasons: Vec<String>,
-        /// The longest outage of a probe or of the client, in microseconds.
+        /// The longest outage of a probe or of the client, in microseconds of cluster time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outage_us: Option<u64>,
         /// Only if the run watched etcd.
@@ -44,7 +52,9 @@ pub enum RunSummary {
         /// Path of the full report. `None`: it could not be saved.
         report: Option<String>,
     },
+    /// The drill cannot run on this cluster, so no fault was injected.
     Skipped {
+        /// The name of the drill, such as `leader-kill`.
         drill: String,
         /// What the cluster lacks for this drill.
         #[serde(rename = "skipped")]
@@ -70,7 +80,7 @@ impl RunSummary {
 
 /// Distribution of a time over several runs, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Spread {
+pub(crate) struct Spread {
     pub runs: usize,
     pub min_us: u64,
     pub median_us: u64,
@@ -81,7 +91,7 @@ pub struct Spread {
 
 impl Spread {
     /// `None` if there are no values.
-    pub fn of(mut values: Vec<Duration>) -> Option<Spread> {
+    pub(crate) fn of(mut values: Vec<Duration>) -> Option<Spread> {
         let (min, max) = (*values.iter().min()?, *values.iter().max()?);
         Some(Spread {
             runs: values.len(),
@@ -112,15 +122,16 @@ impl fmt::Display for Spread {
 /// All runs of one drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Series {
+    /// The name of the drill, such as `leader-kill`.
     pub drill: String,
-    pub passed: usize,
-    pub failed: usize,
-    pub invalid: usize,
+    pub(crate) passed: usize,
+    pub(crate) failed: usize,
+    pub(crate) invalid: usize,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outage: Option<Spread>,
-    pub write_gap: Option<Spread>,
-    pub new_leader: Option<Spread>,
-    pub full_membership: Option<Spread>,
+    pub(crate) outage: Option<Spread>,
+    pub(crate) write_gap: Option<Spread>,
+    pub(crate) new_leader: Option<Spread>,
+    pub(crate) full_membership: Option<Spread>,
 }
 
 impl Series {

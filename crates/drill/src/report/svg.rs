@@ -19,7 +19,7 @@ const BAR: f64 = 4.0;
 const LABEL: f64 = 120.0;
 
 /// Escapes text for HTML.
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -30,8 +30,8 @@ struct Scale {
 
 impl Scale {
     fn of(record: &Record) -> Scale {
-        let (start, end) = (record.marks.baseline, record.marks.end);
-        Scale { start, length: end.since(start).as_secs_f64().max(0.001) }
+        let run = record.marks.measured();
+        Scale { start: run.from, length: run.length().as_secs_f64().max(0.001) }
     }
     fn x(&self, at: At) -> f64 {
         let share = at.since(self.start).as_secs_f64() / self.length;
@@ -43,7 +43,7 @@ impl Scale {
 }
 
 /// The timeline: a lane for each row, bars for the writes to etcd, and vertical lines for events such as the fault.
-pub fn timeline(report: &Report) -> String {
+pub(crate) fn timeline(report: &Report) -> String {
     let (scale, rows) = (Scale::of(&report.record), super::lanes::rows(report));
     let writes = TOP + rows.len() as f64 * LANE + 12.0;
     let bottom = if report.judgement.etcd.is_some() { writes + 60.0 } else { writes };
@@ -132,13 +132,14 @@ fn axis(scale: &Scale, y: f64) -> String {
 
 fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
     let marks = report.record.marks;
-    let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader).unwrap_or_default();
+    let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader);
     let mut out = String::new();
     let (first, last) = if report.record.upgrade.is_some() { ("begin", "end") } else { ("fault", "repair") };
     let observation = report.record.application.as_ref().and_then(|application| application.observation);
-    let back = observation.map_or((marks.settled, "settled", 26.0), |observation| (observation.from, "observation", 26.0));
+    let back = observation.map_or((marks.settled, "settled", 26.0), |observation| (Some(observation.from), "observation", 26.0));
     let all = [(marks.inject, first, 12.0), (leader, "new leader", 26.0), (marks.repair, last, 12.0), back];
-    for (at, name, y) in all.into_iter().filter(|(at, ..)| *at != At::ZERO) {
+    for (at, name, y) in all {
+        let Some(at) = at else { continue };
         let x = scale.x(at);
         let class = name.replace(' ', "-");
         // At the right edge, put the label to the left of its line so that it stays visible.
@@ -154,7 +155,7 @@ fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
 }
 
 /// The latency of every write over its start time, on a logarithmic scale.
-pub fn latency(report: &Report) -> String {
+pub(crate) fn latency(report: &Report) -> String {
     let record = &report.record;
     let scale = Scale::of(record);
     let height = 220.0;

@@ -1,6 +1,8 @@
 //! Tests the text, JSON and HTML reports.
 
+use super::data::FORMAT;
 use super::text::latency;
+use super::text::timeline;
 use super::*;
 use crate::history::sample::leader_kill;
 use crate::verdict::DrillOutcome;
@@ -164,9 +166,9 @@ fn failed_checks_of_an_invalid_run_are_marked_as_not_counted() {
 fn the_axis_has_few_ticks_for_any_length() {
     for end in [7_000_000, 3_600_000_000, 86_400_000_000, u64::MAX] {
         let mut record = leader_kill();
-        record.marks.end = ktcw_fault::model::clock::At(end);
+        record.marks.end = Some(ktcw_fault::model::clock::At(end));
         let judgement = sample().judgement;
-        let page = html(&Report { form: FORMAT.to_owned(), judgement, record }).expect("renders");
+        let page = html(&Report { format: FORMAT.to_owned(), judgement, record }).expect("renders");
         let ticks = page.matches("class=\"tick\"").count();
         assert!((4..=26).contains(&ticks), "{ticks} on two axes of {end} µs");
     }

@@ -1,6 +1,7 @@
 //! The report as plain text: verdict, key figures with their limits, a timeline in one line, and the checks that did not pass.
 
 use super::data::Report;
+use super::table::table;
 use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
 use crate::check::result::Check;
@@ -67,9 +68,15 @@ pub fn text(report: &Report, all: bool) -> String {
     if judgement.checks.is_empty() {
         return out;
     }
+    // A PASS should show how many writes were checked. A loss is among the reasons.
+    for check in judgement.checks.iter().filter(|check| check.id == "lost" && judgement.result == DrillOutcome::Pass) {
+        let _ = writeln!(out, "    {}: {}", check.title, check.seen);
+    }
     out += &availability_table(report);
-    let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
-    for (name, measured, expected) in key_figures(report) {
+    if judgement.etcd.is_some() {
+        let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
+    }
+    for (name, measured, expected) in etcd_figures(report) {
         let _ = writeln!(out, "  {name:26} {measured:>12}  {expected}");
     }
     if let Some(latency) = latency(report) {
@@ -88,7 +95,8 @@ pub fn text(report: &Report, all: bool) -> String {
         let _ = writeln!(out, "\n  {}", timeline(report, 72));
     }
     out.push('\n');
-    let shown = |check: &&Check| all || (check.verdict != Verdict::Pass);
+    let shown =
+        |check: &&Check| all || check.verdict != Verdict::Pass && !judgement.deciding_checks().any(|above| above == *check);
     for check in judgement.checks.iter().filter(shown) {
         let not_counted = match (check.waived, judgement.result, check.verdict) {
             (true, ..) => " (not counted: this drill violates it by design)",
@@ -117,11 +125,11 @@ fn culprit(blame: Blame, record: &Record) -> &'static str {
     }
 }
 
-pub fn title(record: &Record) -> &str {
+pub(crate) fn title(record: &Record) -> &str {
     if record.is_control { "control run without a fault" } else { &record.drill.title }
 }
 
-/// The verdict. Even a PASS may have had a long outage, so that comes right after it.
+/// The verdict. Even a PASS may have had a long outage, so that comes right after it. After FAIL, it would look like the reason.
 pub fn headline(report: &Report) -> String {
     let Report { judgement, record, .. } = report;
     match (judgement.result, judgement.longest_outage()) {
@@ -131,21 +139,21 @@ pub fn headline(report: &Report) -> String {
                 if record.application.is_some() { "application" } else { "cluster" }
             )
         }
-        (result, Some(series)) => {
-            format!("{} · longest outage: {} ({})", result.as_str(), human(series.outage.length()), series.name)
+        (DrillOutcome::Pass, Some(series)) => {
+            format!("PASS · longest outage: {} ({})", human(series.outage.length()), series.name)
         }
-        (result, None) => result.as_str().to_owned(),
+        (result, _) => result.as_str().to_owned(),
     }
 }
 
-pub fn describe_baseline(baseline: &Baseline) -> String {
+pub(crate) fn describe_baseline(baseline: &Baseline) -> String {
     let [p50, p99, interval] = [baseline.p50, baseline.p99, baseline.interval].map(human);
     let Baseline { acked, writes, .. } = baseline;
     format!("{acked} of {writes} writes succeeded, median {p50}, 99 % within {p99}; each client writes every {interval}")
 }
 
 /// The circumstances of a run that affect what its result means, one sentence each.
-pub fn notes(report: &Report) -> impl Iterator<Item = String> {
+pub(crate) fn notes(report: &Report) -> impl Iterator<Item = String> {
     back_off_note(&report.record).into_iter().chain(report.record.steps.iter().flat_map(|step| stall_notes(report, step)))
 }
 
@@ -167,10 +175,9 @@ fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> 
         let during = lost
             .iter()
             .filter_map(|value| application.writes.add_of(*value)?.answered)
-            .filter(|at| (time.from..=step.injected).contains(at));
+            .filter(|at| (time.from..=step.injection().to).contains(at));
         notes.extend(
-            (!lost.is_empty())
-                .then(|| format!("lost writes that were acknowledged during the stall: {} of {}", during.count(), lost.len())),
+            (!lost.is_empty()).then(|| format!("{} of the lost writes had been acknowledged during the stall", during.count())),
         );
     }
     if !stall.missed.is_empty() {
@@ -187,14 +194,22 @@ fn back_off_note(record: &Record) -> Option<String> {
 }
 
 /// A heading, and a row for each probe and for the client's writes. Empty without those.
-pub fn availability_rows(report: &Report) -> Vec<[String; 6]> {
+pub(crate) fn availability_rows(report: &Report) -> Vec<[String; 6]> {
     let row = |series: &Availability| {
         let never = if report.record.is_control { "–" } else { "never" };
         let recovery = series.recovery.map_or(never.to_owned(), |took| human(took.length()));
         let [usual, during, after] = [series.usual, series.during, series.after].map(|tally| tally.to_string());
         [series.name.clone(), human(series.outage.length()), recovery, usual, during, after]
     };
-    let heading = ["", "outage", "recovery", "failed without fault", "during the fault", "after it"].map(str::to_owned);
+    let heading = [
+        "",
+        "longest\noutage",
+        "time to\nrecover",
+        "failed attempts\nwithout a fault",
+        "from the fault\nto the recovery",
+        "after the\nrecovery",
+    ]
+    .map(str::to_owned);
     report
         .judgement
         .availability
@@ -207,20 +222,18 @@ pub fn availability_rows(report: &Report) -> Vec<[String; 6]> {
 
 fn availability_table(report: &Report) -> String {
     let rows = availability_rows(report);
-    let width = rows.iter().map(|row| row[0].chars().count()).fold(26, usize::max);
-    let line = |[name, outage, recovery, usual, during, after]: &[String; 6]| {
-        format!("  {name:width$} {outage:>12} {recovery:>11} {usual:>21} {during:>17} {after:>14}\n")
-    };
-    rows.first().map(|_| "\n".to_owned()).into_iter().chain(rows.iter().map(line)).collect()
+    let Some((header, rows)) = rows.split_first() else { return String::new() };
+    table(header, rows, 1..header.len()).lines().map(|line| format!("\n  {line}")).collect::<String>() + "\n"
 }
 
+/// An indented block of lines for each container in `logs`. Leaves out those that have printed nothing.
 pub fn quote_logs(logs: &BTreeMap<String, Vec<String>>) -> String {
     let printed = logs.iter().filter(|(_, lines)| !lines.is_empty());
     printed.map(|(container, lines)| format!("  last log lines of {container}:\n    {}\n", lines.join("\n    "))).collect()
 }
 
 /// The key figures: name, measured value, limit.
-pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
+pub(crate) fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     let mut rows = Vec::new();
     if let Some(series) = report.judgement.longest_outage() {
         let limits = report.record.drill.series().into_iter().find(|limits| limits.name == series.name);
@@ -235,6 +248,12 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
             "0".to_owned(),
         ));
     }
+    [rows, etcd_figures(report)].concat()
+}
+
+/// Those of the [`key_figures`] that describe etcd and Kubernetes.
+fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String)> {
+    let mut rows = Vec::new();
     let Some(EtcdResults { figures, .. }) = &report.judgement.etcd else { return rows };
     let gate = |id: &str| {
         let check = report.judgement.checks.iter().find(|check| check.id == id);
@@ -271,7 +290,7 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
 }
 
 /// The tables that only the report of an upgrade has: a heading, and rows with a name and a value.
-pub fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String)>)> {
+pub(crate) fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String)>)> {
     let (Some(upgrade), Some(figures)) =
         (&report.record.upgrade, report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.upgrade.as_ref()))
     else {
@@ -285,7 +304,7 @@ pub fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String
 }
 
 /// Explains the unit `latency`. `None` if no limit of this run uses it.
-pub fn latency(report: &Report) -> Option<String> {
+pub(crate) fn latency(report: &Report) -> Option<String> {
     let uses_latency = |expected: &String| expected.split_whitespace().any(|word| word.trim_end_matches(')') == "latency");
     let bound = report.judgement.checks.iter().filter_map(|check| check.expected.as_ref()).any(uses_latency);
     let ms = report.record.environment.timing.latency_ms;
@@ -293,7 +312,7 @@ pub fn latency(report: &Report) -> Option<String> {
 }
 
 /// Longest time without a response for each API endpoint: new connections, an open connection, writes.
-pub fn api_rows(report: &Report) -> Vec<(String, [String; 3])> {
+pub(crate) fn api_rows(report: &Report) -> Vec<(String, [String; 3])> {
     let windows = report.judgement.etcd.as_ref().map_or(&[][..], |etcd| &etcd.figures.api);
     let endpoints: std::collections::BTreeSet<_> = windows.iter().map(|window| window.endpoint.clone()).collect();
     let cell = |endpoint: &ApiEndpoint, fresh: bool, write: bool| {
@@ -323,9 +342,9 @@ fn api_table(report: &Report) -> Vec<String> {
 }
 
 /// The run in one line: which share of the writes succeeded at each moment, and the phases.
-pub fn timeline(report: &Report, width: usize) -> String {
+pub(crate) fn timeline(report: &Report, width: usize) -> String {
     let record = &report.record;
-    let (start, end) = (record.marks.baseline, record.marks.end);
+    let (start, end) = (record.marks.measured().from, record.marks.measured().to);
     let length = end.since(start).as_secs_f64();
     if length <= 0.0 || width == 0 {
         return "no timeline: the run ended before any client wrote".to_owned();
@@ -361,7 +380,7 @@ pub fn timeline(report: &Report, width: usize) -> String {
     };
     let marks = [(record.marks.settled, 'S'), (record.marks.repair, last), (record.marks.inject, first)];
     let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader).map(|at| (at, 'L'));
-    for (at, mark) in leader.into_iter().chain(marks).filter(|(at, _)| *at != At::ZERO) {
+    for (at, mark) in leader.into_iter().chain(marks.into_iter().filter_map(|(at, mark)| Some((at?, mark)))) {
         if let Some(place) = line.get_mut(column(at)) {
             *place = mark;
         }

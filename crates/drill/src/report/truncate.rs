@@ -11,7 +11,7 @@ pub const MAX_REPORT_BYTES: u64 = 256 << 20;
 const HALVINGS: u32 = 20;
 
 /// A report that is small enough to be read again.
-pub struct Shortened {
+pub(crate) struct Shortened {
     pub report: Report,
     pub json: String,
     /// What was removed. `None`: nothing.
@@ -19,7 +19,7 @@ pub struct Shortened {
 }
 
 /// Returns the report, shortened to at most `longest` bytes if necessary.
-pub fn shortened(mut report: Report, longest: u64) -> Result<Shortened, ReportError> {
+pub(crate) fn shortened(mut report: Report, longest: u64) -> Result<Shortened, ReportError> {
     let fits = |json: &str| json.len() as u64 <= longest;
     let json = report.to_json()?;
     if fits(&json) {
@@ -35,7 +35,7 @@ pub fn shortened(mut report: Report, longest: u64) -> Result<Shortened, ReportEr
         }
         let left_out = removed(halvings, longest);
         report.record.notes.truncate(notes);
-        report.record.notes.push(Note { at: report.record.marks.end, text: left_out.clone() });
+        report.record.notes.push(Note { at: report.record.marks.measured().to, text: left_out.clone() });
         let json = report.to_json()?;
         if fits(&json) {
             return Ok(Shortened { report, json, left_out: Some(left_out) });

@@ -67,12 +67,12 @@ impl Phases<'_> {
     }
 
     async fn take_baseline(&mut self) -> Result<(), String> {
-        self.record.marks.baseline = self.clock.now();
+        let from = self.clock.now();
+        self.record.marks.baseline = Some(from);
         let duration = self.record.drill.load.baseline.of(&self.etcd_cluster.environment.timing);
         sleep(duration.max(self.record.baseline.interval * MIN_BASELINE_WRITES)).await;
         let now = self.clock.now();
         let running = self.running.as_ref().ok_or("there is no load")?;
-        let from = self.record.marks.baseline;
         // Ignore the newest requests, which may still be waiting for a normal response.
         let recent = (self.median * 20).max(Duration::from_millis(100)).min(duration / 2);
         let ops = running.load.recorder.recorded(now);

@@ -6,9 +6,9 @@
 mod baseline;
 mod load_backoff;
 pub mod options;
-pub mod overlap;
+pub(crate) mod overlap;
 mod phases;
-pub mod precheck;
+pub(crate) mod precheck;
 #[cfg(test)]
 mod precheck_tests;
 mod recovery;
@@ -18,7 +18,7 @@ mod run_tests;
 mod settle;
 #[cfg(test)]
 mod tests;
-pub mod timeline;
+pub(crate) mod timeline;
 pub mod upgrade;
 mod workloads;
 
@@ -34,7 +34,11 @@ use ktcw_fault::inject::repair::undo_leftovers;
 use ktcw_fault::model::injector::{FaultLog, Injector, Scope};
 use std::panic::AssertUnwindSafe;
 
-/// Runs one drill. Also returns a record if the run ended early; see `RunError` for when there is none.
+/// Runs one drill. Also returns a record if the run ended early.
+///
+/// # Errors
+/// After [`RunError::NotRepaired`], the fault may still be active. After [`RunError::Interrupted`] and [`RunError::NotCleared`], it is
+/// repaired. With any other variant, this run has injected no fault. A run that fails its checks is not an error.
 pub async fn run(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,
@@ -70,14 +74,14 @@ pub async fn run(
     done.write_to(&mut phases.record);
     match ending {
         Ok(()) | Err(Stop::Unproven) => {}
-        Err(Stop::Unmet(why)) => phases.record.unmet = Some(why),
+        Err(Stop::MissedRecovery(why)) => phases.record.missed_recovery = Some(why),
         Err(Stop::Failed(failure)) => phases.record.aborted = Some(failure),
     }
 
     phases.settle(options.cancel.is_cancelled() || repaired.is_err()).await;
     let was_interrupted = options.cancel.is_cancelled();
-    let is_unwanted = was_interrupted && repaired.is_ok();
-    let (mut record, tidied) = Box::pin(phases.finish(is_unwanted)).await;
+    let discard_record = was_interrupted && repaired.is_ok();
+    let (mut record, tidied) = Box::pin(phases.finish(discard_record)).await;
     // A preparation that could not be undone counts as a fault that is still active.
     let mut repaired = repaired.and(tidied);
     if repaired.is_ok() && !record.is_control {
@@ -93,7 +97,7 @@ pub async fn run(
         return Err(RunError::NotRepaired { why, record: Some(Box::new(record)) });
     }
     match if record.is_control { Ok(()) } else { log.clear(&options.run) } {
-        Err(why) => Err(RunError::NotCleared { why, record: (!is_unwanted).then(|| Box::new(record)) }),
+        Err(why) => Err(RunError::NotCleared { why, record: (!discard_record).then(|| Box::new(record)) }),
         Ok(()) if options.cancel.is_cancelled() && record.is_control => Err(RunError::NotStarted),
         Ok(()) if options.cancel.is_cancelled() => Err(RunError::Interrupted),
         Ok(()) => Ok(record),

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Options {
     /// Name of the run in the journal, in etcd keys and in file names.
     pub run: String,
+    /// Chooses among several targets, and shifts the moment of the fault by less than a second.
     pub seed: u64,
     /// Wall-clock time, for the report.
     pub started: jiff::Timestamp,
@@ -26,6 +27,7 @@ pub struct Options {
     pub directory: std::path::PathBuf,
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
+    /// `None`: the cluster consists of etcd only.
     pub kube: Option<Arc<dyn Kube>>,
     /// Needed if the drill has a probe or a client.
     pub application: Option<Arc<dyn Application>>,
@@ -41,59 +43,93 @@ pub struct Options {
     pub earlier_writes: Vec<u64>,
     /// If not, the run saves the time to look for faults of earlier drills.
     pub may_have_leftovers: bool,
+    /// Measures how overloaded the host is, which can excuse an exceeded limit.
     pub contention: Contention,
-    pub progress: Progress,
+    /// Called from within the run, so it should return quickly.
+    pub progress: OnProgress,
 }
 
 /// Receives each progress line, and what it is about.
-pub type Progress = Arc<dyn Fn(Stage, &str) + Send + Sync>;
+pub type OnProgress = Arc<dyn Fn(Stage, &str) + Send + Sync>;
 
 /// What a progress line is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
     /// The checks before the drill begin.
     Precheck,
+    /// The line names the targets of the first fault.
     TargetsChosen,
     /// The targets no longer matched the drill's rule, so others were chosen.
     TargetsChanged,
+    /// The measurement before the fault is complete.
     BaselineMeasured,
     /// This act begins.
     Act(Act),
     /// The fault stays active for this long.
     Hold(Duration),
+    /// Any other line, such as what the run is waiting for.
     Other,
 }
 
-/// Why a run returned no record. Except for the last four variants, no fault was injected.
+/// Why a run returned no record. Except for the last three variants, no fault was injected.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
+    /// The cluster is too small for the drill, or nothing in it fits the target.
     #[error("no fault was injected: {0}")]
     NoTarget(#[from] NoTarget),
+    /// etcd or Kubernetes has this problem even before the fault.
     #[error("no fault was injected: the cluster is not healthy: {0}")]
     Unhealthy(String),
+    /// The journal has a fault that is not repaired yet.
     #[error("no fault was injected: the earlier drill {drill} (run {run}) is still active or was not repaired")]
-    Active { drill: String, run: String },
+    Active {
+        /// The drill that has injected it, or its description if it comes from `fault inject`.
+        drill: String,
+        /// Its key in the journal.
+        run: String,
+    },
+    /// A node has this effect of a fault, although the journal has no open one.
     #[error("no fault was injected: found {0}, probably left by an earlier drill")]
     Leftovers(String),
+    /// The nodes could not be inspected or prepared during the checks before the drill.
     #[error("no fault was injected: {0}")]
     Injector(#[from] FaultError),
     /// The drill names something that the cluster does not have, or the API did not answer.
     #[error("no fault was injected: {0}")]
     Unusable(Failure),
+    /// The application did not work before the fault, even after the time that it gets for a recovery.
     #[error("no fault was injected: the application does not work before the fault: {failure}")]
-    ApplicationDown { failure: Failure, logs: BTreeMap<String, Vec<String>> },
+    ApplicationDown {
+        /// What was still wrong at the end of the wait.
+        failure: Failure,
+        /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+        logs: BTreeMap<String, Vec<String>>,
+    },
+    /// The journal could not be read, or the repair could not be recorded in it.
     #[error(transparent)]
     Log(#[from] FaultLogError),
+    /// Ctrl-C came during the checks before the drill, or during a control run.
     #[error("interrupted; no fault was injected")]
     NotStarted,
+    /// Ctrl-C came after the fault was recorded in the journal. Whatever was injected is repaired.
     #[error("interrupted; the fault was repaired")]
     Interrupted,
     /// The fault stays in the journal. The record covers the run up to the failed repair.
     #[error("the fault could not be repaired: {why}")]
-    NotRepaired { why: String, record: Option<Box<Record>> },
+    NotRepaired {
+        /// Which part of the repair or of the cleanup has failed.
+        why: String,
+        /// The caller can take it out to judge and save it.
+        record: Option<Box<Record>>,
+    },
     /// The next repair finds nothing to undo and clears it.
     #[error("the fault was repaired, but could not be cleared from the journal: {why}")]
-    NotCleared { why: FaultLogError, record: Option<Box<Record>> },
+    NotCleared {
+        /// The error from writing the journal.
+        why: FaultLogError,
+        /// `None`: the run was also interrupted, or the caller has taken the record.
+        record: Option<Box<Record>>,
+    },
 }
 
 /// Begins the progress line of `Stage::Hold`.

@@ -2,19 +2,18 @@
 //! optional step checks them again when it knows where the pods run.
 
 use crate::history::record::StepRecord;
-use ktcw_fault::model::clock::At;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::TargetPod;
 
 /// Whether `later` can begin on a node on which `earlier` is active. `is_same_pod`: both have chosen the same pod.
-pub fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
+pub(crate) fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
     let Some((earlier, later)) = earlier.kind().profile().zip(later.kind().profile()) else { return false };
     earlier.tolerates.contains(&later.effect) && !(is_same_pod && earlier.effect.is_within_pod() && later.effect.is_within_pod())
 }
 
 /// Whether a fault can hit a running pod, or its node, after the steps so far.
-pub fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
+pub(crate) fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
     let effect = |fault: &Fault| fault.kind().profile().map(|profile| profile.effect);
     let is_pod_fault = |fault: &Fault| effect(fault).is_some_and(Effect::is_within_pod);
     steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node)).all(|step| match &step.fault {
@@ -24,9 +23,9 @@ pub fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
         {
             false
         }
-        Some(earlier) if step.repaired == At::ZERO => {
+        Some(earlier) if step.repaired.is_none() => {
             // Otherwise the new fault could get in the way of the first proof, or of the repair.
-            let is_holding = step.proven != At::ZERO && step.repair == At::ZERO;
+            let is_holding = step.proven.is_some() && step.repair.is_none();
             let is_same_pod = step.chosen.pods.iter().any(|other| other.uid == pod.uid);
             can_overlap(earlier, fault, is_same_pod) && (is_holding || is_pod_fault(earlier) && is_pod_fault(fault))
         }
@@ -37,6 +36,7 @@ pub fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_fault::model::clock::At;
     use ktcw_fault::model::target::Chosen;
     use ktcw_model::spec::NodeName;
 
@@ -46,18 +46,19 @@ mod tests {
             let (namespace, name) = Default::default();
             TargetPod { namespace, name, uid: uid.to_owned(), node: NodeName::worker(worker), containers: Vec::new() }
         };
-        let step = |fault, proven, repaired| {
+        let step = |fault, proven: Option<u64>, repaired: Option<u64>| {
             let chosen = Chosen { nodes: vec![NodeName::worker(0)], pods: vec![pod("a", 0)], why: String::new() };
-            StepRecord { fault: Some(fault), chosen, proven: At(proven), repaired: At(repaired), ..StepRecord::default() }
+            StepRecord { fault: Some(fault), chosen, proven: proven.map(At), repaired: repaired.map(At), ..StepRecord::default() }
         };
         let can_kill = |step: StepRecord| {
             [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
         };
-        assert_eq!(can_kill(step(Fault::PausePod {}, 0, 0)), [false, true, true]);
-        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, 1, 0)), [false, false, true]);
-        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, 1, 2)), [true; 3]);
-        assert_eq!(can_kill(step(Fault::SkewClock { seconds: -10 }, 1, 2)), [false, false, true]);
-        let can_cut = |proven| can_hit(&Fault::PowerOff { stall_ms: None }, &pod("a", 0), &[step(Fault::PausePod {}, proven, 0)]);
-        assert!(can_cut(1) && !can_cut(0));
+        assert_eq!(can_kill(step(Fault::PausePod {}, None, None)), [false, true, true]);
+        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, Some(1), None)), [false, false, true]);
+        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, Some(1), Some(2))), [true; 3]);
+        assert_eq!(can_kill(step(Fault::SkewClock { seconds: -10 }, Some(1), Some(2))), [false, false, true]);
+        let can_cut =
+            |proven| can_hit(&Fault::PowerOff { stall_ms: None }, &pod("a", 0), &[step(Fault::PausePod {}, proven, None)]);
+        assert!(can_cut(Some(1)) && !can_cut(None));
     }
 }

@@ -16,7 +16,7 @@ use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::spec::NodeName;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The load on etcd and on the API.
-pub struct Running {
+pub(crate) struct Running {
     pub load: Load,
     pub telemetry: Telemetry,
     pub kube: Option<KubeLoad>,
 }
 
-pub struct Phases<'a> {
+pub(crate) struct Phases<'a> {
     /// With its commands, which the record's copy lacks.
     pub drill: &'a Drill,
     pub etcd_cluster: EtcdCluster,
@@ -51,7 +51,7 @@ pub struct Phases<'a> {
 }
 
 impl<'a> Phases<'a> {
-    pub fn new(
+    pub(crate) fn new(
         drill: &'a Drill,
         etcd_cluster: &EtcdCluster,
         injector: &'a dyn Injector,
@@ -99,35 +99,35 @@ impl<'a> Phases<'a> {
     }
 
     /// How long the user waits for this much cluster time. Names both if they differ.
-    pub fn in_real_time(&self, length: Duration) -> String {
+    pub(crate) fn in_real_time(&self, length: Duration) -> String {
         let real = self.record.environment.time_dilation.to_host(length);
         if real == length { human(real) } else { format!("{} ({} of cluster time)", human(real), human(length)) }
     }
 
     /// Reports progress that belongs to no particular stage.
-    pub fn report_progress(&self, text: &str) {
+    pub(crate) fn report_progress(&self, text: &str) {
         self.report_stage(Stage::Other, text);
     }
 
     /// Reports that an act begins.
-    pub fn report_act(&self, act: &Act) {
+    pub(crate) fn report_act(&self, act: &Act) {
         self.report_stage(Stage::Act(act.clone()), &act.to_string());
     }
 
     /// Reports progress to the user and notes it in the record.
-    pub fn report_stage(&self, stage: Stage, text: &str) {
+    pub(crate) fn report_stage(&self, stage: Stage, text: &str) {
         (self.options.progress)(stage, text);
         let note = Note { at: self.clock.now(), text: text.to_owned() };
         self.notes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).push(note);
     }
 
-    pub fn announce_targets(&self, stage: Stage, introduction: &str) {
+    pub(crate) fn announce_targets(&self, stage: Stage, introduction: &str) {
         let chosen = &self.record.first_step().chosen;
         self.report_stage(stage, &format!("{introduction} {} ({})", chosen.names(), chosen.why));
     }
 
     /// Runs a command of the drill file. Only the terminal gets its output.
-    pub async fn run_command(&self, title: &str, command: &str, timeout: Option<&Bound>) -> Result<(), Failure> {
+    pub(crate) async fn run_command(&self, title: &str, command: &str, timeout: Option<&DurationExpr>) -> Result<(), Failure> {
         let timeout = timeout.map_or(COMMAND_TIMEOUT, |timeout| timeout.of(&self.record.environment.timing));
         self.report_progress(&format!("run {title}"));
         let application = self.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
@@ -136,18 +136,18 @@ impl<'a> Phases<'a> {
     }
 
     /// The nodes whose kernels keep written data in memory for about 30 s during this run.
-    pub fn nodes_with_delayed_writeback(&self) -> impl Iterator<Item = NodeName> {
+    pub(crate) fn nodes_with_delayed_writeback(&self) -> impl Iterator<Item = NodeName> {
         self.record.before.kubelets().filter(|_| self.drill.watches_application() && !self.record.is_control).cloned()
     }
 
     /// The acts that undo the preparation of the run.
-    pub fn tidy(&self) -> Vec<Act> {
+    pub(crate) fn tidy(&self) -> Vec<Act> {
         let resets = self.nodes_with_delayed_writeback().map(|node| Act::ResetWriteback { node });
         self.record.first_step().script.tidy.iter().cloned().chain(resets).collect()
     }
 
     /// The journal entry that lets another process repair this run.
-    pub fn pending(&self, repair: &[Act]) -> Pending {
+    pub(crate) fn pending(&self, repair: &[Act]) -> Pending {
         let tidy = self.tidy();
         Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy, until: None }
     }

@@ -39,7 +39,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
 /// Election timeouts to wait for a new target, if the chosen one has lost its role.
 pub(super) const RECHECK_ELECTIONS: u32 = 10;
 
-pub struct Prechecked {
+pub(crate) struct Prechecked {
     pub view: ClusterView,
     /// The first fault, with a failure if it would have no effect. `None`: the drill has none.
     pub first: Option<StepRecord>,
@@ -48,7 +48,7 @@ pub struct Prechecked {
 }
 
 /// Checks for leftovers, health, targets and disk space. The error says why the drill cannot run.
-pub async fn precheck(
+pub(crate) async fn precheck(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
@@ -197,7 +197,7 @@ async fn await_application(
 
 /// Updates the part of `view` that the drill's targeting rule depends on: etcd members from `members`, leases and the VIP from
 /// Kubernetes. Waits for elections in progress; the error has the last status.
-pub async fn recheck(
+pub(crate) async fn recheck(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,
     kube: Option<&dyn Kube>,

@@ -50,7 +50,8 @@ impl Phases<'_> {
             usual.iter().enumerate().all(|(index, usual)| is_steady(&history.usable(index, recently()), *usual))
         };
         let pods_are_steady = |history: &ApplicationHistory| {
-            let last = Gap { from: history.last_frame_at.minus(STEADY), to: At(u64::MAX) };
+            let Some(last_frame_at) = history.last_frame_at else { return false };
+            let last = Gap { from: last_frame_at.minus(STEADY), to: At(u64::MAX) };
             let pods = self.record.pod_history(&history.frames);
             last.from >= ended && pods.problems(last).is_empty() && pods.restarted(last).is_empty()
         };

@@ -11,7 +11,6 @@ use crate::verdict::judge;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::clock::At;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending, Scope};
 use ktcw_model::spec::NodeName;
@@ -154,7 +153,7 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
     let why = record.aborted.expect("it ended early").message;
     assert!(why.contains(&not_leader(2, 0)), "{why}");
     insta::assert_snapshot!(why);
-    assert_eq!(record.marks.inject, At::ZERO);
+    assert_eq!(record.marks.inject, None);
     assert_eq!(vms.done(), ["disarm"], "no timer was armed and no process killed");
     assert!(log.pending().expect("a list").is_empty());
 }
@@ -174,11 +173,11 @@ async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     let reported: Vec<Stage> =
         heard.lock().expect("free").iter().filter(|stage| matches!(stage, Stage::Hold(_))).cloned().collect();
     assert_eq!(reported, [Stage::Hold(hold)]);
-    assert!(record.marks.repair.since(record.marks.proven) >= hold);
+    assert!(record.marks.repair.expect("a repair").since(record.marks.proven.expect("a proof")) >= hold);
     // The timers are only for a run that has died. They must not fire during a normal run.
     let armed = vms.armed().expect("armed");
     assert_eq!(armed, dead_man_timeout(record.drill.hold.as_ref().expect("a hold"), &record.first_step().script, timing));
-    assert!(armed > record.marks.repair.since(record.marks.inject) && armed >= hold + Duration::from_secs(30), "{armed:?}");
+    assert!(armed > record.marks.fault().length() && armed >= hold + Duration::from_secs(30), "{armed:?}");
 }
 
 /// A fault log that accepts a fault but cannot clear it.

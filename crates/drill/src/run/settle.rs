@@ -6,7 +6,6 @@ use crate::file::drill::PodExpectation;
 use crate::run::phases::Phases;
 use ktcw_fault::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use ktcw_fault::kube::ObservedPod;
-use ktcw_fault::model::clock::At;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
@@ -27,7 +26,7 @@ impl Phases<'_> {
     /// not recovered.
     pub(super) fn final_kube_timeout(&self) -> Duration {
         let repaired = self.record.after.leftovers.as_ref().is_ok_and(Vec::is_empty);
-        let recovered = self.record.marks.settled != At::ZERO && !matches!(self.record.kube_back, Some(Err(_)));
+        let recovered = self.record.marks.settled.is_some() && !matches!(self.record.kube_back, Some(Err(_)));
         if repaired && recovered { kube_timeout(&self.etcd_cluster) } else { Duration::ZERO }
     }
 
@@ -36,22 +35,22 @@ impl Phases<'_> {
         if self.record.watches_etcd() {
             self.settle_etcd(brief).await;
         }
-        let has_begun = if self.record.is_control { self.record.aborted.is_none() } else { self.record.marks.inject != At::ZERO };
+        let has_begun = if self.record.is_control { self.record.aborted.is_none() } else { self.record.marks.inject.is_some() };
         if let Some(load) = self.application.as_ref().filter(|_| has_begun && !brief) {
             self.options.cancel.run_until_cancelled(self.recover_and_observe(load)).await;
         }
-        self.record.marks.end = self.clock.now();
+        self.record.marks.end = Some(self.clock.now());
     }
 
     /// Waits until the cluster has recovered, then lets the load continue for a moment.
     async fn settle_etcd(&mut self, brief: bool) {
         let deadline = if brief { self.etcd_cluster.ask_timeout() * 2 } else { recovery_timeout(&self.etcd_cluster) };
         match self.with_load_backoff(await_healthy(&self.etcd_cluster, deadline)).await {
-            Ok(()) if self.record.marks.repaired != At::ZERO => {
+            Ok(()) if self.record.marks.repaired.is_some() => {
                 if let Err(why) = self.with_load_backoff(self.await_writes(deadline)).await {
                     self.report_progress(&why);
                 }
-                self.record.marks.settled = self.clock.now();
+                self.record.marks.settled = Some(self.clock.now());
                 self.report_progress("all etcd members follow one leader again");
                 if !brief && let Some(recovered) = self.with_load_backoff(self.await_kube(kube_timeout(&self.etcd_cluster))).await
                 {
@@ -74,7 +73,7 @@ impl Phases<'_> {
     /// to it until TCP retransmits, which takes longer the more packets were lost.
     async fn await_writes(&self, deadline: Duration) -> Result<(), String> {
         let Some(running) = &self.running else { return Ok(()) };
-        let (recorder, repair) = (&running.load.recorder, self.record.marks.repair);
+        let (recorder, repair) = (&running.load.recorder, self.record.marks.fault().to);
         let probe = || async {
             let silent: Vec<String> = recorder
                 .silent(repair, self.etcd_cluster.members.len())
@@ -96,7 +95,7 @@ impl Phases<'_> {
     async fn await_kube(&self, deadline: Duration) -> Option<Result<(), String>> {
         let probing = self.running.as_ref().and_then(|running| running.kube.as_ref()).filter(|_| self.record.drill.load.api);
         let (Some(load), Some(kube)) = (probing, &self.options.kube) else { return None };
-        let repair = self.record.marks.repair;
+        let repair = self.record.marks.fault().to;
         let hit: Vec<String> = self.record.first_step().chosen.nodes.iter().map(|node| node.to_string()).collect();
         let killed_pods: Vec<_> = match self.record.drill.expect.pods {
             Some(PodExpectation::Restart) => load.pods_before().into_iter().filter(|pod| hit.contains(&pod.node)).collect(),

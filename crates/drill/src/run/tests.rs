@@ -159,7 +159,7 @@ async fn a_successful_repair_disarms_the_timers() {
 async fn an_interrupted_run_does_not_read_the_final_state() {
     let injector = Node::default();
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
-    for unwanted in [true, false] {
+    for discard_record in [true, false] {
         let (drill, chosen, script) = cut();
         let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
         let (clock, beat) = (phases.clock, Duration::from_millis(50));
@@ -167,8 +167,8 @@ async fn an_interrupted_run_does_not_read_the_final_state() {
         let plan = load::Plan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
         let telemetry = Telemetry::start(&etcd_cluster, "/p/", 1, beat, clock);
         phases.running = Some(Running { load: Load::start(&etcd_cluster, plan, clock), telemetry, kube: None });
-        let (record, tidied) = phases.finish(unwanted).await;
-        assert_eq!((record.after.alarming_logs.is_err(), tidied), (unwanted, Ok(())));
+        let (record, tidied) = phases.finish(discard_record).await;
+        assert_eq!((record.after.alarming_logs.is_err(), tidied), (discard_record, Ok(())));
     }
 }
 
@@ -179,12 +179,12 @@ async fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
     let timeout = |change: fn(&mut Record)| {
         let (drill, chosen, script) = cut();
         let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-        (phases.record.marks.settled, phases.record.after.leftovers) = (At(1), Ok(vec![]));
+        (phases.record.marks.settled, phases.record.after.leftovers) = (Some(At(1)), Ok(vec![]));
         change(&mut phases.record);
         phases.final_kube_timeout()
     };
     assert_eq!(timeout(|_| ()), kube_timeout(&etcd_cluster));
-    assert_eq!(timeout(|record| record.marks.settled = At::ZERO), Duration::ZERO);
+    assert_eq!(timeout(|record| record.marks.settled = None), Duration::ZERO);
     assert_eq!(timeout(|record| record.after.leftovers = Err("silent".to_owned())), Duration::ZERO);
     assert_eq!(timeout(|record| record.kube_back = Some(Err("no answer".to_owned()))), Duration::ZERO);
 }

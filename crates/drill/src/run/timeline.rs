@@ -24,7 +24,7 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Leftover, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -37,7 +37,7 @@ const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 const DEAD_MAN_ELECTIONS: u32 = 30;
 
 /// Time from arming until the timers inside the targets repair the fault by themselves. They only fire if this program has died.
-pub fn dead_man_timeout(hold: &Bound, script: &Script, timing: &Timing) -> Duration {
+pub(crate) fn dead_man_timeout(hold: &DurationExpr, script: &Script, timing: &Timing) -> Duration {
     let margin = DEAD_MAN_MARGIN.max(timing.election() * DEAD_MAN_ELECTIONS);
     hold.of(timing) + margin + PROOF_TIMEOUT * 2 + script.allowance(timing)
 }
@@ -48,7 +48,7 @@ pub(super) enum Stop {
     /// The proofs of the step say what is missing.
     Unproven,
     /// The cluster did not recover between two parts of a fault. That is a result of the drill.
-    Unmet(String),
+    MissedRecovery(String),
     Failed(Failure),
 }
 
@@ -74,12 +74,13 @@ pub(super) struct Done {
 }
 
 impl Done {
-    pub fn write_to(self, record: &mut Record) {
-        if let Some(first) = self.steps.first().filter(|first| first.inject != At::ZERO) {
-            let repair = self.steps.iter().map(|step| step.repair).max().unwrap_or_default();
+    pub(crate) fn write_to(self, record: &mut Record) {
+        if let Some(first) = self.steps.first().filter(|first| first.has_begun()) {
+            let repair = self.steps.iter().filter_map(|step| step.repair).max();
             let StepRecord { inject, injected, proven, .. } = *first;
-            record.marks = Marks { inject, injected, proven, repair, repaired: self.ended, ..record.marks };
-            record.restored = self.snapshot_revision.map(|snapshot_revision| Restored { at: first.repair, snapshot_revision });
+            record.marks = Marks { inject, injected, proven, repair, repaired: Some(self.ended), ..record.marks };
+            record.restored =
+                first.repair.zip(self.snapshot_revision).map(|(at, snapshot_revision)| Restored { at, snapshot_revision });
         }
         (record.steps, record.after.leftovers) = (self.steps, self.leftovers);
     }
@@ -101,7 +102,7 @@ pub(super) struct Timeline<'a> {
 }
 
 impl<'a> Timeline<'a> {
-    pub fn new(phases: &'a Phases<'a>) -> Timeline<'a> {
+    pub(crate) fn new(phases: &'a Phases<'a>) -> Timeline<'a> {
         let steps = RefCell::new(phases.record.steps.clone());
         let (snapshot_revision, outstanding, arming, acts) = Default::default();
         Timeline { phases, steps, snapshot_revision, outstanding, arming, acts }
@@ -113,13 +114,13 @@ impl<'a> Timeline<'a> {
     }
 
     /// Sets a time of a step to now.
-    fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut At) {
-        *time(&mut self.steps.borrow_mut()[index]) = self.phases.clock.now();
+    fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut Option<At>) {
+        *time(&mut self.steps.borrow_mut()[index]) = Some(self.phases.clock.now());
     }
 
     /// Ends at the first error. A step that the application may have made impossible is no error: it records its failure, and the active
     /// faults run to their end. In every case, `repair` must follow.
-    pub async fn run(&self) -> Result<(), Stop> {
+    pub(crate) async fn run(&self) -> Result<(), Stop> {
         let Phases { drill, record, .. } = self.phases;
         if record.is_control {
             let length = drill.length(self.timing());
@@ -192,7 +193,7 @@ impl<'a> Timeline<'a> {
         Ok(())
     }
 
-    async fn run_command(&self, title: &str, text: &str, timeout: Option<&Bound>) -> Result<(), Failure> {
+    async fn run_command(&self, title: &str, text: &str, timeout: Option<&DurationExpr>) -> Result<(), Failure> {
         // A command may rely on the faults before it, as a promotion does.
         let missing_fault = self.steps.borrow().iter().filter(|step| step.fault.is_some()).find_map(|step| step.failure.clone());
         if let Some(failure) = missing_fault {
@@ -200,7 +201,8 @@ impl<'a> Timeline<'a> {
             let has_run_one = self.steps.borrow().iter().any(|step| step.fault.is_none());
             return if has_run_one { Err(Failure::user(format!("{failure}, so {title} was left out"))) } else { Ok(()) };
         }
-        let index = self.add(StepRecord { title: title.to_owned(), inject: self.phases.clock.now(), ..StepRecord::default() });
+        let index = self.add(StepRecord { title: title.to_owned(), ..StepRecord::default() });
+        self.mark(index, |step| &mut step.inject);
         match self.phases.run_command(title, text, timeout).await {
             Err(failure) if failure.blame != Blame::Application => return Err(failure),
             result => self.steps.borrow_mut()[index].failure = result.err().map(FaultError::unhealthy),
@@ -231,7 +233,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    async fn inject(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
+    async fn inject(&self, index: usize, hold: &DurationExpr) -> Result<(), Stop> {
         let script = self.steps.borrow()[index].script.clone();
         self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing())).await?;
         self.avoid_disturbed_nodes();
@@ -248,10 +250,10 @@ impl<'a> Timeline<'a> {
             self.phases.report_progress(&error.message);
             let step = &mut self.steps.borrow_mut()[index];
             if error.cause != Cause::Ours && step.fault.as_ref().is_some_and(Fault::is_for_pods) {
-                (step.failure, step.injected) = (Some(error), self.phases.clock.now());
+                (step.failure, step.injected) = (Some(error), Some(self.phases.clock.now()));
                 return Ok(());
             }
-            return Err(if error.cause == Cause::Defect { Stop::Unmet(error.message) } else { error.into() });
+            return Err(if error.cause == Cause::Defect { Stop::MissedRecovery(error.message) } else { error.into() });
         }
         self.mark(index, |step| &mut step.injected);
         let is_proven = self.prove(index, false).await;
@@ -262,7 +264,7 @@ impl<'a> Timeline<'a> {
     /// Keeps our own connections away from the faults that are active or about to begin.
     fn avoid_disturbed_nodes(&self) {
         let steps = self.steps.borrow();
-        let active = steps.iter().filter(|step| step.repaired == At::ZERO);
+        let active = steps.iter().filter(|step| step.repaired.is_none());
         let disturbed = active.flat_map(|step| step.disturbed_nodes(&self.phases.record.before)).collect();
         self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
     }
@@ -309,7 +311,7 @@ impl<'a> Timeline<'a> {
     fn interrupt_other_faults(&self, index: usize, acts: &[Act]) {
         let stopped: Vec<&NodeName> = acts.iter().filter(|act| act.stops_vms()).flat_map(Act::nodes).collect();
         for (other, step) in self.steps.borrow_mut().iter_mut().enumerate() {
-            if other != index && step.repair == At::ZERO && step.script.touches().iter().any(|node| stopped.contains(&node)) {
+            if other != index && step.repair.is_none() && step.script.touches().iter().any(|node| stopped.contains(&node)) {
                 step.interrupted.get_or_insert(self.phases.clock.now());
             }
         }
@@ -349,19 +351,21 @@ impl<'a> Timeline<'a> {
         acts
     }
 
-    /// Asks the injector for proof of the step's claims. `still`: this is the second proof, at the end of the hold.
-    async fn prove(&self, index: usize, still: bool) -> bool {
+    /// Asks the injector for proof of the step's claims. `before_repair`: this is the second proof, at the end of the hold.
+    async fn prove(&self, index: usize, before_repair: bool) -> bool {
         let step = self.steps.borrow()[index].clone();
-        let claims = step.script.claims.iter().filter(|claim| !claim.observed() && (!still || step.needs_second_proof(claim)));
-        let proofs = join_all(claims.map(|claim| check_claim(self.phases.injector, claim, still, self.phases.clock))).await;
+        let claims =
+            step.script.claims.iter().filter(|claim| !claim.observed() && (!before_repair || step.needs_second_proof(claim)));
+        let proofs =
+            join_all(claims.map(|claim| check_claim(self.phases.injector, claim, before_repair, self.phases.clock))).await;
         let all_hold = proofs.iter().all(|check| check.proof.held);
         let step = &mut self.steps.borrow_mut()[index];
         // A later fault may have stopped the node meanwhile.
-        step.proofs.extend(proofs.into_iter().filter(|_| !still || step.interrupted.is_none()));
+        step.proofs.extend(proofs.into_iter().filter(|_| !before_repair || step.interrupted.is_none()));
         all_hold
     }
 
-    async fn hold(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
+    async fn hold(&self, index: usize, hold: &DurationExpr) -> Result<(), Stop> {
         let hold = hold.of(self.timing());
         let real = self.phases.record.environment.time_dilation.to_host(hold);
         let which =
@@ -398,14 +402,15 @@ impl<'a> Timeline<'a> {
     /// Whether a later power cut does what this repair would.
     fn has_lost_power(&self, index: usize, repair: &Act) -> bool {
         let steps = self.steps.borrow();
-        let since = steps[index].injected;
+        let since = steps[index].injection().to;
         // The repair of a disk would end the stall before a cut.
         let is_about_to_cut = |step: &StepRecord| {
             matches!(repair, Act::ReleaseDisk { .. } | Act::RecoverDisk { .. })
                 && step.stall.as_ref().is_some_and(|stall| stall.began.is_some())
-                && step.injected == At::ZERO
+                && step.injected.is_none()
         };
-        let later = steps.iter().filter(|step| step.inject > since && step.injected != At::ZERO || is_about_to_cut(step));
+        let is_later = |step: &StepRecord| step.inject.is_some_and(|at| at > since) && step.injected.is_some();
+        let later = steps.iter().filter(|step| is_later(step) || is_about_to_cut(step));
         let cycles = steps.iter().flat_map(|step| &step.power_cycles).filter(|(at, _)| *at > since).map(|(_, act)| act);
         let off: Vec<&NodeName> = later.flat_map(|step| &step.script.inject).chain(cycles).flat_map(Act::powers_off).collect();
         is_needless_after_power_cut(repair, &off)
@@ -414,21 +419,21 @@ impl<'a> Timeline<'a> {
     /// Sets the remaining times of a step that has begun.
     fn end(&self, index: usize) {
         let step = &mut self.steps.borrow_mut()[index];
-        for time in [&mut step.injected, &mut step.repair, &mut step.repaired] {
-            if *time == At::ZERO && step.inject != At::ZERO {
-                *time = self.phases.clock.now();
+        if step.has_begun() {
+            for time in [&mut step.injected, &mut step.repair, &mut step.repaired] {
+                time.get_or_insert(self.phases.clock.now());
             }
         }
     }
 
     /// Undoes whatever is left, waits until the targets have booted, and lists what is still there.
-    pub async fn repair(self) -> (Result<(), String>, Done) {
+    pub(crate) async fn repair(self) -> (Result<(), String>, Done) {
         let Phases { etcd_cluster, injector, record, clock, .. } = self.phases;
         let (mut repaired, mut left) = (Ok(()), Ok(Vec::new()));
         if !record.is_control {
             let _ = AssertUnwindSafe(join_all(self.acts.take())).catch_unwind().await;
-            for step in self.steps.borrow_mut().iter_mut().filter(|step| step.inject != At::ZERO && step.repair == At::ZERO) {
-                step.repair = clock.now();
+            for step in self.steps.borrow_mut().iter_mut().filter(|step| step.has_begun() && step.repair.is_none()) {
+                step.repair = Some(clock.now());
             }
             self.phases.report_progress("checking that nothing is left of the fault");
             let (acts, tidy, phases) = (self.outstanding_acts(), &self.phases.tidy(), self.phases);
@@ -449,8 +454,8 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// `still`: the claim has held before, so there is nothing to wait for.
-async fn check_claim(injector: &dyn Injector, claim: &Claim, still: bool, clock: Clock) -> ClaimCheck {
-    let proof = await_proof(injector, claim, if still { Duration::from_millis(300) } else { PROOF_TIMEOUT }).await;
-    ClaimCheck { at: clock.now(), claim: claim.clone(), still, proof }
+/// `before_repair`: the claim has held before, so there is nothing to wait for.
+async fn check_claim(injector: &dyn Injector, claim: &Claim, before_repair: bool, clock: Clock) -> ClaimCheck {
+    let proof = await_proof(injector, claim, if before_repair { Duration::from_millis(300) } else { PROOF_TIMEOUT }).await;
+    ClaimCheck { at: clock.now(), claim: claim.clone(), before_repair, proof }
 }

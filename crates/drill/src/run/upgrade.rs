@@ -45,7 +45,7 @@ pub async fn measure<S: Display>(
         phases.prepare().await?;
         // The probes compete with starting servers for the host's CPUs.
         phases.running.iter().flat_map(|running| &running.kube).for_each(KubeLoad::halve);
-        phases.record.marks.inject = phases.clock.now();
+        phases.record.marks.inject = Some(phases.clock.now());
         for step in steps {
             let (what, from) = (step.to_string(), phases.clock.now());
             phases.report_progress(&what);
@@ -56,7 +56,7 @@ pub async fn measure<S: Display>(
     };
     let ended = options.cancel.run_until_cancelled(work).await;
     if let Some(result) = &ended {
-        let (now, marks) = (phases.clock.now(), &mut phases.record.marks);
+        let (now, marks) = (Some(phases.clock.now()), &mut phases.record.marks);
         (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
         let step = &mut phases.record.steps[0];
         (step.title, step.inject) = (drill.name.clone(), marks.inject);

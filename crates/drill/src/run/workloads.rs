@@ -42,7 +42,7 @@ impl Phases<'_> {
                 _ => failure,
             })?;
         }
-        self.record.marks.baseline = self.clock.now();
+        self.record.marks.baseline = Some(self.clock.now());
         self.start_application().await?;
         if self.record.watches_etcd() {
             self.record.incarnations = final_state::incarnations(&self.etcd_cluster, self.injector).await;
@@ -157,15 +157,15 @@ impl Phases<'_> {
         final_state::read_members(&self.etcd_cluster, self.injector, &mut self.record.after).await;
     }
 
-    /// Ends the workloads, does the final reads unless `unwanted`, and cleans up. The second value is the error of the cleanup.
-    pub(super) async fn finish(mut self, unwanted: bool) -> (Record, Result<(), String>) {
+    /// Ends the workloads, does the final reads unless `discard_record`, and cleans up. The second value is the error of the cleanup.
+    pub(super) async fn finish(mut self, discard_record: bool) -> (Record, Result<(), String>) {
         let (mut application, cancel) = (self.application.take(), &self.options.cancel);
         let concluding = async {
-            if let Some(load) = application.as_mut().filter(|_| !unwanted) {
+            if let Some(load) = application.as_mut().filter(|_| !discard_record) {
                 cancel.run_until_cancelled(load.conclude()).await;
             }
         };
-        tokio::join!(self.finish_etcd(unwanted), concluding);
+        tokio::join!(self.finish_etcd(discard_record), concluding);
         self.record.application = application.map(|load| load.history().clone());
         let tidy = &self.tidy();
         let tidied = perform_each(&self.etcd_cluster, self.injector, tidy, &|act| self.report_act(act)).await;
@@ -174,11 +174,11 @@ impl Phases<'_> {
         (self.record, tidied.map_err(|(_, error)| error.to_string()))
     }
 
-    async fn finish_etcd(&mut self, unwanted: bool) {
+    async fn finish_etcd(&mut self, discard_record: bool) {
         if let Some(running) = self.running.take() {
             let grace_period = load::grace_period(self.etcd_cluster.environment.timing.election());
             self.record.ops = running.load.finish(self.clock, grace_period).await;
-            if unwanted {
+            if discard_record {
                 // Stop the probes before deleting what they wrote.
                 drop((running.telemetry, running.kube));
             } else {

@@ -12,7 +12,7 @@ use ktcw_fault::kinds::PRESETS;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::{Effect, Position, Profile};
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
@@ -21,10 +21,11 @@ use serde::{Deserialize, Serialize};
 /// How long the effect of a fault is taken to outlast it, in seconds. A fault that starts in this time still overlaps with it.
 const AFTERMATH: u16 = 5;
 
+/// The steps for one run of a search or a sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
     /// From 1.
-    pub number: u64,
+    pub(crate) number: u64,
     /// Follows the name of the drill in those of its runs and files.
     pub suffix: String,
     /// The name of its pattern, "random faults", or the cell of a sweep.
@@ -35,7 +36,9 @@ pub struct Schedule {
 
 /// What a search can draw from.
 pub struct Space {
+    /// Provides the application, the user's actions and the limits in `search.at_most`.
     pub drill: Drill,
+    /// The roles at which faults can aim.
     pub layout: Layout,
     faults: Vec<(&'static str, Fault, Profile)>,
 }
@@ -45,14 +48,14 @@ fn fault_step(at: u16, fault: &Fault, role: &Role, replicas: &[usize], hold: u16
     numbers.sort_unstable();
     let target = FaultTarget::Replicas { of: role.selector.clone(), numbers };
     Step {
-        at: Bound::seconds(at.into()),
-        action: Action::Fault { fault: fault.clone(), target, hold: Bound::seconds(hold.into()), is_optional: true },
+        at: DurationExpr::seconds(at.into()),
+        action: Action::Fault { fault: fault.clone(), target, hold: DurationExpr::seconds(hold.into()), is_optional: true },
     }
 }
 
 fn action_step(at: u16, UserAction { name, command, timeout }: &UserAction) -> Step {
     Step {
-        at: Bound::seconds(at.into()),
+        at: DurationExpr::seconds(at.into()),
         action: Action::Command { text: command.clone(), name: Some(name.clone()), timeout: timeout.clone() },
     }
 }
@@ -93,12 +96,12 @@ impl Space {
     }
 
     /// `number` starts at 1. `None`: this schedule does not fit the application, or exceeds what it promises to survive.
-    pub fn draw(&self, seed: u64, number: u64) -> Option<Schedule> {
+    pub(crate) fn draw(&self, seed: u64, number: u64) -> Option<Schedule> {
         let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let schedule = if number.is_multiple_of(3) {
             Schedule {
                 number,
-                suffix: number.to_string(),
+                suffix: format!("schedule-{number}"),
                 origin: "random faults".to_owned(),
                 steps: self.random_steps(&mut random)?,
             }
@@ -106,7 +109,7 @@ impl Space {
             let nth = usize::try_from(number - number / 3 - 1).ok()?;
             let pattern = &PATTERNS[nth % PATTERNS.len()];
             let steps = self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?;
-            Schedule { number, suffix: number.to_string(), origin: pattern.name.to_owned(), steps }
+            Schedule { number, suffix: format!("schedule-{number}"), origin: pattern.name.to_owned(), steps }
         };
         self.layout.admits(&self.drill, &schedule.steps).then_some(schedule)
     }

@@ -14,17 +14,21 @@ use ktcw_fault::model::view::ClusterView;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A group of pods that a search treats as replicas of each other, such as the standbys of a database.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Role {
+    /// The label selector for these pods, such as `app=db,role=standby`.
     pub selector: String,
+    /// How many pods match it, without those of Jobs.
     pub replicas: usize,
-    pub has_volumes: bool,
+    pub(crate) has_volumes: bool,
     /// It has only some pods of their owner, so a failover may give it to others.
     can_move: bool,
     /// In which the role's pods match.
     view: ClusterView,
 }
 
+/// The roles of an application. A pod can have several.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Layout {
     /// Those that keep data come first, and among them the largest.
@@ -99,7 +103,7 @@ impl Layout {
     }
 
     /// Whether each fault has an effect where the pods run, and all of them together stay within `search.at_most`.
-    pub fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
+    pub(crate) fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
         let (mut counts, mut fixed): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
         for (fault, target) in steps.iter().filter_map(Step::fault) {
             let Some(role) = self.roles.iter().find(|role| Some(role.selector.as_str()) == target.selector()) else {

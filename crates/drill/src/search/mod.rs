@@ -6,13 +6,13 @@
 pub mod draw;
 pub mod layout;
 mod patterns;
+pub mod result;
 pub mod shrink;
 pub mod summary;
-pub mod trial;
 
 use crate::file::drill::{Drill, Expect, MAX_NAME_LEN};
 use crate::search::draw::{Schedule, Space};
-use crate::search::trial::{Control, InvalidStreak, Stuck, Trial};
+use crate::search::result::{Control, InvalidStreak, RunResult, Stuck};
 use ktcw_fault::model::time_bounds::Timing;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -30,6 +30,7 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// `1/1`: the whole search.
     pub const ALL: Shard = Shard { number: 1, count: 1 };
 }
 
@@ -51,30 +52,36 @@ impl fmt::Display for Shard {
     }
 }
 
+/// A schedule that has run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Tried {
-    pub schedule: Schedule,
-    pub trial: Trial,
+pub struct Run {
+    pub(crate) schedule: Schedule,
+    /// Its verdict, and the name of its report.
+    pub result: RunResult,
 }
 
 /// The progress of a search or a sweep, as it is saved between two runs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
+    /// Decides which schedules are drawn. Each runs with this seed plus its own number.
     pub seed: u64,
+    /// Which of the schedules this search runs.
     pub shard: Shard,
     /// The names of all faults and actions that it may try.
     pub vocabulary: Vec<String>,
     /// `None` until the control run has passed.
     pub control: Option<Control>,
-    pub tried: Vec<Tried>,
+    /// Oldest first. A search continues after the schedule of the last one.
+    pub runs: Vec<Run>,
     #[serde(skip)]
     invalid: InvalidStreak,
 }
 
 impl Search {
+    /// A search without any run, not even its control run.
     pub fn new(vocabulary: Vec<String>, seed: u64, shard: Shard) -> Search {
-        let (control, tried, invalid) = Default::default();
-        Search { seed, shard, vocabulary, control, tried, invalid }
+        let (control, runs, invalid) = Default::default();
+        Search { seed, shard, vocabulary, control, runs, invalid }
     }
 
     /// This shard's usable schedules with a number above `after`.
@@ -95,27 +102,31 @@ impl Search {
         Some(Drill { name: file.name.clone(), ..drills.max_by_key(|drill| drill.length(&Timing::native()))? })
     }
 
+    /// This shard's first usable schedule after the last recorded one.
+    ///
     /// # Errors
-    /// No further schedule fits the application.
+    /// [`Stuck::NoSchedule`] if no further schedule fits the application.
     pub fn next(&self, space: &Space) -> Result<Schedule, Stuck> {
-        self.schedules(space, self.tried.last().map_or(0, |last| last.schedule.number)).next().ok_or(Stuck::NoSchedule)
+        self.schedules(space, self.runs.last().map_or(0, |last| last.schedule.number)).next().ok_or(Stuck::NoSchedule)
     }
 
+    /// Adds a finished run.
+    ///
     /// # Errors
-    /// This run and those before it were all invalid. It is recorded all the same.
-    pub fn record(&mut self, schedule: Schedule, trial: Trial) -> Result<(), Stuck> {
-        self.invalid.record(&trial);
-        self.tried.push(Tried { schedule, trial });
+    /// [`Stuck::Invalid`] if this run and those before it were all invalid. It is recorded all the same.
+    pub fn record(&mut self, schedule: Schedule, result: RunResult) -> Result<(), Stuck> {
+        self.invalid.record(&result);
+        self.runs.push(Run { schedule, result });
         self.invalid.check()
     }
 
     /// An ordinary drill that repeats a failed run, with the same seed and on the same pod or node. `None`: it has not failed.
-    pub fn repetition(&self, file: &Drill, Tried { schedule, trial }: &Tried) -> Option<Drill> {
-        let (drill, check) = (self.drill(file, schedule)?, trial.failed.first()?);
+    pub fn repetition(&self, file: &Drill, Run { schedule, result }: &Run) -> Option<Drill> {
+        let (drill, check) = (self.drill(file, schedule)?, result.failed.first()?);
         Some(Drill {
             name: format!("{}-{:.10}", drill.name, check.id.to_lowercase()),
-            story: format!("A search found this in run {}: {}", trial.run, trial.reasons.join("; ")),
-            target: trial.target.clone().or(drill.target.clone()),
+            story: format!("A search found this in run {}: {}", result.run, result.reasons.join("; ")),
+            target: result.target.clone().or(drill.target.clone()),
             ..drill
         })
     }

@@ -4,7 +4,7 @@ use Who::{All, Majority, Nth, Others};
 
 /// Replicas of one role, in an order that is drawn for each schedule.
 #[derive(Debug, Clone, Copy)]
-pub enum Who {
+pub(crate) enum Who {
     Nth(usize),
     /// All but the first.
     Others,
@@ -13,7 +13,7 @@ pub enum Who {
 }
 
 impl Who {
-    pub fn among(self, order: &[usize]) -> &[usize] {
+    pub(crate) fn among(self, order: &[usize]) -> &[usize] {
         match self {
             Nth(nth) => &order[nth..=nth],
             Others => &order[1..],
@@ -24,9 +24,9 @@ impl Who {
 }
 
 /// When it starts, the faults to choose from (the most telling one first), its targets, and how long it lasts. Times are in seconds.
-pub struct Move(pub u16, pub &'static [&'static str], pub Who, pub u16);
+pub(crate) struct Move(pub u16, pub &'static [&'static str], pub Who, pub u16);
 
-pub struct Pattern {
+pub(crate) struct Pattern {
     pub name: &'static str,
     pub min_replicas: usize,
     pub moves: &'static [Move],
@@ -47,7 +47,7 @@ const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
 /// The most productive ones first.
-pub const PATTERNS: [Pattern; 22] = [
+pub(crate) const PATTERNS: [Pattern; 22] = [
     Pattern { tests_flushes: true, ..pattern("all forget", 1, &[Move(0, FORGETS, All, 1)]) },
     pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]),
     pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),

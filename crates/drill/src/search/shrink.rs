@@ -6,10 +6,10 @@
 use crate::file::drill::{Drill, Expect};
 use crate::file::schedule::{Action, Step};
 use crate::file::validate::problems;
-use crate::search::trial::{FailedCheck, InvalidStreak, Stuck, Trial};
+use crate::search::result::{FailedCheck, InvalidStreak, RunResult, Stuck};
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::plural::counted;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -34,8 +34,10 @@ enum Phase {
     Confirm,
 }
 
+/// A drill that the shrinker tries, with its results so far.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Candidate {
+    /// The original, or a version with fewer steps, shorter faults or fewer targets.
     pub drill: Drill,
     /// How many of its runs have failed the check.
     pub failures: usize,
@@ -55,6 +57,8 @@ impl Candidate {
     }
 }
 
+/// Looks for a smaller drill with the same failure. Run the drill from [`next`](Self::next), give its result to
+/// [`record`](Self::record), and repeat.
 pub struct Shrinker {
     /// The smallest drill that has failed, or the original.
     pub best: Candidate,
@@ -109,20 +113,20 @@ impl Shrinker {
         }
     }
 
-    /// `trial`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
-    pub fn record(&mut self, trial: &Trial) -> bool {
+    /// `result`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
+    pub fn record(&mut self, result: &RunResult) -> bool {
         let turn = self.turn();
         // A candidate that cannot work must not count twice towards the end of the whole shrink.
-        if trial.result != DrillOutcome::Invalid || turn.is_none_or(|index| self.candidates[index].invalid_runs == 0) {
-            self.invalid.record(trial);
+        if result.verdict != DrillOutcome::Invalid || turn.is_none_or(|index| self.candidates[index].invalid_runs == 0) {
+            self.invalid.record(result);
         }
-        self.failed_ids.extend(trial.failed.iter().map(|failed| failed.id.clone()));
+        self.failed_ids.extend(result.failed.iter().map(|failed| failed.id.clone()));
         if self.check.is_none() {
-            self.check = trial.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
+            self.check = result.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
         }
-        let has_failed = trial.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
+        let has_failed = result.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
         let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);
-        match trial.result {
+        match result.verdict {
             DrillOutcome::Invalid => candidate.invalid_runs += 1,
             DrillOutcome::Pass | DrillOutcome::Fail => candidate.runs += 1,
         }
@@ -207,7 +211,7 @@ fn each_changed(steps: &[Step], variants: fn(&Action) -> Vec<Action>) -> Vec<Vec
 fn shorter(action: &Action) -> Vec<Action> {
     let Action::Fault { fault, target, hold, is_optional } = action.clone() else { return Vec::new() };
     let half = (hold.of(&Timing::native()).as_secs_f64() / 2.0).floor();
-    Vec::from_iter((half >= 1.0).then(|| Action::Fault { fault, target, hold: Bound::seconds(half), is_optional }))
+    Vec::from_iter((half >= 1.0).then(|| Action::Fault { fault, target, hold: DurationExpr::seconds(half), is_optional }))
 }
 
 fn narrower(action: &Action) -> Vec<Action> {

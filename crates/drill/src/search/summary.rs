@@ -4,8 +4,9 @@ use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::ReportError;
-use crate::search::trial::FailedCheck;
-use crate::search::{Search, Shard, Tried};
+use crate::report::table::table;
+use crate::search::result::FailedCheck;
+use crate::search::{Run, Search, Shard};
 use crate::verdict::DrillOutcome;
 use askama::Template;
 use ktcw_fault::model::target::FaultTarget;
@@ -17,51 +18,62 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// It has no text of a command.
+/// What a search has tried and found. It never has the text of a command, which may hold a password.
 #[derive(Debug, Clone, PartialEq, Serialize, Template)]
 #[template(path = "search.html")]
 pub struct Summary {
+    /// The name in the drill file.
     pub drill: String,
-    pub seed: u64,
+    pub(crate) seed: u64,
+    /// Such as `2/8`. The whole search is `1/1`.
     pub shard: String,
     /// Such as "12 schedules: 2 failed, 10 passed, 0 invalid".
     pub headline: String,
     /// In the order in which they were found.
-    pub failures: Vec<Failure>,
-    pub coverage: Vec<Coverage>,
-    pub runs: Vec<Run>,
+    pub failures: Vec<FailureGroup>,
+    pub(crate) coverage: Vec<Coverage>,
+    /// Oldest first, without the schedules that have turned out not to apply.
+    pub runs: Vec<RunRow>,
     /// The number of each schedule that has turned out not to apply → why.
-    pub not_applicable: BTreeMap<u64, String>,
+    pub(crate) not_applicable: BTreeMap<u64, String>,
 }
 
 /// All runs that have failed the same check.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Failure {
+pub struct FailureGroup {
+    /// The first failed check of each of these runs has its ID.
     pub check: FailedCheck,
     /// How many schedules had run when it first failed.
-    pub found_after: usize,
+    pub(crate) found_after: usize,
     /// The numbers of the schedules.
-    pub schedules: BTreeSet<u64>,
+    pub(crate) schedules: BTreeSet<u64>,
     /// The run with the fewest steps.
-    pub smallest: Run,
+    pub smallest: RunRow,
 }
 
+/// One schedule with its result, as the summary lists it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Run {
+pub struct RunRow {
+    /// Its number, from 1.
     pub schedule: u64,
+    /// The name of its pattern, "random faults", or the cell of a sweep.
     pub origin: String,
     /// As planned; the report of the run shows what was left out.
     pub steps: Vec<String>,
+    /// For `drill report`. Empty: the run has no report.
     pub run: String,
+    /// The verdict of this run. Another run of the same schedule may differ.
     pub result: DrillOutcome,
+    /// What failed, or what makes the run invalid; one line each. Empty for a PASS.
     pub reasons: Vec<String>,
+    /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
     /// The drill file that repeats a failed run.
     pub file: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Coverage {
+pub(crate) struct Coverage {
     pub fault: String,
     /// The valid runs in which it took effect.
     pub runs: usize,
@@ -98,32 +110,31 @@ pub fn failure_file(directory: &Path, repetition: &Drill) -> std::path::PathBuf 
 impl Summary {
     /// `directory`: where the files of the failures are.
     pub fn of(search: &Search, drill: &Drill, directory: &Path) -> Summary {
-        let run = |tried @ Tried { schedule, trial }: &Tried| Run {
+        let row = |run @ Run { schedule, result }: &Run| RunRow {
             schedule: schedule.number,
             origin: schedule.origin.clone(),
             steps: schedule.steps.iter().map(describe).collect(),
-            run: trial.run.clone(),
-            result: trial.result,
-            reasons: trial.reasons.clone(),
-            restarts: trial.restarts.clone(),
-            file: search.repetition(drill, tried).map(|repetition| failure_file(directory, &repetition).display().to_string()),
+            run: result.run.clone(),
+            result: result.verdict,
+            reasons: result.reasons.clone(),
+            restarts: result.restarts.clone(),
+            file: search.repetition(drill, run).map(|repetition| failure_file(directory, &repetition).display().to_string()),
         };
-        let (applied, skipped): (Vec<&Tried>, Vec<_>) =
-            search.tried.iter().partition(|tried| tried.trial.not_applicable.is_none());
-        let runs: Vec<Run> = applied.iter().copied().map(run).collect();
-        let mut failures = Vec::<Failure>::new();
-        for (index, (tried, run)) in applied.iter().zip(&runs).enumerate() {
-            let Some(check) = tried.trial.failed.first() else { continue };
+        let (applied, skipped): (Vec<&Run>, Vec<_>) = search.runs.iter().partition(|run| run.result.not_applicable.is_none());
+        let runs: Vec<RunRow> = applied.iter().copied().map(row).collect();
+        let mut failures = Vec::<FailureGroup>::new();
+        for (index, (run, row)) in applied.iter().zip(&runs).enumerate() {
+            let Some(check) = run.result.failed.first() else { continue };
             match failures.iter_mut().find(|failure| failure.check.id == check.id) {
                 Some(failure) => {
-                    failure.schedules.insert(run.schedule);
-                    if run.steps.len() < failure.smallest.steps.len() {
-                        failure.smallest = run.clone();
+                    failure.schedules.insert(row.schedule);
+                    if row.steps.len() < failure.smallest.steps.len() {
+                        failure.smallest = row.clone();
                     }
                 }
                 None => {
-                    let (check, schedules) = (check.clone(), [run.schedule].into());
-                    failures.push(Failure { check, found_after: index + 1, schedules, smallest: run.clone() });
+                    let (check, schedules) = (check.clone(), [row.schedule].into());
+                    failures.push(FailureGroup { check, found_after: index + 1, schedules, smallest: row.clone() });
                 }
             }
         }
@@ -132,7 +143,7 @@ impl Summary {
         let headline = format!("{}: {failed} failed, {passed} passed, {invalid} invalid", counted(runs.len(), "schedule"));
         let (drill, shard) = (drill.name.clone(), search.shard.to_string());
         let not_applicable =
-            skipped.iter().filter_map(|it| Some((it.schedule.number, it.trial.not_applicable.clone()?))).collect();
+            skipped.iter().filter_map(|it| Some((it.schedule.number, it.result.not_applicable.clone()?))).collect();
         Summary { drill, seed: search.seed, shard, headline, failures, coverage: coverage(search), runs, not_applicable }
     }
 
@@ -145,6 +156,10 @@ impl Summary {
         "Other schedules, and other runs of these, may still fail."
     }
 
+    /// The summary as a page, from `templates/search.html`.
+    ///
+    /// # Errors
+    /// [`ReportError::Page`] if the template cannot format a value, which is a bug in ktcw-vm.
     pub fn html(&self) -> Result<String, ReportError> {
         self.render().map_err(|error| ReportError::Page(error.to_string()))
     }
@@ -152,10 +167,13 @@ impl Summary {
     /// `options`: what to add to the commands that it suggests.
     pub fn text(&self, options: &str) -> String {
         let mut out = format!("{}, {}\n{}\n", self.drill, self.options(), self.headline);
-        for Failure { check, schedules, found_after, smallest, .. } in &self.failures {
-            let (count, after) = (counted(schedules.len(), "schedule"), counted(*found_after, "schedule"));
-            let _ = writeln!(out, "\nFAIL in {count}, first after {after}: {}", smallest.reasons.join("; "));
-            out.extend(smallest.steps.iter().map(|line| format!("  {line}\n")));
+        for FailureGroup { check, schedules, smallest, .. } in &self.failures {
+            let _ = writeln!(out, "\nFAIL: {}\n  found by schedule {}:", smallest.reasons.join("; "), smallest.schedule);
+            out.extend(smallest.steps.iter().map(|line| format!("    {line}\n")));
+            let others: Vec<_> = schedules.iter().filter(|number| **number != smallest.schedule).map(u64::to_string).collect();
+            if !others.is_empty() {
+                let _ = writeln!(out, "  other schedules that failed this check: {}", others.join(", "));
+            }
             out.extend(
                 smallest
                     .file
@@ -169,7 +187,7 @@ impl Summary {
         for (schedule, why) in &self.not_applicable {
             let _ = writeln!(out, "\nschedule {schedule} is not applicable: {why}");
         }
-        for Run { schedule, restarts, .. } in &self.runs {
+        for RunRow { schedule, restarts, .. } in &self.runs {
             out.extend(
                 restarts
                     .iter()
@@ -177,19 +195,14 @@ impl Summary {
             );
         }
         let (tested, untested): (Vec<_>, Vec<_>) = self.coverage.iter().enumerate().partition(|(_, row)| row.runs > 0);
-        let width = tested.iter().map(|(_, row)| row.fault.chars().count()).max().unwrap_or(0);
-        out.extend(tested.first().map(|_| format!("\n{:width$}  runs  together with\n", "")));
-        for (nth, row) in &tested {
+        let rows = tested.iter().map(|(nth, row)| {
             let count = |other: usize| self.coverage[other.max(*nth)].together_with[other.min(*nth)];
             let pairs = tested.iter().filter(|(other, _)| other != nth && count(*other) > 0);
-            let pairs: Vec<String> = pairs.map(|(other, row)| format!("{} {}", row.fault, count(*other))).collect();
-            let _ = writeln!(
-                out,
-                "{:width$}  {:4}  {}",
-                row.fault,
-                row.runs,
-                if pairs.is_empty() { "–".to_owned() } else { pairs.join(", ") }
-            );
+            let pairs: Vec<String> = pairs.map(|(other, row)| format!("{} ({})", row.fault, count(*other))).collect();
+            [row.fault.clone(), row.runs.to_string(), if pairs.is_empty() { "–".to_owned() } else { pairs.join(", ") }]
+        });
+        if !tested.is_empty() {
+            let _ = write!(out, "\n{}", table(["fault", "runs", "combined with (runs)"], rows, 1..2));
         }
         if !untested.is_empty() {
             let _ =
@@ -201,7 +214,7 @@ impl Summary {
 
 fn coverage(search: &Search) -> Vec<Coverage> {
     let count = |one: &String, other: &String| {
-        search.tried.iter().filter(|tried| tried.trial.tested.contains(one) && tried.trial.tested.contains(other)).count()
+        search.runs.iter().filter(|run| run.result.tested.contains(one) && run.result.tested.contains(other)).count()
     };
     let row = |(nth, fault): (usize, &String)| Coverage {
         fault: fault.clone(),

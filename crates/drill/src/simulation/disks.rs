@@ -74,7 +74,7 @@ client = { command = "client" }
 then = [{ at = "20 s", fault = { type = "power-off", stall_ms = 7000 }, target = { node = "worker-1" }, hold = "1 s" }]"#;
     let steps = simulate(&Scenario(&[], &[POWER], two_cuts, Pass, ""), 0).record.steps;
     assert_eq!([0, 1].map(|nth| steps[nth].stalled().expect("a stall").length().as_secs()), [2, 7]);
-    assert_eq!(steps[1].inject.since(steps[0].inject).as_secs(), 20);
+    assert_eq!(steps[1].inject.expect("a cut").since(steps[0].inject.expect("a cut")).as_secs(), 20);
 }
 
 #[test]
@@ -84,5 +84,5 @@ client = { command = "client" }
 then = [{ at = "11 s", fault = { type = "power-off" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
     let report = simulate(&Scenario(&[], &[POWER], cut_during_the_boot, Pass, ""), 0);
     assert_eq!(report.judgement.result, Pass, "{}", text(&report, false));
-    assert!(report.record.steps[1].began() > report.record.steps[0].repaired);
+    assert!(report.record.steps[1].began().expect("begun") > report.record.steps[0].repaired.expect("repaired"));
 }

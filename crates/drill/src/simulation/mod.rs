@@ -8,7 +8,7 @@ mod recovery;
 mod searches;
 mod shortcuts;
 mod traits;
-pub mod world;
+pub(crate) mod world;
 
 use crate::fake::{Kubernetes, etcd_cluster, options};
 use crate::file::catalogue::parse;
@@ -16,7 +16,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::Blame;
 use crate::report::{Report, html, text};
 use crate::run::options::{Options, RunError};
-use crate::search::trial::Control;
+use crate::search::result::Control;
 use crate::verdict::DrillOutcome;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use crate::workload::world::Application;
@@ -273,15 +273,15 @@ fn the_outage_leads_the_report_and_the_report_matches_its_schema() {
 
 #[tokio::test(start_paused = true)]
 async fn an_application_that_is_already_broken_is_reported_at_once() {
-    let (world, clock, said) = (World::new(&[AlreadyBroken], 0), Clock::start(), Arc::new(Mutex::new(Vec::new())));
-    let lines = said.clone();
+    let (world, clock, messages) = (World::new(&[AlreadyBroken], 0), Clock::start(), Arc::new(Mutex::new(Vec::new())));
+    let lines = messages.clone();
     let progress = Arc::new(move |_, text: &str| lines.lock().expect("free").push((clock.now(), text.to_owned())));
     let options = Options { progress, application: Some(Arc::new(world.clone())), ..options(|_| ()) };
     let drill = parse(&format!("name = 'db'\n{KILL}\n{SERVICE}")).expect("a valid drill");
     let ended = crate::run::run(&drill, &etcd_cluster(&[]), &world, &MemoryLog::default(), &options).await;
     assert!(matches!(ended, Err(RunError::ApplicationDown { .. })));
-    let said = said.lock().expect("free");
-    assert!(said.iter().any(|(at, text)| at.seconds() < 1.0 && text.contains("StatefulSet/db has 1 of 2")), "{said:?}");
+    let messages = messages.lock().expect("free");
+    assert!(messages.iter().any(|(at, text)| at.seconds() < 1.0 && text.contains("StatefulSet/db has 1 of 2")), "{messages:?}");
 }
 
 #[test]

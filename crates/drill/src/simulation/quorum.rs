@@ -30,7 +30,7 @@ const START: Duration = Duration::from_secs(2);
 const BOOT: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Defect {
+pub(crate) enum Defect {
     /// A power cut takes the last five values from a replica. One alone does no harm, because the others have them.
     FlushesLate,
     /// A replica that is cut off still answers reads.
@@ -71,13 +71,13 @@ struct State {
 
 /// A new one is what a restore gives.
 #[derive(Clone)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     defects: Vec<Defect>,
     clock: Clock,
     state: Arc<Mutex<State>>,
 }
 
-pub fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
+pub(crate) fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
     let (name, owners) =
         (format!("db-{number}"), json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]));
     let metadata = json!({ "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners });
@@ -85,7 +85,7 @@ pub fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
 
-pub fn status(container: &str, restarts: i32, is_running: bool) -> Value {
+pub(crate) fn status(container: &str, restarts: i32, is_running: bool) -> Value {
     let (state, ready) = if is_running { ("running", "True") } else { ("waiting", "False") };
     let container =
         json!({ "containerID": format!("containerd://{container}"), "restartCount": restarts, "state": { state: {} } });
@@ -97,7 +97,7 @@ fn number_of(node: &NodeName) -> usize {
 }
 
 impl Quorum {
-    pub fn new(defects: &[Defect]) -> Quorum {
+    pub(crate) fn new(defects: &[Defect]) -> Quorum {
         Quorum { defects: defects.to_vec(), clock: Clock::start(), state: Arc::default() }
     }
 
@@ -109,7 +109,7 @@ impl Quorum {
         self.state.lock().expect("free")
     }
 
-    pub fn all_pods(&self) -> Vec<Pod> {
+    pub(crate) fn all_pods(&self) -> Vec<Pod> {
         let (replicas, now) = (self.state().replicas.clone(), self.clock.now());
         let of = |(number, replica): (usize, &Replica)| {
             let status = status(&format!("{number}-{}", replica.restarts), replica.restarts, replica.runs_from <= now);

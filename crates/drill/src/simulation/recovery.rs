@@ -4,8 +4,8 @@ use super::world::Trait::*;
 use super::{ANY, CLIENT, COMMAND, DELETE, KILL, PARTITION, PAUSE, RESTARTS, SERVICE, Scenario, assert_right_verdicts, simulate};
 use crate::report::{html, text};
 use crate::search::draw::Schedule;
+use crate::search::result::RunResult;
 use crate::search::summary::Summary;
-use crate::search::trial::Trial;
 use crate::search::{Search, Shard};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use std::path::Path;
@@ -120,7 +120,7 @@ fn a_restart_that_no_fault_caused_is_listed_even_in_a_run_that_passes() {
         (simulate(&Scenario(&[PeerCrashes], &[KILL], SERVICE, Pass, ""), 0), Search::new(Vec::new(), 0, Shard::ALL));
     assert_eq!((report.judgement.result, report.judgement.restarts.len()), (Pass, 1));
     let schedule = Schedule { number: 1, suffix: String::new(), origin: String::new(), steps: Vec::new() };
-    search.record(schedule, Trial::of(&report)).expect("valid");
+    search.record(schedule, RunResult::of(&report)).expect("valid");
     let summary = Summary::of(&search, &report.record.drill, Path::new(""));
     for output in [text(&report, false), html(&report).expect("a page"), summary.text(""), summary.html().expect("a page")] {
         assert!(output.contains("db-0 exited with code 2") && output.contains("panic: the peer is gone"), "{output}");

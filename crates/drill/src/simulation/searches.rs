@@ -10,9 +10,9 @@ use crate::report::{Report, text};
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
+use crate::search::result::{RunResult, Stuck};
 use crate::search::shrink::Shrinker;
 use crate::search::summary::{Summary, describe};
-use crate::search::trial::{Stuck, Trial};
 use crate::search::{Search, Shard};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use k8s_openapi::api::core::v1::Pod;
@@ -54,15 +54,15 @@ async fn run(world: &Quorum, drill: &Drill) -> Report {
 /// The verdict and the IDs of the checks that decide it.
 async fn verdict(defects: &[Defect], drill: &Drill) -> (crate::verdict::DrillOutcome, String) {
     let judgement = run(&Quorum::new(defects), drill).await.judgement;
-    (judgement.result, judgement.reasons.iter().filter_map(|reason| reason.split(' ').next()).collect::<Vec<_>>().join(" "))
+    (judgement.result, judgement.deciding_ids().join(" "))
 }
 
 /// Goes on until `count` schedules have run, or with `until_found`, until one fails.
 async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count: usize, until_found: bool) -> Result<(), Stuck> {
-    while search.tried.len() < count && !(until_found && search.tried.iter().any(|tried| tried.trial.result == Fail)) {
+    while search.runs.len() < count && !(until_found && search.runs.iter().any(|run| run.result.verdict == Fail)) {
         let schedule = search.next(space)?;
         let report = run(&Quorum::new(defects), &search.drill(&space.drill, &schedule).expect("a drill")).await;
-        search.record(schedule, Trial::of(&report))?;
+        search.record(schedule, RunResult::of(&report))?;
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count
 async fn first_failure(space: &Space, defects: &[Defect], seed: u64, within: usize) -> (Search, Drill) {
     let mut search = Search::new(space.vocabulary(), seed, Shard::ALL);
     search_on(&mut search, space, defects, within, true).await.expect("it goes on");
-    let repetitions = search.tried.iter().filter_map(|tried| search.repetition(&space.drill, tried));
+    let repetitions = search.runs.iter().filter_map(|run| search.repetition(&space.drill, run));
     let repetition =
         repetitions.min_by_key(|drill| drill.then.len()).unwrap_or_else(|| panic!("{defects:?} is not found with seed {seed}"));
     assert_eq!(parse(&toml::to_string(&repetition).expect("TOML")).as_ref(), Ok(&repetition), "an ordinary drill file");
@@ -82,7 +82,7 @@ async fn shrink(drill: Drill, defects: impl Fn(usize) -> Vec<Defect>) -> Result<
     let mut shrinker = Shrinker::new(drill, None, 6);
     for nth in 0..300 {
         let Some(drill) = shrinker.next()?.cloned() else { return Ok(shrinker) };
-        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill).await));
+        shrinker.record(&RunResult::of(&run(&Quorum::new(&defects(nth)), &drill).await));
     }
     panic!("the shrinker does not end");
 }
@@ -145,9 +145,9 @@ async fn a_starved_host_explains_a_failed_read_or_check_but_no_loss() {
 #[tokio::test(start_paused = true)]
 async fn an_invalid_run_does_not_reject_a_smaller_drill() {
     let two_steps = drill("", "check = { command = 'reject' }\nthen = [{ at = '1 s', command = 'true' }]");
-    let (failed, invalid) = (Trial::of(&run(&Quorum::new(&[]), &two_steps).await), Trial::invalid("a stall"));
+    let (failed, invalid) = (RunResult::of(&run(&Quorum::new(&[]), &two_steps).await), RunResult::invalid("a stall"));
     let mut shrinker = Shrinker::new(two_steps, None, 1);
-    assert_eq!([&failed, &invalid, &failed].map(|trial| shrinker.record(trial)), [true, false, true]);
+    assert_eq!([&failed, &invalid, &failed].map(|result| shrinker.record(result)), [true, false, true]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,7 +253,7 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
         assert_eq!((result.then.len(), verdict(&[FlushesLate], &result).await), (2, (Fail, "lost".into())));
     }
     let mut for_another_check = Shrinker::new(noisy.clone(), Some("stale".to_owned()), 6);
-    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy).await)));
+    assert!(!for_another_check.record(&RunResult::of(&run(&Quorum::new(&[FlushesLate]), &noisy).await)));
     assert_eq!(for_another_check.why_not_reproduced(), Stuck::OtherFailure { wanted: "stale".into(), others: "lost".into() });
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
 }
@@ -263,7 +263,7 @@ async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on
     let space = space(&drill("", "after_restore = 'create'"), &[]);
     let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 2).await;
     let stuck = search_on(&mut search, &space, &[ClientCrashes], 20, false).await.expect_err("it stops");
-    assert!(stuck.to_string().contains("it exited") && search.tried.len() == 6, "{stuck}");
+    assert!(stuck.to_string().contains("it exited") && search.runs.len() == 6, "{stuck}");
     let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
     search_on(&mut resumed, &space, &[], 7, false).await.expect("it goes on");
     assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "7 schedules: 1 failed, 2 passed, 4 invalid");
@@ -294,7 +294,7 @@ fn shards_divide_the_schedules_of_their_seed() {
         let mut search = Search::new(space.vocabulary(), seed, shard.parse().expect("a shard"));
         let next = || {
             let schedule = search.next(&space).expect("a schedule");
-            search.record(schedule.clone(), Trial { result: Pass, ..Trial::invalid("") }).expect("valid");
+            search.record(schedule.clone(), RunResult { verdict: Pass, ..RunResult::invalid("") }).expect("valid");
             Some(schedule).filter(|schedule| schedule.number <= 60)
         };
         std::iter::from_fn(next).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 
 /// How the world differs from a healthy one. Defects begin with the first fault, unless they say otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trait {
+pub(crate) enum Trait {
     /// A replica needs 9 s to start, instead of 1 or 2.
     SlowStart,
     /// 1 to 4 % of all attempts fail, also without a fault.

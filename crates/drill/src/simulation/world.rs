@@ -2,7 +2,7 @@
 
 mod owners;
 
-pub use super::traits::Trait;
+pub(crate) use super::traits::Trait;
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
 use crate::history::pods::{Exit, Frame, PodState};
@@ -33,7 +33,7 @@ use tokio::task::JoinSet;
 const NEVER: At = At(u64::MAX);
 
 #[derive(Clone)]
-pub struct World {
+pub(crate) struct World {
     traits: &'static [Trait],
     clock: Clock,
     state: Arc<Mutex<State>>,
@@ -82,7 +82,7 @@ struct State {
 }
 
 impl World {
-    pub fn new(traits: &'static [Trait], seed: u64) -> World {
+    pub(crate) fn new(traits: &'static [Trait], seed: u64) -> World {
         let (mut random, has) = (SmallRng::seed_from_u64(seed), |it| traits.contains(&it));
         let mut lives = vec![Gap { from: At::ZERO, to: if has(Trait::AlreadyBroken) { At::ZERO } else { NEVER } }];
         if has(Trait::InBackOff) {
@@ -114,7 +114,7 @@ impl World {
         World { traits, clock: Clock::start(), state: Arc::new(Mutex::new(state)) }
     }
 
-    pub fn contention(&self) -> Contention {
+    pub(crate) fn contention(&self) -> Contention {
         let waiting_percent = if self.has(Trait::HostIsStarved) { 60 } else { 0 };
         let percents = if self.has(Trait::WorkersAreBusy) { (75, 75) } else { (waiting_percent, 0) };
         Arc::new(move || percents)
@@ -181,7 +181,7 @@ impl World {
         self.start_replica(state, boot);
     }
 
-    pub fn has_delayed_writeback(&self) -> bool {
+    pub(crate) fn has_delayed_writeback(&self) -> bool {
         self.state().has_delayed_writeback
     }
 

@@ -2,7 +2,7 @@ use super::*;
 use crate::file::TEMPLATE;
 use crate::file::catalogue::parse;
 use crate::search::Shard;
-use crate::search::trial::FailedCheck;
+use crate::search::result::FailedCheck;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_fault::model::view::{MemberView, WorkerView};
 use serde_json::{Value, json};
@@ -37,9 +37,9 @@ fn shop_cells() -> Vec<Cell> {
     cells(&parse(TEMPLATE).expect("valid"), &shop(), &cluster())
 }
 
-fn run(result: DrillOutcome) -> Trial {
+fn run(result: DrillOutcome) -> RunResult {
     let failed = Vec::from_iter((result == Fail).then(|| FailedCheck { id: "lost".to_owned(), title: String::new() }));
-    Trial { result, failed, target: Some(FaultTarget::Pod("web-1".to_owned())), ..Trial::invalid("") }
+    RunResult { verdict: result, failed, target: Some(FaultTarget::Pod("web-1".to_owned())), ..RunResult::invalid("") }
 }
 
 fn entries<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> Vec<Entry<'a>> {
@@ -98,10 +98,10 @@ fn a_role_means_exactly_its_own_pods() {
 #[test]
 fn the_file_of_a_failure_has_its_seed_and_its_target() {
     let (drill, cell) = (&parse(TEMPLATE).expect("valid"), &shop_cells()[0]);
-    let after = |runs: &[Trial]| {
+    let after = |runs: &[RunResult]| {
         let mut search = Search::new(Vec::new(), 5, Shard::ALL);
-        for trial in runs {
-            search.record(Entry { drill, cell, search: &search }.next_schedule(), trial.clone()).expect("it goes on");
+        for result in runs {
+            search.record(Entry { drill, cell, search: &search }.next_schedule(), result.clone()).expect("it goes on");
         }
         let entry = Entry { drill, cell, search: &search };
         (entry.repetition(), entry.tally())
@@ -111,9 +111,9 @@ fn the_file_of_a_failure_has_its_seed_and_its_target() {
     let drill = parse(&file).expect("an ordinary drill file");
     assert_eq!((drill.seed, drill.target), (Some(7), Some(FaultTarget::Pod("web-1".to_owned()))));
 
-    assert_eq!(after(&[Fail, Fail, Pass, Invalid, Fail].map(run)).1, "FAILED in 3 of 4 runs, 1 invalid");
+    assert_eq!(after(&[Fail, Fail, Pass, Invalid, Fail].map(run)).1, "FAILED 3 of 4 runs, 1 invalid");
     assert_eq!([after(&[run(Invalid)]).1, after(&[]).1], ["1 invalid", "not run yet"]);
-    assert_eq!(after(&[Trial { not_applicable: Some("no room".to_owned()), ..run(Invalid) }]).1, "not applicable");
+    assert_eq!(after(&[RunResult { not_applicable: Some("no room".to_owned()), ..run(Invalid) }]).1, "not applicable");
 }
 
 #[test]

@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_IN_FLIGHT: usize = 64;
 
 /// The probe interval: as planned on a fast cluster, longer if responses are slow.
-pub fn probe_interval(planned: Duration, median: Duration) -> Duration {
+pub(crate) fn probe_interval(planned: Duration, median: Duration) -> Duration {
     planned.max(median * MIN_RESPONSE_TIMES)
 }
 
@@ -51,7 +51,7 @@ async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod
 }
 
 /// Probes the API in the background while the load runs.
-pub struct KubeLoad {
+pub(crate) struct KubeLoad {
     record: Arc<Mutex<KubeRecord>>,
     stop: watch::Sender<bool>,
     /// Probes are sent only at every n-th tick of their interval.
@@ -66,7 +66,7 @@ const KINDS: [(bool, bool); 3] = [(true, false), (false, false), (false, true)];
 impl KubeLoad {
     /// Lists the pods, for at most `timeout`. With `probing`, also starts to probe every endpoint. Call it while the etcd load
     /// is running, because it measures the API's response time.
-    pub async fn start(kube: Arc<dyn Kube>, clock: Clock, probing: bool, timeout: Duration) -> KubeLoad {
+    pub(crate) async fn start(kube: Arc<dyn Kube>, clock: Clock, probing: bool, timeout: Duration) -> KubeLoad {
         let pods = list_pods(kube.as_ref(), timeout).await;
         let record = KubeRecord { pods_before: Some(pods), ..KubeRecord::default() };
         let record = Arc::new(Mutex::new(record));
@@ -97,12 +97,12 @@ impl KubeLoad {
     }
 
     /// Halves the number of probes from now on.
-    pub fn halve(&self) {
+    pub(crate) fn halve(&self) {
         self.every.send_modify(|every| *every = every.saturating_mul(2));
     }
 
     /// Endpoints that have not yet answered every kind of probe sent after a moment.
-    pub fn silent(&self, after: At) -> Vec<ApiEndpoint> {
+    pub(crate) fn silent(&self, after: At) -> Vec<ApiEndpoint> {
         let record = lock(&self.record);
         let answered_all = |endpoint: &ApiEndpoint| {
             let late = record.probes.iter().rev().take_while(|probe| probe.at >= after);
@@ -116,14 +116,14 @@ impl KubeLoad {
     }
 
     /// Pods that were healthy before the fault.
-    pub fn pods_before(&self) -> Vec<ObservedPod> {
+    pub(crate) fn pods_before(&self) -> Vec<ObservedPod> {
         let mut all = lock(&self.record).pods_before.clone().and_then(Result::ok).unwrap_or_default();
         all.retain(|pod| !pod.ailing);
         all
     }
 
     /// Stops the probes, lists the pods again, for at most `timeout`, and returns everything recorded.
-    pub async fn finish(mut self, kube: &dyn Kube, timeout: Duration) -> KubeRecord {
+    pub(crate) async fn finish(mut self, kube: &dyn Kube, timeout: Duration) -> KubeRecord {
         let _ = self.stop.send(true);
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}

@@ -1,6 +1,7 @@
 //! Watches the user's application during a run: its probes, its client, its pods, and our own connection to it.
 
-use super::{client, lock};
+use super::client;
+use super::watch::{Show, Watch};
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
@@ -29,21 +30,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(500);
 const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_EVENTS: usize = 2000;
 
-/// Shows a text on the terminal only.
-pub type Show = Arc<dyn Fn(&str) + Send + Sync>;
-
-/// What the tasks of the workload share.
-pub(super) struct Watch {
-    pub application: Arc<dyn Application>,
-    pub drill: Drill,
-    pub timing: Timing,
-    pub clock: Clock,
-    pub show: Show,
-    pub history: Mutex<ApplicationHistory>,
-}
-
 /// Stops when it is dropped.
-pub struct ApplicationLoad {
+pub(crate) struct ApplicationLoad {
     watch: Arc<Watch>,
     stop_writing: CancellationToken,
     observers: JoinSet<()>,
@@ -52,7 +40,7 @@ pub struct ApplicationLoad {
 
 impl ApplicationLoad {
     /// `history`: what is known before the run.
-    pub fn start(
+    pub(crate) fn start(
         application: Arc<dyn Application>,
         drill: &Drill,
         timing: &Timing,
@@ -74,12 +62,12 @@ impl ApplicationLoad {
         ApplicationLoad { watch, stop_writing, observers, client }
     }
 
-    pub fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
+    pub(crate) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
         self.watch.history()
     }
 
     /// Moves our connections away from nodes that a fault is about to disturb.
-    pub fn avoid(&self, nodes: &BTreeSet<NodeName>) {
+    pub(crate) fn avoid(&self, nodes: &BTreeSet<NodeName>) {
         let from = self.watch.clock.now();
         if self.watch.application.avoid(nodes) {
             self.history().disconnected.push(Gap { from, to: from.plus(POLL_PAUSE) });
@@ -87,7 +75,7 @@ impl ApplicationLoad {
     }
 
     /// Lets the client do its final reads, runs the user's check, and takes a last look at the pods.
-    pub async fn conclude(&mut self) {
+    pub(crate) async fn conclude(&mut self) {
         self.stop_writing.cancel();
         self.client.join_next().await;
         self.watch.run_final_check().await;
@@ -101,10 +89,6 @@ impl ApplicationLoad {
 }
 
 impl Watch {
-    pub fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
-        lock(&self.history)
-    }
-
     async fn run_final_check(&self) {
         let Some(check) = &self.drill.check else { return };
         let (sent, values) = (self.clock.now(), self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect());
@@ -140,8 +124,8 @@ impl Watch {
         let frame = self.application.frame().await?;
         let mut history = self.history();
         // A slow answer must not follow a newer one.
-        if sent >= history.last_frame_at {
-            history.last_frame_at = sent;
+        if history.last_frame_at.is_none_or(|last| sent >= last) {
+            history.last_frame_at = Some(sent);
             if history.frames.last().is_none_or(|last| *last != Frame { at: last.at, ..frame.clone() }) {
                 history.frames.push(Frame { at: self.clock.now(), ..frame });
             }

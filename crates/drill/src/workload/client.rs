@@ -1,8 +1,8 @@
-//! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/your-application.md describes the protocol.
+//! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/drill-files.md describes the protocol.
 
 pub mod rehearsal;
 
-use super::application::Watch;
+use super::watch::Watch;
 use crate::file::application::Client;
 use crate::file::request::Secrets;
 use crate::history::attempts::Attempt;

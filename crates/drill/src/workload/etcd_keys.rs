@@ -7,7 +7,7 @@ use ktcw_model::cluster_time;
 use std::time::Duration;
 
 /// Reads all keys below a prefix, linearizably. Returns the revision of the store and the last change of each key.
-pub async fn read_prefix(link: &Link, prefix: &str, deadline: Duration) -> Result<(i64, Vec<Change>), EtcdError> {
+pub(crate) async fn read_prefix(link: &Link, prefix: &str, deadline: Duration) -> Result<(i64, Vec<Change>), EtcdError> {
     let answer =
         link.ask(deadline, |mut client| async move { client.get(prefix, Some(GetOptions::new().with_prefix())).await }).await?;
     let revision = answer.header().map_or(0, |header| header.revision());
@@ -16,7 +16,7 @@ pub async fn read_prefix(link: &Link, prefix: &str, deadline: Duration) -> Resul
 }
 
 /// Parses a key and value as a change. Returns `None` for keys that the drill did not write.
-pub fn change(prefix: &str, key: &[u8], value: &[u8], revision: i64) -> Option<Change> {
+pub(crate) fn change(prefix: &str, key: &[u8], value: &[u8], revision: i64) -> Option<Change> {
     let key = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?;
     let value = std::str::from_utf8(value).ok()?.parse().ok()?;
     Some(Change { revision, key: key.to_owned(), value })
@@ -24,14 +24,14 @@ pub fn change(prefix: &str, key: &[u8], value: &[u8], revision: i64) -> Option<C
 
 /// Result of a replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Replay {
+pub(crate) enum Replay {
     Complete(Vec<Change>),
     /// The history has been compacted.
     Compacted,
 }
 
 /// Replays all changes below a prefix from one member's history, from revision `from` until at least `to`.
-pub async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadline: Duration) -> Result<Replay, EtcdError> {
+pub(crate) async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadline: Duration) -> Result<Replay, EtcdError> {
     let mut changes = Vec::new();
     let work = async {
         let mut client = link.client().await?;
@@ -56,7 +56,7 @@ pub async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadline: Dur
 }
 
 /// The puts in a watch response.
-pub fn puts(prefix: &str, events: &[etcd_client::Event]) -> Vec<Change> {
+pub(crate) fn puts(prefix: &str, events: &[etcd_client::Event]) -> Vec<Change> {
     let put = |event: &&etcd_client::Event| event.event_type() == EventType::Put;
     let read = |event: &etcd_client::Event| event.kv().and_then(|kv| change(prefix, kv.key(), kv.value(), kv.mod_revision()));
     events.iter().filter(put).filter_map(read).collect()

@@ -3,7 +3,7 @@
 //! Clients never wait for their previous request and never retry, and every written value is unique.
 
 use crate::file::drill::Keys;
-use crate::history::ops::{Answer, Code, Kind, Member, Op, Outcome, Session, classify};
+use crate::history::ops::{Answer, Code, Member, Op, OpKind, Outcome, Session, classify};
 use etcd_client::GetOptions;
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::EtcdCluster;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// Settings of the load.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Prefix of all keys, ending with '/'.
     pub prefix: String,
     /// Time between two writes of one client. `Load::set_interval` changes it.
@@ -39,7 +39,7 @@ const READ_EVERY: u32 = 4;
 
 /// All requests so far. A request is added as unknown when it begins, and updated when it ends.
 #[derive(Default)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     ops: Mutex<Vec<Op>>,
 }
 
@@ -60,7 +60,7 @@ impl Recorder {
                 Ok((answer, value)) => {
                     op.outcome = Outcome::Ok;
                     op.answer = Some(answer);
-                    if op.kind != Kind::Write {
+                    if op.kind != OpKind::Write {
                         op.value = value;
                     }
                 }
@@ -72,7 +72,7 @@ impl Recorder {
         }
     }
     /// Members through which no write has succeeded that began after `after`.
-    pub fn silent(&self, after: At, members: usize) -> Vec<Member> {
+    pub(crate) fn silent(&self, after: At, members: usize) -> Vec<Member> {
         let ops = self.lock();
         let heard = |member: &Member| {
             ops.iter().rev().take_while(|op| op.inv >= after).any(|op| op.session == Session::Pinned(*member) && op.acked())
@@ -80,7 +80,7 @@ impl Recorder {
         (0..members).filter(|member| !heard(member)).collect()
     }
     /// A copy of all requests so far. Open ones get the result unknown, ending `now`.
-    pub fn recorded(&self, now: At) -> Vec<Op> {
+    pub(crate) fn recorded(&self, now: At) -> Vec<Op> {
         let mut ops = self.lock().clone();
         for op in ops.iter_mut().filter(|op| op.ret == At(u64::MAX)) {
             op.ret = now;
@@ -91,7 +91,7 @@ impl Recorder {
 }
 
 /// A running load.
-pub struct Load {
+pub(crate) struct Load {
     pub recorder: Arc<Recorder>,
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
@@ -119,7 +119,7 @@ struct Shared {
 impl Load {
     /// Starts one failover writer, and a pinned writer and two readers per member. Each has its own connections, so that a member
     /// that hangs does not block other clients.
-    pub fn start(etcd_cluster: &EtcdCluster, plan: Plan, clock: Clock) -> Load {
+    pub(crate) fn start(etcd_cluster: &EtcdCluster, plan: Plan, clock: Clock) -> Load {
         let recorder = Arc::new(Recorder::default());
         let (stop, stopped) = watch::channel(false);
         let (interval, pace) = watch::channel(plan.interval);
@@ -149,28 +149,28 @@ impl Load {
     }
 
     /// Changes the time between two writes of one client.
-    pub fn set_interval(&self, interval: Duration) {
+    pub(crate) fn set_interval(&self, interval: Duration) {
         self.interval.send_replace(interval);
     }
 
     /// The current time between two writes of one client.
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         *self.interval.borrow()
     }
 
     /// Makes the failover client use this member, until a request to it fails or times out.
-    pub fn prefer_member(&self, member: Member) {
+    pub(crate) fn prefer_member(&self, member: Member) {
         self.shared.current.store(member, Ordering::Relaxed);
     }
 
     /// Like `prefer_member`, and raises the failover delay to twice the `slowest` latency seen without a fault.
-    pub fn set_failover_baseline(&self, member: Member, slowest: Duration) {
+    pub(crate) fn set_failover_baseline(&self, member: Member, slowest: Duration) {
         self.shared.failover_after.fetch_max(micros(slowest * 2), Ordering::Relaxed);
         self.prefer_member(member);
     }
 
     /// Stops sending requests, waits up to `grace` for open ones, and returns all.
-    pub async fn finish(mut self, clock: Clock, grace: Duration) -> Vec<Op> {
+    pub(crate) async fn finish(mut self, clock: Clock, grace: Duration) -> Vec<Op> {
         let _ = self.stop.send(true);
         let all = async { while self.tasks.join_next().await.is_some() {} };
         let _ = cluster_time::timeout(grace, all).await;
@@ -228,11 +228,11 @@ async fn session_loop(
 
 async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Arc<Link>) {
     let kind = match session {
-        Session::Failover | Session::Pinned(_) => Kind::Write,
-        Session::Reader(_) => Kind::Read,
-        Session::Serial(_) => Kind::SerialRead,
+        Session::Failover | Session::Pinned(_) => OpKind::Write,
+        Session::Reader(_) => OpKind::Read,
+        Session::Serial(_) => OpKind::SerialRead,
     };
-    let value = (kind == Kind::Write).then(|| shared.next_value.fetch_add(1, Ordering::Relaxed));
+    let value = (kind == OpKind::Write).then(|| shared.next_value.fetch_add(1, Ordering::Relaxed));
     let key = key(&shared, session, value);
     let index = shared.recorder.begin(Op {
         session,
@@ -250,7 +250,7 @@ async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Ar
     let asked = async {
         match value {
             Some(value) => put(&link, &path, value, shared.plan.timeout).await,
-            None => get(&link, &path, kind == Kind::SerialRead, shared.plan.timeout).await,
+            None => get(&link, &path, kind == OpKind::SerialRead, shared.plan.timeout).await,
         }
     };
     let result = if session == Session::Failover {
@@ -326,12 +326,12 @@ async fn get(link: &Link, key: &str, serial: bool, timeout: Duration) -> Result<
 
 /// How long to wait for open requests when the load ends. With long election timeouts, normal writes may take half of one, and a
 /// request that is aborted counts as failed.
-pub fn grace_period(election: Duration) -> Duration {
+pub(crate) fn grace_period(election: Duration) -> Duration {
     Duration::from_secs(2).max(election)
 }
 
 /// Median latency of a few consecutive writes.
-pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, EtcdError> {
+pub(crate) async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, EtcdError> {
     let link = etcd_cluster.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
     let mut taken = Vec::new();
     for i in 0..6u8 {
@@ -347,13 +347,13 @@ pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, 
 
 /// The write interval for a cluster: the wanted one, but long enough that the four clients of three members take turns. A higher
 /// load keeps etcd busy all the time, and etcd has priority over an API server that restarts on the same node.
-pub fn pace(wanted: Duration, median: Duration) -> Duration {
+pub(crate) fn pace(wanted: Duration, median: Duration) -> Duration {
     wanted.max(median * 4).min(Duration::from_secs(2)).max(wanted)
 }
 
 /// Number of writes begun in a period, how many of them succeeded, and their latencies. Open writes count with their duration so
 /// far, because leaving them out would hide the slowest. Failed writes have no latency.
-pub fn write_stats(ops: &[Op], from: At, until: At) -> (usize, usize, Vec<Duration>) {
+pub(crate) fn write_stats(ops: &[Op], from: At, until: At) -> (usize, usize, Vec<Duration>) {
     let writes = || ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < until);
     let taken = writes().filter(|op| op.outcome != Outcome::Failed).map(Op::latency).collect();
     (writes().count(), writes().filter(|op| op.acked()).count(), taken)
@@ -369,12 +369,12 @@ const MAX_INTERVAL: f64 = 0.2;
 ///
 /// The latency of single writes is no guide: with three VMs on two slow cores, one write takes 20 ms, but at a hundred per
 /// second each takes 200 ms, and elections happen without a fault.
-pub fn slower_if_overloaded(interval: Duration, p99: Duration, election: Duration) -> Option<Duration> {
+pub(crate) fn slower_if_overloaded(interval: Duration, p99: Duration, election: Duration) -> Option<Duration> {
     slower(interval, election).filter(|_| p99 > election.mul_f64(MAX_P99))
 }
 
 /// Twice the interval, unless that is too long to detect outages.
-pub fn slower(interval: Duration, election: Duration) -> Option<Duration> {
+pub(crate) fn slower(interval: Duration, election: Duration) -> Option<Duration> {
     Some(interval * 2).filter(|slower| *slower <= election.mul_f64(MAX_INTERVAL))
 }
 
@@ -415,7 +415,7 @@ mod tests {
     fn open(inv: u64) -> Op {
         Op {
             session: Session::Failover,
-            kind: Kind::Write,
+            kind: OpKind::Write,
             key: "k".to_owned(),
             value: Some(1),
             member: 0,

@@ -19,7 +19,7 @@ use std::time::Duration;
 const HASH_ROUNDS: u32 = 7;
 
 /// The changes found at the end of a run. With `LogSource::Watches` these are only the keys still in the store.
-pub struct FinalLog {
+pub(crate) struct FinalLog {
     pub log: Vec<Change>,
     pub source: LogSource,
     /// Revision of the store at the time of the read.
@@ -27,7 +27,7 @@ pub struct FinalLog {
 }
 
 /// Reads the final log: finds the last revision with a linearizable read, then replays the history up to it.
-pub async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &Record, telemetry: &Telemetry) -> FinalLog {
+pub(crate) async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &Record, telemetry: &Telemetry) -> FinalLog {
     match try_read_log(etcd_cluster, prefix, record, telemetry).await {
         Ok(reading) => reading,
         Err(why) => FinalLog { log: vec![], source: LogSource::Missing(why), revision: 0 },
@@ -95,7 +95,7 @@ where
 }
 
 /// All changes delivered by any watch, without duplicates.
-pub fn merge_watches(watches: &[WatchLog]) -> Vec<Change> {
+pub(crate) fn merge_watches(watches: &[WatchLog]) -> Vec<Change> {
     let mut all: Vec<Change> = watches.iter().flat_map(|watch| watch.changes.iter().cloned()).collect();
     all.sort();
     all.dedup();
@@ -104,13 +104,13 @@ pub fn merge_watches(watches: &[WatchLog]) -> Vec<Change> {
 
 /// Removes delivered changes that the store has lost: those newer than the current value of their key. `held` are the current
 /// keys, read at `revision`; changes after that are kept.
-pub fn surviving_changes(delivered: Vec<Change>, held: &[Change], revision: i64) -> Vec<Change> {
+pub(crate) fn surviving_changes(delivered: Vec<Change>, held: &[Change], revision: i64) -> Vec<Change> {
     let newest = |key: &str| held.iter().find(|change| change.key == key).map_or(0, |change| change.revision);
     delivered.into_iter().filter(|change| change.revision > revision || change.revision <= newest(&change.key)).collect()
 }
 
 /// Reads hashes, IDs, member lists, alarms, logs and process identities of all members.
-pub async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, after: &mut FinalState) {
+pub(crate) async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, after: &mut FinalState) {
     let deadline = etcd_cluster.ask_timeout();
     for round in 0..HASH_ROUNDS {
         if round > 0 {
@@ -149,7 +149,7 @@ pub async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, a
     after.processes = injector.processes().await.map_err(|error| error.to_string());
 }
 
-pub async fn incarnations(etcd_cluster: &EtcdCluster, injector: &dyn Injector) -> Vec<Option<String>> {
+pub(crate) async fn incarnations(etcd_cluster: &EtcdCluster, injector: &dyn Injector) -> Vec<Option<String>> {
     join_all(etcd_cluster.members.iter().map(|member| async { injector.incarnation(&member.node).await.ok() })).await
 }
 

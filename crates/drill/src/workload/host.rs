@@ -15,17 +15,17 @@ const STALL: Duration = Duration::from_millis(130);
 /// A VM gets new threads when it is switched on. They are looked up again after this many beats with an overload.
 const BEATS_PER_LOOKUP: u32 = 40;
 
-/// Returns `waiting_percent` and `workers_percent` of an [`Overload`], for the time since its last call.
+/// Returns `waiting_percent` and `workers_percent` of an `Overload`, for the time since its last call.
 pub type Contention = Arc<dyn Fn() -> (u8, u8) + Send + Sync>;
 
 /// Stops when it is dropped.
-pub struct HostMeter {
+pub(crate) struct HostMeter {
     history: Arc<Mutex<HostHistory>>,
     _task: JoinSet<()>,
 }
 
 impl HostMeter {
-    pub fn start(contention: Contention, clock: Clock) -> HostMeter {
+    pub(crate) fn start(contention: Contention, clock: Clock) -> HostMeter {
         let (history, mut task) = (Arc::new(Mutex::new(HostHistory::default())), JoinSet::new());
         let shared = history.clone();
         task.spawn(async move {
@@ -44,7 +44,7 @@ impl HostMeter {
         HostMeter { history, _task: task }
     }
 
-    pub fn history(&self) -> MutexGuard<'_, HostHistory> {
+    pub(crate) fn history(&self) -> MutexGuard<'_, HostHistory> {
         super::lock(&self.history)
     }
 }

@@ -1,13 +1,14 @@
 //! What runs beside the faults: load, probes and meters. Each runs until it is stopped, and only appends to its history.
 
-pub mod api;
+pub(crate) mod api;
 pub mod application;
 mod client;
-pub mod etcd_keys;
-pub mod etcd_load;
-pub mod final_state;
+pub(crate) mod etcd_keys;
+pub(crate) mod etcd_load;
+pub(crate) mod final_state;
 pub mod host;
-pub mod telemetry;
+pub(crate) mod telemetry;
+mod watch;
 pub mod world;
 
 pub use client::rehearsal;

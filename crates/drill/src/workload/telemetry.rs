@@ -20,16 +20,16 @@ use tokio::task::JoinSet;
 /// Shortest time between two status requests to one member.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// Longest time between them. Upgrades always use it: they do not time elections, and need the CPU for starting servers.
-pub const SLOWEST_PACE: Duration = Duration::from_secs(1);
+pub(crate) const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// A watch that is silent for this long, even after a progress request, is reopened, as its connection may be dead.
 const WATCH_SILENCE: Duration = Duration::from_secs(2);
 
 /// Time between two status requests to one member. Longer on slow clusters: every request costs an emulated member CPU time.
-pub fn pace(median: Duration, election: Duration) -> Duration {
+pub(crate) fn pace(median: Duration, election: Duration) -> Duration {
     SAMPLE_EVERY.max(median / 4).max(election / 20).min(SLOWEST_PACE)
 }
 
-pub struct Telemetry {
+pub(crate) struct Telemetry {
     samples: Arc<Mutex<Vec<Sample>>>,
     logs: Vec<Arc<Mutex<WatchLog>>>,
     stop: watch::Sender<bool>,
@@ -38,7 +38,7 @@ pub struct Telemetry {
 
 impl Telemetry {
     /// `from`: first revision that the watches deliver. `every`: time between two status requests to one member.
-    pub fn start(etcd_cluster: &EtcdCluster, prefix: &str, from: i64, every: Duration, clock: Clock) -> Telemetry {
+    pub(crate) fn start(etcd_cluster: &EtcdCluster, prefix: &str, from: i64, every: Duration, clock: Clock) -> Telemetry {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
@@ -54,16 +54,16 @@ impl Telemetry {
     }
 
     /// A copy of the samples so far, ordered by response time.
-    pub fn recorded(&self) -> Vec<Sample> {
+    pub(crate) fn recorded(&self) -> Vec<Sample> {
         lock(&self.samples).clone()
     }
 
     /// Highest revision that each watch has delivered.
-    pub fn watched_revisions(&self) -> Vec<i64> {
+    pub(crate) fn watched_revisions(&self) -> Vec<i64> {
         self.logs.iter().map(|log| lock(log).changes.last().map_or(0, |change| change.revision)).collect()
     }
 
-    pub async fn finish(mut self) -> (Vec<Sample>, Vec<WatchLog>) {
+    pub(crate) async fn finish(mut self) -> (Vec<Sample>, Vec<WatchLog>) {
         let _ = self.stop.send(true);
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}

@@ -16,17 +16,20 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 /// The pipes of a running client. Dropping `process` ends it.
 pub struct ClientPipes {
-    pub input: Pin<Box<dyn AsyncWrite + Send>>,
-    pub output: Pin<Box<dyn AsyncRead + Send>>,
-    pub errors: Pin<Box<dyn AsyncRead + Send>>,
-    pub process: Box<dyn Send>,
+    pub(crate) input: Pin<Box<dyn AsyncWrite + Send>>,
+    pub(crate) output: Pin<Box<dyn AsyncRead + Send>>,
+    pub(crate) errors: Pin<Box<dyn AsyncRead + Send>>,
+    pub(crate) process: Box<dyn Send>,
 }
 
 /// Every method limits its own duration.
 pub trait Application: Send + Sync {
     /// One attempt of a probe.
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
-    /// `number` counts the copies of the client from 0.
+    /// Starts one copy of the user's client. `number` counts the copies from 0.
+    ///
+    /// # Errors
+    /// `Blame::KtcwVm` if no process can be started. A mistake in the command shows only later, when its pipes close.
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
     /// Only exit code 1 is the application's failure.
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
@@ -60,7 +63,7 @@ pub trait Application: Send + Sync {
 }
 
 /// Reads a stream to its end, and keeps its last MiB.
-pub async fn keep_end(mut stream: impl AsyncRead + Unpin, kept: &mut Vec<u8>) {
+pub(crate) async fn keep_end(mut stream: impl AsyncRead + Unpin, kept: &mut Vec<u8>) {
     while stream.read_buf(kept).await.is_ok_and(|bytes| bytes > 0) {
         kept.drain(..kept.len().saturating_sub(1 << 20));
     }

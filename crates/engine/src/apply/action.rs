@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 
 /// An idempotent action and its dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct ApplyStep {
     /// Unique within a run.
-    pub id: StepId,
-    pub stage: Stage,
-    pub node: Option<NodeName>,
-    pub action: Action,
+    pub(crate) id: StepId,
+    pub(crate) stage: Stage,
+    pub(crate) node: Option<NodeName>,
+    pub(crate) action: Action,
     /// Steps that must be done first. Ids that are not part of the run count as done.
-    pub after: Vec<StepId>,
+    pub(crate) after: Vec<StepId>,
 }
 
 /// All actions of `up` on the host or in a guest. Waiting for a condition is an action too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
-pub enum Action {
+pub(crate) enum Action {
     Network,
     Pools,
     BaseVolume,
@@ -44,7 +44,6 @@ pub enum Action {
     /// `read`: reload systemd first, because cloud-init writes unit files after systemd has started.
     StartUnits {
         units: Vec<String>,
-        #[serde(default)]
         read: bool,
     },
     /// Load the user's container images that the worker does not have.
@@ -95,7 +94,7 @@ pub enum Action {
 
 impl Action {
     /// Progress text.
-    pub fn what(&self) -> &'static str {
+    pub(crate) fn what(&self) -> &'static str {
         match self {
             Action::Network => "creating the network",
             Action::Pools => "creating the storage pools",
@@ -139,6 +138,6 @@ pub(super) fn etcd_steps_of_members(plan: &Plan) -> Vec<StepId> {
 }
 
 /// Whether the node is joining an existing etcd cluster.
-pub fn is_joining(plan: &Plan, node: &NodePlan) -> bool {
+pub(crate) fn is_joining(plan: &Plan, node: &NodePlan) -> bool {
     plan.spec.membership.joining.as_ref() == Some(&node.name)
 }

@@ -14,25 +14,27 @@ use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// What exists of a cluster right now. Its difference from the plan decides which steps run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inventory {
-    pub network_active: bool,
-    pub pools_active: bool,
-    pub image_volumes: BTreeSet<String>,
+    pub(crate) network_active: bool,
+    pub(crate) pools_active: bool,
+    pub(crate) image_volumes: BTreeSet<String>,
     /// Volumes of the cluster's own pool.
-    pub volumes: BTreeSet<String>,
+    pub(crate) volumes: BTreeSet<String>,
+    /// One entry for each planned node, even if it has no VM yet.
     pub nodes: BTreeMap<NodeName, ObservedNode>,
-    pub vip_ready: bool,
+    pub(crate) vip_ready: bool,
     /// The controller manager and the scheduler have elected leaders.
-    pub leaders_elected: bool,
-    pub addons_applied: bool,
-    pub workloads_ready: bool,
+    pub(crate) leaders_elected: bool,
+    pub(crate) addons_applied: bool,
+    pub(crate) workloads_ready: bool,
     /// State of the node that is being removed.
-    pub leaving: Option<ObservedLeavingNode>,
+    pub(crate) leaving: Option<ObservedLeavingNode>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ObservedLeavingNode {
+pub(crate) struct ObservedLeavingNode {
     pub domain: Option<DomainState>,
     /// Its existing disks.
     pub volumes: Vec<String>,
@@ -40,44 +42,47 @@ pub struct ObservedLeavingNode {
     pub registered: bool,
 }
 
+/// How far a node has come, from its VM to a Ready Kubernetes node. The default is a node of which nothing exists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedNode {
     /// `None`: not defined.
-    pub domain: Option<DomainState>,
+    pub(crate) domain: Option<DomainState>,
+    /// The node has answered a command over SSH.
     pub ssh: bool,
     /// cloud-init has finished without errors.
-    pub booted: bool,
-    pub boot_id: Option<String>,
+    pub(crate) booted: bool,
+    pub(crate) boot_id: Option<String>,
     /// Its clock differs from this host's enough for a warning.
-    pub clock_off: bool,
-    pub active_units: BTreeSet<String>,
-    pub apiserver_ready: bool,
+    pub(crate) clock_off: bool,
+    pub(crate) active_units: BTreeSet<String>,
+    pub(crate) apiserver_ready: bool,
     /// The Kubernetes node is Ready.
-    pub ready: bool,
+    pub(crate) ready: bool,
     /// The Kubernetes node has its labels, taints and pod network.
-    pub labelled: bool,
+    pub(crate) labelled: bool,
     /// It has the user's Debian packages and kernel modules.
-    pub has_packages: bool,
+    pub(crate) has_packages: bool,
     /// Archives with container images that a worker does not have.
-    pub missing_images: BTreeSet<String>,
+    pub(crate) missing_images: BTreeSet<String>,
     /// Files that differ from the plan. Empty until `observe_files` has checked them.
     pub stale: BTreeSet<String>,
     /// Restarts that earlier file changes still require, e.g. `restart kubelet.service`.
-    pub restarts: BTreeSet<String>,
+    pub(crate) restarts: BTreeSet<String>,
 }
 
 impl Inventory {
+    /// A copy of the node's entry. For a node without an entry, everything counts as missing.
     pub fn node(&self, name: &NodeName) -> ObservedNode {
         self.nodes.get(name).cloned().unwrap_or_default()
     }
 
     /// Whether the node's host is unreachable.
-    pub fn is_unknown(&self, name: &NodeName) -> bool {
+    pub(crate) fn is_unknown(&self, name: &NodeName) -> bool {
         self.nodes.get(name).is_some_and(|node| node.domain == Some(DomainState::Unknown))
     }
 
     /// The part of the state that libvirt shows.
-    pub fn of_host(plan: &Plan, seen: &ObservedHost) -> Inventory {
+    pub(crate) fn of_host(plan: &Plan, seen: &ObservedHost) -> Inventory {
         let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name && pool.active);
         let names = |name: &str| pool(name).map(|p| p.volumes.iter().map(|v| v.name.clone()).collect()).unwrap_or_default();
         let volumes: BTreeSet<String> = names(&plan.storage.pool);
@@ -102,7 +107,7 @@ impl Inventory {
 }
 
 /// Queries libvirt, then every running node and the API, with short timeouts.
-pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError> {
+pub(crate) async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError> {
     let host = world.host.clone();
     let seen = blocking(move || host.observe()).await?;
     let mut inventory = Inventory::of_host(plan, &seen);

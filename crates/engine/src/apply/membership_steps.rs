@@ -1,6 +1,6 @@
 //! Steps that change a running cluster: update files node by node, remove a node, update seeds.
 
-use crate::apply::action::{Action, Step, etcd_steps_of_members};
+use crate::apply::action::{Action, ApplyStep, etcd_steps_of_members};
 use crate::apply::file_rollout;
 use crate::apply::inventory::Inventory;
 use ktcw_clients::kube::Pods;
@@ -16,7 +16,7 @@ use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 /// If an API server is not ready, its certificate may have expired, and waiting for it would never end. New certificates then go
 /// to all nodes at once, before anything else. Old and new certificates work together, because the CA stays the same. The same
 /// goes for etcd's settings if no member runs, because a single corrected member would have no quorum.
-pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) -> Vec<StepId> {
+pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) -> Vec<StepId> {
     let all_serve = seen.vip_ready && plan.control_planes().all(|node| seen.node(&node.name).apiserver_ready);
     let is_changing = plan.spec.membership.is_changing();
     let is_stale = |node: &&NodePlan| !seen.node(&node.name).stale.is_empty();
@@ -45,7 +45,7 @@ pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) ->
         let id = NodeStep::Address.of(&node.name);
         let before = std::mem::replace(&mut after, vec![id.clone()]);
         let (stage, node) = (Stage::ControlPlane, Some(node.name.clone()));
-        list.push(Step { id, stage, node, action: Action::HandOver, after: before });
+        list.push(ApplyStep { id, stage, node, action: Action::HandOver, after: before });
     }
     for node in &plan.nodes {
         let observed = seen.node(&node.name);
@@ -59,7 +59,7 @@ pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) ->
                 NodeStep::Files if files_first => vec![NodeStep::Ssh.of(&node.name)],
                 _ => std::mem::replace(&mut after, vec![id.clone()]),
             };
-            list.push(Step { id, stage, node: Some(node.name.clone()), action, after: before });
+            list.push(ApplyStep { id, stage, node: Some(node.name.clone()), action, after: before });
         };
         if !observed.stale.is_empty() {
             add(
@@ -91,7 +91,7 @@ fn control_plane_ready(plan: &Plan) -> Vec<StepId> {
 
 /// Whether all etcd disks are missing, for example after an interrupted `down`. `false` if the pool is inactive or a host
 /// is unreachable, because the volumes are then unknown.
-pub fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
+pub(crate) fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
     let etcd = |disk: &&DiskPlan| matches!(disk.kind, DiskKind::Etcd { .. });
     match seen.pools.iter().find(|pool| pool.name == plan.storage.pool) {
         _ if !seen.unreachable.is_empty() => false,
@@ -105,8 +105,8 @@ pub fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
 }
 
 /// Steps that update the seed of every node, so that recreated nodes also get files that were changed on running ones.
-pub fn seed_steps(plan: &Plan) -> Vec<Step> {
-    let seed = |node: &NodePlan| Step {
+pub(crate) fn seed_steps(plan: &Plan) -> Vec<ApplyStep> {
+    let seed = |node: &NodePlan| ApplyStep {
         id: NodeStep::Seed.of(&node.name),
         stage: Stage::Network,
         node: Some(node.name.clone()),
@@ -119,7 +119,7 @@ pub fn seed_steps(plan: &Plan) -> Vec<Step> {
 /// The steps that must run before a membership change or a certificate update, if a node is down: all existing nodes must be up,
 /// so that their files can be compared. For a certificate update these are only the steps that boot VMs, because services may
 /// need the new certificates. `None`: all nodes are up.
-pub fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[Step]) -> Option<Vec<Step>> {
+pub(crate) fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[ApplyStep]) -> Option<Vec<ApplyStep>> {
     let is_changing = |name: &NodeName| {
         let membership = &plan.spec.membership;
         membership.joining.as_ref() == Some(name) || membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *name)
@@ -129,21 +129,21 @@ pub fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[Step]) -> Opt
     if !down {
         return None;
     }
-    let vms = |step: &Step| matches!(step.stage, Stage::Network | Stage::Vms);
+    let vms = |step: &ApplyStep| matches!(step.stage, Stage::Network | Stage::Vms);
     let membership_changes = plan.spec.membership.is_changing();
-    let stays = |step: &&Step| step.node.as_ref().is_none_or(|node| !is_changing(node)) && (membership_changes || vms(step));
+    let stays = |step: &&ApplyStep| step.node.as_ref().is_none_or(|node| !is_changing(node)) && (membership_changes || vms(step));
     Some(steps.iter().filter(stays).cloned().collect())
 }
 
 /// Steps that remove a node: drain it or remove its etcd member, delete the VM, then delete the node object. The object goes
 /// last, because a restarted kubelet would register it again.
-pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], list: &mut Vec<Step>) {
+pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], list: &mut Vec<ApplyStep>) {
     let (Some(node), Some(observed), Some(leaving)) = (&plan.leaving, &seen.leaving, &plan.spec.membership.leaving) else {
         return;
     };
     let name = &node.name;
     let mut add = |step: NodeStep, action, after: Vec<StepId>| {
-        list.push(Step { id: step.of(name), stage: Stage::Workers, node: Some(name.clone()), action, after });
+        list.push(ApplyStep { id: step.of(name), stage: Stage::Workers, node: Some(name.clone()), action, after });
     };
     if node.has_kubelet() && observed.registered && observed.domain.is_some() {
         // A VM that is off cannot confirm that its pods have ended.
@@ -171,14 +171,15 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::apply::inventory::ObservedLeavingNode;
     use crate::apply::step::applied;
-    use crate::apply::{ObservedLeavingNode, steps};
+    use crate::apply::steps;
     use ktcw_model::host::{ObservedPool, ObservedVolume};
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{self, kvm};
 
     /// All direct and indirect dependencies of a step.
-    fn before(list: &[Step], id: &str) -> Vec<String> {
+    fn before(list: &[ApplyStep], id: &str) -> Vec<String> {
         let mut found: Vec<String> = Vec::new();
         let mut todo = vec![id.to_owned()];
         while let Some(next) = todo.pop() {
@@ -192,7 +193,7 @@ mod tests {
         found
     }
 
-    fn comes_before(list: &[Step], first: &str, then: &str) {
+    fn comes_before(list: &[ApplyStep], first: &str, then: &str) {
         assert!(
             list.iter().any(|step| step.id.to_string() == first),
             "{first} is not in {:?}",

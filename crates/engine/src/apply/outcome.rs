@@ -5,9 +5,13 @@ use ktcw_model::plan::Plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub struct Outcome {
+/// The result of an operation whose steps all succeeded. The cluster may still be unhealthy: see `report` and `as_recorded`.
+pub struct ApplyOutcome {
+    /// The plan that the cluster now has. With `--preflight`, only a draft.
     pub plan: Arc<Plan>,
+    /// Number of steps that changed or awaited something. After a restore of the golden snapshot, the number of nodes.
     pub changed: usize,
+    /// The last round of health checks, passed or not. `None`: verification was skipped.
     pub report: Option<ktcw_health::Report>,
     /// `None`: the golden snapshot was neither used nor saved.
     pub golden: Option<Golden>,
@@ -20,12 +24,19 @@ pub struct Outcome {
 /// What `up` did with the golden snapshot.
 #[derive(Debug, Clone)]
 pub enum Golden {
+    /// `up` restored the snapshot instead of booting the VMs.
     Used,
-    Kept { took: Duration, bytes: u64 },
+    /// `up` saved a new snapshot.
+    Kept {
+        /// Real time for the save, including the correction of the clocks afterwards.
+        took: Duration,
+        /// By how much the VMs' disks grew.
+        bytes: u64,
+    },
 }
 
-impl Outcome {
-    pub fn unchanged(plan: Arc<Plan>) -> Outcome {
-        Outcome { plan, changed: 0, report: None, golden: None, as_recorded: true, replaced: None }
+impl ApplyOutcome {
+    pub(crate) fn unchanged(plan: Arc<Plan>) -> ApplyOutcome {
+        ApplyOutcome { plan, changed: 0, report: None, golden: None, as_recorded: true, replaced: None }
     }
 }

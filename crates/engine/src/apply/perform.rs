@@ -1,13 +1,13 @@
 //! Performs a single step. Does not decide the order of steps.
 
-use crate::apply::action::{Action, Step};
+use crate::apply::action::{Action, ApplyStep};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
 use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{debian, etcd_member, rollout_effects};
 use crate::cluster::firewall;
 use crate::images::containers::load_missing;
 use crate::images::{addons, versions};
-use ktcw_clients::libvirt::{Progress, blocking, ensure_disks};
+use ktcw_clients::libvirt::{OnUploadProgress, blocking, ensure_disks};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events};
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Performs a step. Returns `true` if it changed something.
-pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, events: &Events) -> Result<bool, StepError> {
+pub(super) async fn perform(plan: &Arc<Plan>, step: &ApplyStep, world: &Arc<World>, events: &Events) -> Result<bool, StepError> {
     let leaving = plan.leaving.as_ref().filter(|leaving| step.node.as_ref() == Some(&leaving.name));
     let node = leaving.or(step.node.as_ref().and_then(|name| plan.node(name)));
     match (&step.action, node) {
@@ -56,7 +56,7 @@ async fn on_node(
     plan: &Arc<Plan>,
     node: &NodePlan,
     action: &Action,
-    step: &Step,
+    step: &ApplyStep,
     world: &Arc<World>,
     events: &Events,
 ) -> Result<bool, StepError> {
@@ -179,7 +179,7 @@ async fn on_host(
 }
 
 /// Reports the progress of uploads over 128 MiB in steps of 10 %.
-fn upload_progress(step: &Step, events: &Events) -> impl FnMut(u64, u64) + Send + 'static {
+fn upload_progress(step: &ApplyStep, events: &Events) -> impl FnMut(u64, u64) + Send + 'static {
     let (step, events) = (step.clone(), events.clone());
     let mut tenth = 0;
     move |done, all| {
@@ -187,13 +187,13 @@ fn upload_progress(step: &Step, events: &Events) -> impl FnMut(u64, u64) + Send 
         if now > tenth && all > 128 << 20 {
             tenth = now;
             let status = format!("{} of {} MiB", done >> 20, all >> 20);
-            let Step { id, stage, node, .. } = step.clone();
+            let ApplyStep { id, stage, node, .. } = step.clone();
             events.send(Event::StepStatus { stage, step: id.to_string(), node, status });
         }
     }
 }
 
-fn kernel_volumes(world: &World, plan: &Plan, on_progress: &mut Progress<'_>) -> Result<Done, HostError> {
+fn kernel_volumes(world: &World, plan: &Plan, on_progress: &mut OnUploadProgress<'_>) -> Result<Done, HostError> {
     let storage = &plan.storage;
     let mut done =
         world.host.ensure_image_volume(storage, &storage.kernel_volume, VolumeFormat::Raw, &world.kernel, on_progress)?;
@@ -248,7 +248,7 @@ async fn set_clock(plan: &Plan, node: &NodePlan, world: &World) -> Result<bool, 
     Ok(done.moved_s != 0.0)
 }
 
-async fn boot(plan: &Plan, node: &NodePlan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
+async fn boot(plan: &Plan, node: &NodePlan, step: &ApplyStep, world: &World, events: &Events) -> Result<bool, StepError> {
     let probe = plan.timers.probe_deadline();
     wait(step, events, format!("{} to boot", node.name), plan.timers.boot_deadline(), || async {
         match world.guest.run(&node.name, Cmd::script(INSPECT, probe)).await {
@@ -304,7 +304,7 @@ fn is_generated(node: &NodePlan, unit: &str) -> bool {
     node.files.iter().any(|file| file.path == definition)
 }
 
-async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Result<bool, StepError> {
+async fn addons(plan: &Plan, world: &World, step: &ApplyStep, events: &Events) -> Result<bool, StepError> {
     let deadline = plan.timers.apiserver_deadline();
     let definitions: Vec<String> = plan.addons.iter().map(addons::definitions).collect();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.

@@ -13,9 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The deleted objects.
 #[derive(Debug, Default, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Removed {
+    /// The names that the VMs had in libvirt.
     pub domains: Vec<String>,
+    /// Names of libvirt networks. On several hosts, each host adds its own entry.
     pub networks: Vec<String>,
-    pub pools: Vec<String>,
+    pub(crate) pools: Vec<String>,
+    /// Number of volumes from the cluster's own pools. Shared images do not count.
     pub volumes: usize,
     /// Pools that were not deleted because they contain volumes of other owners.
     pub kept: Vec<Kept>,
@@ -24,18 +27,23 @@ pub struct Removed {
 /// A pool of the cluster that contains foreign volumes.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Kept {
+    /// The pool's name in libvirt.
     pub pool: String,
     /// Paths of the foreign volumes.
     pub paths: Vec<String>,
 }
 
 impl Removed {
+    /// Whether no VM, network or pool was deleted. Volumes from a pool that was kept do not count.
     pub fn is_empty(&self) -> bool {
         self.domains.is_empty() && self.networks.is_empty() && self.pools.is_empty()
     }
 }
 
-/// Deletes everything that has this `owner`. Idempotent. If a host of a fleet is unreachable, cleans up the others before it fails.
+/// Deletes everything that has this `owner`. Idempotent.
+///
+/// # Errors
+/// A host is unreachable or refuses a deletion. The other hosts of a fleet are still cleaned up, and another call deletes the rest.
 pub async fn remove(host: Arc<dyn Host>, owner: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
     let Some(fleet) = host.fleet() else { return remove_from_libvirt(host, owner, on_progress).await };
     let on_progress = Mutex::new(&mut on_progress);
@@ -56,6 +64,9 @@ pub async fn remove(host: Arc<dyn Host>, owner: &Owner, mut on_progress: impl Fn
 }
 
 /// Deletes everything that a cluster has on another host: also its connection to the cluster's network, and the copy of its state.
+///
+/// # Errors
+/// The host is unreachable or refuses a deletion. The copy of the state stays until the VMs, network and disks are deleted.
 pub async fn remove_from_member(member: Arc<Member>, owner: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
     let (name, connecting, own) = (member.name().clone(), member.clone(), owner.clone());
     let libvirt = blocking(move || connecting.libvirt()).await?;

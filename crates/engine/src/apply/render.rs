@@ -1,20 +1,20 @@
 //! Prints a plan as text: VMs, addresses, disks, certificates, files, units and steps.
 
-use crate::apply::action::Step;
+use crate::apply::action::ApplyStep;
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{Accel, Content, DiskKind, NodePlan, Plan};
 use ktcw_model::plural::counted;
 use std::fmt::Write;
 
 /// The plan as text. `steps`: the steps for a new cluster.
-pub fn text(plan: &Plan, steps: &[Step]) -> String {
+pub fn text(plan: &Plan, steps: &[ApplyStep]) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
     let _ = write(plan, steps, &mut out);
     out
 }
 
-fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
+fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result {
     let (spec, versions, network) = (&plan.spec, &plan.resolved.image.versions, &plan.network);
     writeln!(
         out,
@@ -132,7 +132,7 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
 
     writeln!(out, "\nstages")?;
     for stage in Stage::ALL {
-        let own: Vec<&Step> = steps.iter().filter(|step| step.stage == stage).collect();
+        let own: Vec<&ApplyStep> = steps.iter().filter(|step| step.stage == stage).collect();
         if own.is_empty() {
             writeln!(out, "  {}", stage.title())?;
             continue;

@@ -1,6 +1,6 @@
 //! Actions that change a running cluster: update files, restart services, drain a node, delete a VM.
 
-use crate::apply::action::Step;
+use crate::apply::action::ApplyStep;
 use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{etcd_member, file_rollout as files};
 use ktcw_clients::kube::Drain;
@@ -45,7 +45,7 @@ pub(super) async fn roll(
     plan: &Plan,
     node: &NodePlan,
     restarts: &[String],
-    step: &Step,
+    step: &ApplyStep,
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
@@ -97,7 +97,12 @@ async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> 
 
 /// Restarts the kubelet if the API has lost the node object, because it registers its node only at startup. Returns `false` if
 /// the node is registered.
-pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServers, guest: &dyn Guest) -> Result<bool, StepError> {
+pub(crate) async fn ensure_registered(
+    plan: &Plan,
+    node: &NodePlan,
+    api: &dyn ApiServers,
+    guest: &dyn Guest,
+) -> Result<bool, StepError> {
     let registered = || api.registered(&node.name);
     let answering = plan.timers.apiserver_deadline();
     if retry("the API", answering, registered).await? {
@@ -126,7 +131,7 @@ pub(super) async fn drain(
     plan: &Plan,
     node: &NodePlan,
     (awaited, force, pods): (bool, bool, Pods),
-    step: &Step,
+    step: &ApplyStep,
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {

@@ -1,7 +1,7 @@
 //! Runs steps in parallel, each as soon as its dependencies are done. Journals each step before it starts.
 
 use super::slow_host;
-use crate::apply::action::Step;
+use crate::apply::action::ApplyStep;
 use crate::apply::perform::perform;
 use crate::apply::world::{StepError, World};
 use crate::cluster::preconditions::Command;
@@ -20,29 +20,47 @@ use tokio::task::JoinSet;
 /// The result of a successful run.
 #[derive(Debug, Default)]
 pub struct Applied {
-    pub changed: usize,
+    pub(crate) changed: usize,
 }
 
 /// A failed step.
 #[derive(Debug)]
-pub struct Failure {
+pub struct FailedStep {
+    /// The ID under which the journal has recorded the failure.
     pub step: StepId,
+    /// `None` for a step that concerns the whole cluster.
     pub node: Option<NodeName>,
+    /// The cause. Its text may contain output of a node, so sanitize it before printing.
     pub error: StepError,
 }
 
+/// Why a run ended before all steps were done. Finished steps are not undone, and the next run continues from there.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// Steps failed, and no further steps were started.
     #[error("{}", describe(.failures))]
-    Failed { failures: Vec<Failure>, done: usize, left: usize },
+    Failed {
+        /// At least one, in the order in which the steps ended.
+        failures: Vec<FailedStep>,
+        /// Number of steps that succeeded.
+        done: usize,
+        /// Number of steps that failed or never started.
+        left: usize,
+    },
+    /// The start or end of a step could not be recorded. Running steps were aborted.
     #[error("the journal could not be written")]
     Journal(#[from] JournalError),
+    /// The user pressed Ctrl-C. Running steps were aborted, and stay open in the journal.
     #[error("interrupted")]
-    Interrupted { done: usize, left: usize },
+    Interrupted {
+        /// Number of steps that succeeded.
+        done: usize,
+        /// Number of steps that failed, were aborted or never started.
+        left: usize,
+    },
 }
 
-fn describe(failures: &[Failure]) -> String {
+fn describe(failures: &[FailedStep]) -> String {
     let lines = failures.iter().map(|failure| format!("{}: {}", failure.step, error_text(&failure.error)));
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -53,15 +71,19 @@ fn error_text(error: &StepError) -> String {
 }
 
 /// Runs all steps. After a failure, no new step starts, but running steps are completed. `stop` becomes true on Ctrl-C.
+///
+/// # Errors
+/// [`ApplyError::Failed`] lists the failed steps. Ctrl-C gives [`ApplyError::Interrupted`], even if a step has failed too.
+/// [`ApplyError::Journal`] ends the run at once. Finished steps are never undone.
 pub async fn run(
     plan: Arc<Plan>,
-    steps: Vec<Step>,
+    steps: Vec<ApplyStep>,
     world: Arc<World>,
     journal: Arc<Journal>,
     events: Events,
     mut stop: tokio::sync::watch::Receiver<bool>,
 ) -> Result<Applied, ApplyError> {
-    let mut waiting: BTreeMap<StepId, Step> = BTreeMap::new();
+    let mut waiting: BTreeMap<StepId, ApplyStep> = BTreeMap::new();
     let mut order: Vec<StepId> = Vec::new();
     for step in steps {
         order.push(step.id.clone());
@@ -70,7 +92,7 @@ pub async fn run(
     let all: BTreeSet<StepId> = waiting.keys().cloned().collect();
     let mut done: BTreeSet<StepId> = BTreeSet::new();
     let mut stages = Stages::new(&waiting, events.clone());
-    let mut running: JoinSet<(Step, Duration, Result<bool, StepError>)> = JoinSet::new();
+    let mut running: JoinSet<(ApplyStep, Duration, Result<bool, StepError>)> = JoinSet::new();
     let mut failures = Vec::new();
     let mut applied = Applied::default();
     let mut interrupted = false;
@@ -124,15 +146,15 @@ pub async fn run(
                 applied.changed += usize::from(changed);
                 done.insert(step.id.clone());
                 stages.finished(&step, changed);
-                let Step { id, stage, node, .. } = step;
+                let ApplyStep { id, stage, node, .. } = step;
                 events.send(Event::StepFinished { stage, step: id.to_string(), node, elapsed: took, changed });
             }
             Err(error) => {
                 journal.failed(&step.id, step.node.as_ref(), &error_text(&error))?;
-                let Step { id, stage, node, .. } = step;
+                let ApplyStep { id, stage, node, .. } = step;
                 let text = error_text(&error);
                 events.send(Event::StepFailed { stage, step: id.to_string(), node: node.clone(), elapsed: took, error: text });
-                failures.push(Failure { step: id, node, error });
+                failures.push(FailedStep { step: id, node, error });
             }
         }
     }
@@ -158,16 +180,13 @@ const OBSERVABLE: [Command; 10] = [
     Command::RenewCerts,
 ];
 
-/// Command names in journals of older versions.
-const OLD_OBSERVABLE: [&str; 2] = ["node", "certs"];
-
 fn is_observable(verb: &str) -> bool {
-    OLD_OBSERVABLE.contains(&verb) || OBSERVABLE.iter().any(|command| command.words() == verb)
+    OBSERVABLE.iter().any(|command| command.words() == verb)
 }
 
 /// Marks unfinished steps of earlier runs as done in the journal if they are not among `steps`, the ones that are still needed.
 /// Without this, they would stay open forever, because no later run repeats them.
-pub fn mark_finished_steps(journal: &Journal, history: &History, steps: &[Step]) -> Result<(), JournalError> {
+pub(crate) fn mark_finished_steps(journal: &Journal, history: &History, steps: &[ApplyStep]) -> Result<(), JournalError> {
     for record in history.pending().into_iter().chain(history.failed()).filter(|record| is_observable(&record.verb)) {
         if let Entry::Step { step, node, .. } = &record.entry
             && !steps.iter().any(|left| &left.id == step)
@@ -192,7 +211,7 @@ struct Stages {
 }
 
 impl Stages {
-    fn new(steps: &BTreeMap<StepId, Step>, events: Events) -> Self {
+    fn new(steps: &BTreeMap<StepId, ApplyStep>, events: Events) -> Self {
         let mut left = BTreeMap::new();
         for step in steps.values() {
             *left.entry(step.stage).or_insert(0) += 1;
@@ -200,14 +219,14 @@ impl Stages {
         Self { left, begun: BTreeMap::new(), changed: BTreeSet::new(), events }
     }
 
-    fn started(&mut self, step: &Step) {
+    fn started(&mut self, step: &ApplyStep) {
         self.begun.entry(step.stage).or_insert_with(|| {
             self.events.send(Event::StageStarted { stage: step.stage });
             host_time::now()
         });
     }
 
-    fn finished(&mut self, step: &Step, changed: bool) {
+    fn finished(&mut self, step: &ApplyStep, changed: bool) {
         if changed {
             self.changed.insert(step.stage);
         }

@@ -3,7 +3,7 @@
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
 use ktcw_clients::libvirt::blocking;
-use ktcw_model::plan::user_data::{self, Seed, SshKeys as SeedKeys};
+use ktcw_model::plan::user_data::{self, Seed, SeedKeys};
 use ktcw_model::plan::{DiskKind, NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
@@ -14,7 +14,10 @@ pub(super) fn iso(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys
     ktcw_image::seed::iso(&seed_documents(plan, node, keyring, ssh)?).map_err(|error| error.to_string())
 }
 
-/// The files on that ISO.
+/// The documents on a node's cloud-init disk. They contain private keys.
+///
+/// # Errors
+/// A message if the node's SSH host key or one of its items in `keyring` is missing, or a document cannot be rendered.
 pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Seed, String> {
     let host = ssh.hosts.get(&node.name).ok_or("its SSH host key is missing")?;
     let keys =
@@ -24,6 +27,9 @@ pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &Ssh
 }
 
 /// Makes the seed of one node, or of all nodes, match `plan`.
+///
+/// # Errors
+/// Those of [`seed_documents`], as `Kind::Failed`, or libvirt cannot write a volume. Earlier nodes already have their new seed.
 pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&NodeName>) -> Result<(), OpError> {
     let session = &cluster.session;
     for node in plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name) && only.is_none_or(|only| node.name == *only)) {

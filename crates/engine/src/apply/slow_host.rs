@@ -1,6 +1,6 @@
 //! Notices that a host is too slow for the time dilation of its cluster, long before a step times out.
 
-use super::action::{Action, Step};
+use super::action::{Action, ApplyStep};
 use ktcw_model::cluster_time;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::Events;
@@ -23,7 +23,7 @@ fn usual_limit(action: &Action) -> Option<Duration> {
 }
 
 /// What to do if the host is too slow. `None` with KVM.
-pub fn advice(plan: &Plan) -> Option<String> {
+pub(crate) fn advice(plan: &Plan) -> Option<String> {
     let (name, current) = (&plan.cluster, plan.resolved.dilation);
     let remedy = match current {
         Dilation::MAX => "fewer nodes".to_owned(),
@@ -38,7 +38,7 @@ pub fn advice(plan: &Plan) -> Option<String> {
 }
 
 /// Runs the `work` of a step, and warns if the step depends on the CPU and takes too long. The steps of a run share `warning`.
-pub(super) async fn watch<T>(plan: &Plan, step: &Step, warning: &Once, events: &Events, work: impl Future<Output = T>) -> T {
+pub(super) async fn watch<T>(plan: &Plan, step: &ApplyStep, warning: &Once, events: &Events, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     if let (Some(limit), Some(advice)) = (usual_limit(&step.action), advice(plan)) {
         if let Ok(result) = cluster_time::timeout(limit, &mut work).await {

@@ -1,6 +1,6 @@
 //! Computes the steps that take a cluster from its observed state to its plan, with their dependencies.
 
-use crate::apply::action::{Action, Step, etcd_steps_of_members, is_joining};
+use crate::apply::action::{Action, ApplyStep, etcd_steps_of_members, is_joining};
 use crate::apply::file_rollout::{RESTART_ETCD, required_restarts};
 use crate::apply::inventory::Inventory;
 use crate::apply::membership_steps;
@@ -12,7 +12,7 @@ use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use std::collections::BTreeSet;
 
 /// The steps from the observed state to the plan. Empty if nothing is missing.
-pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<Step> {
+pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
     let mut list = Vec::new();
     host_steps(plan, seen, &mut list);
     for node in &plan.nodes {
@@ -34,7 +34,7 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<Step> {
 
 /// A VM on an unreachable host may still be running, so it is neither created nor waited for. Without a quorum of etcd members on the
 /// other hosts, their VMs only boot.
-fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     if !plan.nodes.iter().any(|node| seen.is_unknown(&node.name)) {
         return;
     }
@@ -50,20 +50,20 @@ fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
 
 /// The steps that start a single node: its own and those of the host. Without etcd quorum they only boot the VM, because its
 /// services could not start.
-pub fn only(plan: &Plan, seen: &Inventory, steps: Vec<Step>, node: &NodeName) -> Vec<Step> {
+pub(crate) fn only(plan: &Plan, seen: &Inventory, steps: Vec<ApplyStep>, node: &NodeName) -> Vec<ApplyStep> {
     let running = |name: &NodeName| name == node || seen.node(name).domain == Some(DomainState::Running);
     let has_quorum = plan.controllers().filter(|member| running(&member.name)).count() >= quorum(plan.controllers().count());
-    let wanted = |step: &Step| match &step.node {
+    let wanted = |step: &ApplyStep| match &step.node {
         Some(of) => of == node && (has_quorum || matches!(step.stage, Stage::Network | Stage::Vms)),
         None => step.stage == Stage::Network,
     };
     steps.into_iter().filter(wanted).collect()
 }
 
-fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     let mut add = |id: ClusterStep, action, after: &[ClusterStep]| {
         let after = after.iter().map(|step| StepId::from(*step)).collect();
-        list.push(Step { id: id.into(), stage: Stage::Network, node: None, action, after });
+        list.push(ApplyStep { id: id.into(), stage: Stage::Network, node: None, action, after });
     };
     if !seen.network_active {
         add(ClusterStep::Network, Action::Network, &[]);
@@ -81,10 +81,10 @@ fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
 }
 
-fn vm_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<Step>) {
+fn vm_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     let name = &node.name;
     let mut add = |step: NodeStep, action, stage, after: Vec<StepId>| {
-        list.push(Step { id: step.of(name), stage, node: Some(name.clone()), action, after });
+        list.push(ApplyStep { id: step.of(name), stage, node: Some(name.clone()), action, after });
     };
     let observed = seen.node(name);
     if node.domain.disks.iter().any(|disk| !seen.volumes.contains(&disk.volume)) {
@@ -132,22 +132,23 @@ fn units(
     seen: &Inventory,
     wanted: &[&str],
     after: Vec<StepId>,
-    list: &mut Vec<Step>,
+    list: &mut Vec<ApplyStep>,
 ) {
     let observed = seen.node(&node.name);
     let missing = |unit: &&str| node.units.iter().any(|u| u == unit) && !observed.active_units.contains(*unit);
     if wanted.iter().any(missing) {
         let units = wanted.iter().filter(|unit| node.units.iter().any(|u| u == **unit)).map(|&u| u.to_owned()).collect();
         // Reload systemd only once per node, because it takes about a second.
-        let starts = |step: &Step| step.node.as_ref() == Some(&node.name) && matches!(step.action, Action::StartUnits { .. });
+        let starts =
+            |step: &ApplyStep| step.node.as_ref() == Some(&node.name) && matches!(step.action, Action::StartUnits { .. });
         let action = Action::StartUnits { units, read: !list.iter().any(starts) };
-        list.push(Step { id: step.of(&node.name), stage, node: Some(node.name.clone()), action, after });
+        list.push(ApplyStep { id: step.of(&node.name), stage, node: Some(node.name.clone()), action, after });
     }
 }
 
 /// Starts all existing members in parallel: the first one is not ready until there is quorum, so starting them one by one would
 /// block. A joining node follows later as a learner, which does not count for quorum.
-fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     for node in plan.controllers() {
         let name = &node.name;
         let clock = NodeStep::Clock.of(name);
@@ -163,7 +164,7 @@ fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
             continue;
         }
         let mut add = |step: NodeStep, action, after| {
-            list.push(Step { id: step.of(name), stage: Stage::Etcd, node: Some(name.clone()), action, after });
+            list.push(ApplyStep { id: step.of(name), stage: Stage::Etcd, node: Some(name.clone()), action, after });
         };
         add(NodeStep::Learner, Action::AddMember, [etcd_steps_of_members(plan), vec![clock, NodeStep::Ssh.of(name)]].concat());
         add(NodeStep::Promote, Action::PromoteMember, vec![NodeStep::Learner.of(name), NodeStep::Etcd.of(name)]);
@@ -180,7 +181,7 @@ fn predecessor<'a>(plan: &Plan, seen: &Inventory, existing: &[&'a NodePlan], nod
     (all_are_starting && plan.spec.workers > 0).then(|| &existing[0].name)
 }
 
-fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     let members = etcd_steps_of_members(plan);
     // Existing nodes never wait for a joining one.
     let existing: Vec<&NodePlan> = plan.control_planes().filter(|node| !is_joining(plan, node)).collect();
@@ -202,7 +203,7 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         };
         units(Stage::ControlPlane, NodeStep::Apiserver, node, seen, &first, after, list);
         if !observed.apiserver_ready {
-            list.push(Step {
+            list.push(ApplyStep {
                 id: NodeStep::ApiserverReady.of(name),
                 stage: Stage::ControlPlane,
                 node: Some(name.clone()),
@@ -221,29 +222,29 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         // The VIP works with the first API server.
         let after = existing.first().map(|node| NodeStep::ApiserverReady.of(&node.name)).into_iter().collect();
         let (id, action) = (ClusterStep::VirtualAddress.into(), Action::AwaitVip);
-        list.push(Step { id, stage: Stage::ControlPlane, node: None, action, after });
+        list.push(ApplyStep { id, stage: Stage::ControlPlane, node: None, action, after });
     }
     if !seen.leaders_elected {
         let mut after: Vec<StepId> = existing.iter().map(|node| NodeStep::ControlPlane.of(&node.name)).collect();
         after.push(ClusterStep::VirtualAddress.into());
         let (id, action) = (ClusterStep::Leaders.into(), Action::AwaitLeaders);
-        list.push(Step { id, stage: Stage::ControlPlane, node: None, action, after });
+        list.push(ApplyStep { id, stage: Stage::ControlPlane, node: None, action, after });
     }
     if !plan.addons.is_empty() && !seen.addons_applied {
         let images = plan.kubelets().map(|worker| NodeStep::Images.of(&worker.name));
         let after = images.chain([ClusterStep::VirtualAddress.into()]).collect();
-        list.push(Step { id: ClusterStep::Addons.into(), stage: Stage::Workers, node: None, action: Action::Addons, after });
+        list.push(ApplyStep { id: ClusterStep::Addons.into(), stage: Stage::Workers, node: None, action: Action::Addons, after });
     }
 }
 
-fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     let has_pod_network = plan.spec.network.cni.is_built_in();
     let mut ready = vec![ClusterStep::Addons.into()];
     for node in plan.kubelets() {
         let (name, observed) = (&node.name, seen.node(&node.name));
         let own = |steps: &[NodeStep]| -> Vec<StepId> { steps.iter().map(|step| step.of(name)).collect() };
         let with_api = |steps: &[NodeStep]| [own(steps), vec![ClusterStep::VirtualAddress.into()]].concat();
-        let step = |id: NodeStep, action, after| Step {
+        let step = |id: NodeStep, action, after| ApplyStep {
             id: id.of(name),
             stage: Stage::Workers,
             node: Some(name.clone()),
@@ -278,7 +279,7 @@ fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
     if has_pod_network && !plan.addons.is_empty() && !seen.workloads_ready {
         let (id, action) = (ClusterStep::Workloads.into(), Action::AwaitWorkloads);
-        list.push(Step { id, stage: Stage::Workers, node: None, action, after: ready });
+        list.push(ApplyStep { id, stage: Stage::Workers, node: None, action, after: ready });
     }
 }
 
@@ -293,7 +294,7 @@ mod tests {
     use ktcw_model::plan::samples::{self, kvm};
 
     /// The state that `observe` returns after a complete run.
-    pub fn applied(plan: &Plan) -> Inventory {
+    pub(crate) fn applied(plan: &Plan) -> Inventory {
         let storage = &plan.storage;
         Inventory {
             network_active: true,
@@ -361,9 +362,9 @@ mod tests {
             let plan = samples::plan("ktcw", 3, 2, accel);
             let list = steps(&plan, &Inventory::default());
             let mut done: Vec<&StepId> = Vec::new();
-            let mut left: Vec<&Step> = list.iter().collect();
+            let mut left: Vec<&ApplyStep> = list.iter().collect();
             while !left.is_empty() {
-                let (ready, later): (Vec<&Step>, Vec<&Step>) =
+                let (ready, later): (Vec<&ApplyStep>, Vec<&ApplyStep>) =
                     left.iter().partition(|s| s.after.iter().all(|a| done.contains(&a) || !list.iter().any(|s| &s.id == a)));
                 assert!(!ready.is_empty(), "a cycle among {:?}", later.iter().map(|s| &s.id).collect::<Vec<_>>());
                 done.extend(ready.iter().map(|s| &s.id));

@@ -1,6 +1,6 @@
 //! The clients that steps use, their errors, and a helper that waits for a condition.
 
-use crate::apply::action::{Action, Step};
+use crate::apply::action::{Action, ApplyStep};
 use crate::apply::seeds;
 use crate::cluster::firewall::Blocked;
 use crate::images::containers::LoadedArchive;
@@ -23,21 +23,21 @@ use std::time::Duration;
 
 /// Clients and credentials for a run.
 pub struct World {
-    pub host: Arc<dyn Host>,
-    pub guest: Arc<dyn Guest>,
-    pub api: Arc<dyn ApiServers>,
-    pub keyring: Keyring,
-    pub ssh: SshKeys,
-    pub owner: Owner,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) guest: Arc<dyn Guest>,
+    pub(crate) api: Arc<dyn ApiServers>,
+    pub(crate) keyring: Keyring,
+    pub(crate) ssh: SshKeys,
+    pub(crate) owner: Owner,
     /// This host's clock.
     pub clock: Arc<dyn Fn() -> jiff::Timestamp + Send + Sync>,
     /// Container images that the user has loaded, and the directory of their archives.
-    pub images: Vec<LoadedArchive>,
-    pub image_dir: PathBuf,
+    pub(crate) images: Vec<LoadedArchive>,
+    pub(crate) image_dir: PathBuf,
     /// Source files of the plan's image volumes.
-    pub base: PathBuf,
-    pub kernel: PathBuf,
-    pub initrd: Option<PathBuf>,
+    pub(crate) base: PathBuf,
+    pub(crate) kernel: PathBuf,
+    pub(crate) initrd: Option<PathBuf>,
 }
 
 impl World {
@@ -46,40 +46,93 @@ impl World {
     }
 }
 
+/// Why one step of a run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
+    /// A call to libvirt or a command on a host failed.
     #[error(transparent)]
     Host(#[from] HostError),
+    /// SSH to a node failed, or a command on the node did.
     #[error(transparent)]
     Guest(#[from] GuestError),
+    /// A request to the Kubernetes API failed.
     #[error(transparent)]
     Api(#[from] ApiError),
+    /// The condition that the step waits for was not met before its deadline.
     #[error(transparent)]
     TimedOut(#[from] TimedOut),
+    /// A test connection from a VM did not get through, probably because of the host's packet filter.
     #[error(transparent)]
     Blocked(#[from] Blocked),
+    /// etcd's membership could not be read or changed.
     #[error("etcd members: {reason}")]
-    Members { reason: String },
+    Members {
+        /// For example `no member is left to ask`.
+        reason: String,
+    },
     /// Pods were not evicted in time.
     #[error("{late}")]
-    Drain { late: TimedOut },
+    Drain {
+        /// The wait for the eviction, with its last status.
+        late: TimedOut,
+    },
+    /// A cloud-init disk could not be built.
     #[error("{node}: {reason}")]
-    Seed { node: NodeName, reason: String },
+    Seed {
+        /// The node that the disk is for.
+        node: NodeName,
+        /// For example the key that is missing.
+        reason: String,
+    },
+    /// A node could not load its container images, and those of an add-on are missing from this computer's cache.
     #[error("{error}. The add-on {addon} is no longer in the cache; import it, or run: ktcw-vm image build --addons {addon}")]
-    AddonNotBuilt { error: GuestError, addon: &'static str },
+    AddonNotBuilt {
+        /// The failure of the import.
+        error: GuestError,
+        /// The name to pass to `image build --addons`.
+        addon: &'static str,
+    },
+    /// The user's Debian packages or kernel modules could not be installed.
     #[error("{node}: could not apply the table [debian] of the config file: {reason}")]
-    Debian { node: NodeName, reason: String },
+    Debian {
+        /// The node that should have received them.
+        node: NodeName,
+        /// The cause, reduced to one line.
+        reason: String,
+    },
+    /// cloud-init has finished with errors, or without a readable report.
     #[error("{node}: cloud-init reported errors: {errors}")]
-    CloudInit { node: NodeName, errors: String },
+    CloudInit {
+        /// The node on which it ran.
+        node: NodeName,
+        /// The JSON list of errors from `result.json`, or why that list is missing.
+        errors: String,
+    },
+    /// A node has answered, but its answer is unusable.
     #[error("{node}: could not read its {what}: {reason}")]
-    Unreadable { node: NodeName, what: &'static str, reason: String },
+    Unreadable {
+        /// The node that was asked.
+        node: NodeName,
+        /// What it was asked for: `clock` or `etcd member list`.
+        what: &'static str,
+        /// What is wrong with the answer.
+        reason: String,
+    },
+    /// systemd could not start or restart a unit.
     #[error("{node}: {unit} did not start: {reason}")]
-    Unit { node: NodeName, unit: String, reason: String },
+    Unit {
+        /// The node on which the unit should run.
+        node: NodeName,
+        /// For example `etcd.service`. A list of all requested units if the output does not say which one failed.
+        unit: String,
+        /// The node's error output, reduced to one line.
+        reason: String,
+    },
 }
 
 impl StepError {
     /// What to do about it, if the error does not already say so.
-    pub fn hint(&self) -> Option<String> {
+    pub(crate) fn hint(&self) -> Option<String> {
         match self {
             StepError::Host(error) => error.hint(),
             StepError::Blocked(blocked) => Some(blocked.hint.clone()),
@@ -93,15 +146,15 @@ impl StepError {
 }
 
 /// Polling interval for cheap checks.
-pub const FAST_POLL: Duration = Duration::from_millis(250);
+pub(crate) const FAST_POLL: Duration = Duration::from_millis(250);
 
 /// Polling interval for checks that start processes in the guest.
-pub const SLOW_POLL: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_POLL: Duration = Duration::from_secs(1);
 
 /// Waits for a condition and sends its status as events. Always returns `true`, because a met condition counts as a change.
 /// A status may contain output of a node, so it is reduced to one line without control characters.
 pub(super) async fn wait<F, Fut>(
-    step: &Step,
+    step: &ApplyStep,
     events: &Events,
     what: impl Display,
     deadline: Duration,
@@ -140,7 +193,7 @@ where
 pub(super) async fn await_apiserver(
     plan: &Plan,
     node: &NodePlan,
-    step: &Step,
+    step: &ApplyStep,
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
@@ -149,7 +202,7 @@ pub(super) async fn await_apiserver(
 }
 
 /// Waits until the controller manager and the scheduler have renewed their leases. A lease still names a holder that has stopped.
-pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
+pub(super) async fn await_leaders(plan: &Plan, step: &ApplyStep, world: &World, events: &Events) -> Result<bool, StepError> {
     let first = tokio::sync::OnceCell::new();
     let probe = || async {
         let before = first.get_or_try_init(|| world.api.lease_renewals()).await?;

@@ -1,4 +1,4 @@
 //! A cluster's certificates: the stored ones, and those that its servers present.
 
-pub mod served;
+pub(crate) mod served;
 pub mod stored;

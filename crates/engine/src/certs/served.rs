@@ -8,12 +8,12 @@ use ktcw_model::wait::{self, Readiness};
 use ktcw_pki::Keyring;
 
 /// Servers whose certificates are checked: certificate, port and CA.
-pub const SERVERS: [(&str, u16, Ca); 3] =
+pub(crate) const SERVERS: [(&str, u16, Ca); 3] =
     [("etcd-server", 2379, Ca::Etcd), ("kube-apiserver", 6443, Ca::Kubernetes), ("kubelet-server", 10250, Ca::Kubernetes)];
 
 /// Waits until every server presents its certificate from the cluster directory in a TLS handshake. Checking the files on the nodes would
 /// not show that they are in use.
-pub async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
+pub(crate) async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
     let deadline = plan.timers.probe_deadline() * 4;
     let result = wait::retry("every renewed certificate to be in use", deadline, || async {
         match not_served(plan, keyring).await {
@@ -30,7 +30,7 @@ pub async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
     }
 }
 
-pub async fn not_served(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, OpError> {
+pub(crate) async fn not_served(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, OpError> {
     let timeout = plan.timers.probe_deadline();
     let mut wrong = Vec::new();
     for cert in &plan.certs {

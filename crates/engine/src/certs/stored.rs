@@ -6,6 +6,10 @@ use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_model::secret::Secret;
 use ktcw_pki::Keyring;
 
+/// A copy of the text of a key, certificate or kubeconfig.
+///
+/// # Errors
+/// `Kind::Failed` if the key store does not have it. `up` creates missing keys and certificates.
 pub fn item(keyring: &Keyring, what: &PkiItem) -> Result<Secret, OpError> {
     keyring.item(what).cloned().ok_or_else(|| {
         OpError::failed(format!("{what} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
@@ -13,7 +17,7 @@ pub fn item(keyring: &Keyring, what: &PkiItem) -> Result<Secret, OpError> {
 }
 
 /// This computer's client certificate for the servers of a CA.
-pub fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
+pub(crate) fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
     let id = if ca == Ca::Etcd { "etcd-admin" } else { "admin" }.to_owned();
     let public = |what| item(keyring, &what).map(|pem| pem.expose().to_owned());
     Ok(Tls {

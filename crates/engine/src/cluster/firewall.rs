@@ -14,7 +14,9 @@ use std::time::Duration;
 pub struct Blocked {
     /// The cluster cannot work at all.
     pub is_fatal: bool,
+    /// Says which node cannot connect to what.
     pub message: String,
+    /// The likely cause, and the `iptables` commands that let the packets pass.
     pub hint: String,
 }
 

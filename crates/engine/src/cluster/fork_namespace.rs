@@ -11,6 +11,9 @@ use ktcw_model::plan::Plan;
 use ktcw_state::ClusterDir;
 
 /// Runs `work` in the namespace of a fork. A namespace belongs to a thread, so `work` gets its own thread and runtime.
+///
+/// # Errors
+/// Those of [`Session::open`] and [`enter`], in which case `work` does not run. Otherwise the error of `work`.
 pub async fn run_inside<T: Send + 'static>(
     env: &Env,
     work: impl AsyncFnOnce() -> Result<T, OpError> + Send + 'static,
@@ -28,6 +31,9 @@ pub async fn run_inside<T: Send + 'static>(
 
 /// Enters the network namespace of a fork, for commands that connect to its VMs. Does nothing for other clusters, and for those that
 /// cannot be opened: the command itself reports that.
+///
+/// # Errors
+/// `Kind::Host` if the namespace cannot be entered. The hint names missing requirements, if there are any.
 pub fn enter(env: &Env) -> Result<(), OpError> {
     let name = &env.cluster;
     let Some(own) = of(env) else { return Ok(()) };
@@ -48,6 +54,9 @@ fn of(env: &Env) -> Option<Namespace> {
 }
 
 /// Refuses to work on `wanted` after `enter(entered)`, if that would reach the VMs of another cluster.
+///
+/// # Errors
+/// `Reason::IsFork` if the two clusters differ and either of them is a fork.
 pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
     let fork = [wanted, entered].into_iter().find(|env| of(env).is_some());
     match fork.filter(|_| entered.cluster != wanted.cluster) {
@@ -61,6 +70,9 @@ pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
 }
 
 /// Deletes the network namespace of a fork; without a plan, looks for it by name. Keeps a namespace that is not ours.
+///
+/// # Errors
+/// `Kind::Failed` if the namespace cannot be deleted. A namespace of another owner is only reported.
 pub fn remove(env: &Env, plan: Option<&Plan>, owner: &Owner) -> Result<(), OpError> {
     if plan.is_some_and(|plan| !plan.network.namespace) {
         return Ok(());

@@ -20,6 +20,6 @@ pub fn route(uri: Option<&str>, plan: &Plan) -> Option<RouteConflict> {
 }
 
 /// `route`, without blocking the runtime.
-pub async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<RouteConflict> {
+pub(crate) async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<RouteConflict> {
     tokio::task::spawn_blocking(move || route(uri.as_deref(), &plan)).await.ok().flatten()
 }

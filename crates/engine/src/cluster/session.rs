@@ -13,16 +13,25 @@ use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock, SshKeys, StoreError};
 use std::sync::Arc;
 
+/// What a command has loaded from a cluster's directory. It holds no lock and no connection.
 pub struct Session {
+    /// The environment that selected this cluster.
     pub env: Env,
+    /// The cluster's own directory inside the state directory.
     pub dir: ClusterDir,
+    /// The plan that was stored when the session was opened. After an interrupted change, the VMs may not match it.
     pub plan: Arc<Plan>,
+    /// This computer's client key, and the host key of each planned node.
     pub ssh: SshKeys,
+    /// The cluster's CAs, certificates, keys and kubeconfigs.
     pub keyring: Keyring,
 }
 
 impl Session {
-    /// Opens the cluster of `env`, and sets the cluster clock. Fails if it has no plan yet.
+    /// Opens the cluster of `env`, and sets the cluster clock.
+    ///
+    /// # Errors
+    /// `Reason::NotFound` if the cluster does not exist. `Kind::Failed` if it has no plan yet, or its records or keys cannot be read.
     pub fn open(env: &Env) -> Result<Session, OpError> {
         let name = &env.cluster;
         let dir = ClusterDir::open(&env.state_dir, name)?;
@@ -38,7 +47,11 @@ impl Session {
     }
 
     /// Takes the cluster's lock, unless `wrong` refuses. Then loads everything again, because the last owner of the lock may have changed
-    /// it, and fails if the plan has changed.
+    /// it.
+    ///
+    /// # Errors
+    /// `Kind::Busy` if another command holds the lock, or has changed the plan since this session was opened. Also those of [`Self::open`],
+    /// and the error of `wrong`, which is called before and after the lock is taken.
     pub fn lock(self, verb: &str, mut wrong: impl FnMut(&Session) -> Result<(), OpError>) -> Result<(Session, Lock), OpError> {
         wrong(&self)?;
         let lock = self.dir.lock(verb)?;
@@ -50,19 +63,31 @@ impl Session {
         Ok((session, lock))
     }
 
+    /// The mark by which the cluster's objects are recognized in libvirt.
     pub fn owner(&self) -> Owner {
         self.dir.owner()
     }
 
+    /// An SSH client that logs in to the nodes as root. It does not connect yet.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if a stored SSH key cannot be parsed.
     pub fn guests(&self) -> Result<Arc<SshGuests>, OpError> {
         env::ssh(&self.plan, &self.ssh)
     }
 
+    /// A client for the Kubernetes API with the administrator's certificate. It does not connect yet.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if that certificate, its key or the CA's certificate is missing or unusable.
     pub fn api(&self) -> Result<Api, OpError> {
         env::api(&self.plan, &self.keyring)
     }
 
-    /// The node, or an error that lists the existing ones.
+    /// Looks up a node that the user has named.
+    ///
+    /// # Errors
+    /// `Reason::NotFound`, with a list of the existing nodes.
     pub fn node(&self, name: &NodeName) -> Result<&NodePlan, OpError> {
         self.plan.node(name).ok_or_else(|| {
             let all: Vec<String> = self.plan.nodes.iter().map(|node| node.name.to_string()).collect();
@@ -74,6 +99,9 @@ impl Session {
 
 /// For operations that plan the cluster again. Refuses a plan from another version of ktcw-vm, because the new plan would not match the
 /// VMs and their files.
+///
+/// # Errors
+/// `Reason::Incompatible`, with `hint`, if this program derives another plan from the same inputs.
 pub fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
     if ktcw_model::plan::plan(&plan.spec, &plan.resolved) == *plan {
         return Ok(());

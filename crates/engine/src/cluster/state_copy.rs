@@ -35,9 +35,11 @@ const TIME: &str = "time";
 /// The content of a copy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StateCopy {
+    /// When the copy was made, by the clock of the computer that made it.
     pub stored: Timestamp,
     /// The cluster's hosts.
     pub registry: Registry,
+    /// The files of the cluster's directory that are needed to manage it, including its private keys.
     pub files: PortableFiles,
 }
 
@@ -55,7 +57,10 @@ impl StateCopy {
         age::encrypt(recipient, &archive.into_inner()?).map_err(io::Error::other)
     }
 
-    /// The error's reason is `WrongPassphrase` for another key.
+    /// Decrypts a host's copy with the recovery key, and unpacks it in memory.
+    ///
+    /// # Errors
+    /// `Reason::WrongPassphrase` if it was encrypted for another key. `Reason::Damaged` if it is corrupt or incomplete.
     pub fn decrypt(identity: &Identity, encrypted: &[u8]) -> Result<StateCopy, OpError> {
         let damaged = |why: &dyn std::fmt::Display| {
             OpError::failed(format!("the cluster's stored state is damaged: {why}")).reason(Reason::Damaged)
@@ -78,6 +83,8 @@ impl StateCopy {
         adoptions::parse(self.files.get(Path::new(adoptions::FILE)).map(Vec::as_slice))
     }
 
+    /// Adds one to the number of adoptions in `files`. Once the hosts have that number, the previous computer refuses to change the
+    /// cluster.
     pub fn count_adoption(&mut self) {
         self.files.insert(adoptions::FILE.into(), (self.adoptions() + 1).to_string().into_bytes());
     }
@@ -104,6 +111,9 @@ fn unpack(archive: &[u8]) -> io::Result<PortableFiles> {
 }
 
 /// Parses a key file of age, which may have comments.
+///
+/// # Errors
+/// No line of `text` is a recovery key. The message does not quote the text, which may be secret.
 pub fn parse_key(text: &str) -> Result<Identity, String> {
     text.lines().find_map(|line| line.trim().parse().ok()).ok_or_else(|| "this is not a recovery key".to_owned())
 }
@@ -133,7 +143,7 @@ pub fn recovery_key(env: &Env) -> Option<PathBuf> {
 }
 
 /// Updates the copies on all hosts, unless they are up to date. Returns a warning for each failure: the cluster itself works.
-pub fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
+pub(crate) fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
     let failures = try_store(env, dir, fleet).unwrap_or_else(|error| vec![error.message]);
     failures.iter().map(|why| format!("warning: a copy of the cluster's state was not updated: {why}")).collect()
 }

@@ -18,11 +18,15 @@ pub fn no_proxy_variables(plan: &Plan, message: impl Fn(&str) -> Option<String>)
     })
 }
 
+/// A variable of this process's environment. `None` if it is not set or not valid Unicode.
 pub fn var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 /// Environment for scripts on the host, so that `kubectl`, `etcdctl` and `ktcw-vm` work with this cluster.
+///
+/// # Errors
+/// Those of [`program`] and [`pki_path`]. `Kind::Failed` if a directory for `PATH` contains a colon.
 pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpError> {
     let tools = [program(session, "kubectl")?, program(session, "etcdctl")?];
     let mut path: Vec<PathBuf> = tools.iter().filter_map(|tool| tool.parent()).map(Path::to_owned).collect();
@@ -48,13 +52,19 @@ pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpErr
 }
 
 /// Path of a key or certificate in the key store.
+///
+/// # Errors
+/// `Kind::Failed` if the key store does not have it. `up` creates missing keys and certificates.
 pub fn pki_path(session: &Session, item: &PkiItem) -> Result<PathBuf, OpError> {
     let missing =
         || OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates");
     session.keyring.path(item).ok_or_else(missing)
 }
 
-/// The first file of $KUBECONFIG, as kubectl writes, else ~/.kube/config.
+/// The user's own kubeconfig, which need not exist: the first file in `$KUBECONFIG`, or else `~/.kube/config`.
+///
+/// # Errors
+/// `Kind::Failed` if neither `KUBECONFIG` nor `HOME` is set.
 pub fn users_kubeconfig() -> Result<PathBuf, OpError> {
     if let Some(list) = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty())
         && let Some(first) = std::env::split_paths(&list).next()
@@ -65,7 +75,10 @@ pub fn users_kubeconfig() -> Result<PathBuf, OpError> {
     Ok(Path::new(&home).join(".kube/config"))
 }
 
-/// Path of a program in the cluster's version.
+/// Path of `kubectl` or one of etcd's programs in the cluster's version, or else in that of the current image.
+///
+/// # Errors
+/// `Kind::Failed` if no cached image has the program. `Reason::Damaged` if the image that should provide it is damaged.
 pub fn program(session: &Session, name: &str) -> Result<PathBuf, OpError> {
     let product = if name == "kubectl" { Product::Kubernetes } else { Product::Etcd };
     if let Some(dir) = ktcw_image::release::find(&ktcw_image::cache_dir(), product, session.plan.releases().get(product)) {

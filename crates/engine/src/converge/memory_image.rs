@@ -76,12 +76,12 @@ fn describe_host(facts: &HostFacts, cpuinfo: &str, base_path: &str) -> String {
 }
 
 /// Nodes that have neither a VM nor a disk with data.
-pub fn new_nodes<'a>(plan: &'a Plan, seen: &Inventory) -> Vec<&'a NodePlan> {
+pub(crate) fn new_nodes<'a>(plan: &'a Plan, seen: &Inventory) -> Vec<&'a NodePlan> {
     let has_data = |node: &NodePlan| node.domain.writable_disks().any(|disk| seen.volumes.contains(&disk.volume));
     plan.nodes.iter().filter(|node| seen.node(&node.name).domain.is_none() && !has_data(node)).collect()
 }
 
-pub struct MemoryStart<'a> {
+pub(crate) struct MemoryStart<'a> {
     pub plan: &'a Arc<Plan>,
     pub world: &'a Arc<World>,
     pub journal: &'a Journal,
@@ -90,7 +90,7 @@ pub struct MemoryStart<'a> {
 
 impl MemoryStart<'_> {
     /// Deletes the VMs and disks that an interrupted run was creating here. They have never run as nodes.
-    pub async fn discard_unfinished(&self, history: &History) -> Result<(), OpError> {
+    pub(crate) async fn discard_unfinished(&self, history: &History) -> Result<(), OpError> {
         for node in self.plan.nodes.iter().filter(|node| history.is_unfinished(&NodeStep::Memory.of(&node.name))) {
             self.on_vm(node, |vm| vm.host.ensure_pools(vm.storage, vm.owner).and_then(|_| vm.discard())).await?;
             self.journal.done(NodeStep::Memory.of(&node.name), Some(&node.name))?;
@@ -99,7 +99,7 @@ impl MemoryStart<'_> {
     }
 
     /// Creates `nodes` from the memory images in `dir`, and first captures those that are missing.
-    pub async fn create(&self, nodes: &[&NodePlan], dir: &Path) -> Result<(), OpError> {
+    pub(crate) async fn create(&self, nodes: &[&NodePlan], dir: &Path) -> Result<(), OpError> {
         let (host, storage) = (self.world.host.clone(), &self.plan.storage);
         let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

@@ -3,12 +3,13 @@
 mod drain;
 mod edited_files;
 mod memory_image;
-pub mod resize;
+pub(crate) mod resize;
 mod run;
 
-pub use run::{StageTimer, ensure_ssh};
+pub(crate) use run::StageTimer;
+pub use run::ensure_ssh;
 
-use crate::apply::outcome::{Golden, Outcome};
+use crate::apply::outcome::{ApplyOutcome, Golden};
 use crate::apply::{self, World};
 use crate::cluster::preconditions::{self, Command};
 use crate::env::Env;
@@ -42,23 +43,28 @@ use std::sync::Arc;
 
 /// The plans to apply to a locked cluster.
 pub struct ConvergeRequest {
+    /// Receives each plan, the new keys and the journal records.
     pub dir: ClusterDir,
+    /// The lock of `dir`. It is released when the operation ends.
     pub lock: Lock,
     /// Applied in order; the last one is the goal. Each is stored before its first step. Never empty.
     pub plans: Vec<Arc<Plan>>,
+    /// The cluster's libvirt, or the fleet of its hosts.
     pub host: Arc<dyn Host>,
     /// The source files of the plan's image volumes. `None`: they are not on this host, and are not needed if the volumes exist.
     pub files: Option<resolve::Files>,
+    /// Selects the preconditions, and names the run in the journal. Only `Up` resizes VMs.
     pub command: Command,
     /// Run only the steps of this node.
     pub only: Option<NodeName>,
+    /// Wait for the health checks to pass at the end.
     pub verify: bool,
     /// Save a golden snapshot if verification passes.
     pub golden: bool,
 }
 
 /// A locked cluster on its way to the requested plans.
-pub struct Convergence<'a> {
+pub(crate) struct Convergence<'a> {
     request: ConvergeRequest,
     run: Run,
     events: &'a Events,
@@ -72,7 +78,7 @@ pub struct Convergence<'a> {
 
 impl<'a> Convergence<'a> {
     /// Finishes interrupted stops and snapshots, and journals the changes that will span several steps.
-    pub async fn begin(env: &Env, request: ConvergeRequest, events: &'a Events) -> Result<Self, OpError> {
+    pub(crate) async fn begin(env: &Env, request: ConvergeRequest, events: &'a Events) -> Result<Self, OpError> {
         let ConvergeRequest { dir, lock, plans, command, only, .. } = &request;
         let (journal, history) = dir.journal(lock, ktcw_state::random_id(), command.words())?;
         preconditions::check(*command, dir)?;
@@ -118,12 +124,12 @@ impl<'a> Convergence<'a> {
         Ok(Convergence { replaced: dir.spec().clone(), request, run, events, outage, reached: None })
     }
 
-    pub fn plans(&self) -> Vec<Arc<Plan>> {
+    pub(crate) fn plans(&self) -> Vec<Arc<Plan>> {
         self.request.plans.clone()
     }
 
     /// Stores the plan, creates its missing keys, and returns clients that use them.
-    pub fn keys(&mut self, plan: &Plan) -> Result<Arc<World>, OpError> {
+    pub(crate) fn keys(&mut self, plan: &Plan) -> Result<Arc<World>, OpError> {
         let ConvergeRequest { dir, lock, .. } = &mut self.request;
         self.replaced = dir.spec().clone();
         dir.save_target(lock, plan)?;
@@ -133,7 +139,7 @@ impl<'a> Convergence<'a> {
         Ok(world)
     }
 
-    pub async fn apply(&mut self, plan: &Arc<Plan>, world: Arc<World>) -> Result<(), OpError> {
+    pub(crate) async fn apply(&mut self, plan: &Arc<Plan>, world: Arc<World>) -> Result<(), OpError> {
         let ConvergeRequest { dir, lock, only, .. } = &mut self.request;
         if let Err(error) = self.run.apply_plan(dir, plan, world.clone(), self.events).await {
             let error = self.run.undo_unfinished_drain(dir, lock, plan, self.replaced.clone(), error).await;
@@ -147,7 +153,7 @@ impl<'a> Convergence<'a> {
     }
 
     /// Resizes VMs, and closes the changes that have now reached every node.
-    pub async fn finish(self) -> Result<Converged<'a>, OpError> {
+    pub(crate) async fn finish(self) -> Result<Converged<'a>, OpError> {
         let Convergence { request, mut run, events, outage, reached, .. } = self;
         let (dir, (plan, world)) = (&request.dir, reached.ok_or_else(|| OpError::failed("no plan to apply"))?);
         if let Some(outage) = outage.filter(|_| run.only.is_none()) {
@@ -169,7 +175,7 @@ impl<'a> Convergence<'a> {
 }
 
 /// A locked cluster that matches its plan.
-pub struct Converged<'a> {
+pub(crate) struct Converged<'a> {
     request: ConvergeRequest,
     run: Run,
     events: &'a Events,
@@ -180,7 +186,7 @@ pub struct Converged<'a> {
 
 impl Converged<'_> {
     /// Waits for a stable result even if nothing was changed: a controller may just be restarting.
-    pub async fn verify(&mut self) -> Result<(), OpError> {
+    pub(crate) async fn verify(&mut self) -> Result<(), OpError> {
         let (plan, power) = (&self.vms.plan, self.vms.power().await?.summary());
         if self.run.only.is_some() && power != ClusterPower::Running {
             self.events.note(format!("skipping verification: not all VMs are running ({power})"));
@@ -193,7 +199,7 @@ impl Converged<'_> {
         Ok(())
     }
 
-    pub async fn snapshot(mut self) -> Result<Outcome, OpError> {
+    pub(crate) async fn snapshot(mut self) -> Result<ApplyOutcome, OpError> {
         let (events, mut golden) = (self.events, None);
         if self.request.golden && self.report.as_ref().is_some_and(|report| report.verdict() == Verdict::Pass) {
             let (began, timer) = (host_time::now(), StageTimer::begin(events, Stage::Golden));
@@ -209,7 +215,12 @@ impl Converged<'_> {
                 }
             }
         }
-        Ok(Outcome { changed: self.run.applied.changed, report: self.report, golden, ..Outcome::unchanged(self.vms.plan) })
+        Ok(ApplyOutcome {
+            changed: self.run.applied.changed,
+            report: self.report,
+            golden,
+            ..ApplyOutcome::unchanged(self.vms.plan)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Gives the VMs of a running cluster other memory, CPUs or disks: one node at a time, so that etcd keeps its quorum and pods can move.
 
 use super::run::Run;
-use crate::apply::{self, Action, Step, World};
+use crate::apply::{self, Action, ApplyStep, World};
 use crate::error::OpError;
 use crate::observe::health::members;
 use crate::power::{self, Vms};
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Whether a VM can get the new definition without being recreated: only its size differs, and no disk shrinks.
-pub fn is_resizable(old: &DomainPlan, new: &DomainPlan) -> bool {
+pub(crate) fn is_resizable(old: &DomainPlan, new: &DomainPlan) -> bool {
     let resized = DomainPlan { memory_mib: new.memory_mib, cpus: new.cpus, disks: new.disks.clone(), ..old.clone() };
     let disks = old.disks.iter().zip(&new.disks).all(|(old, new)| match (old.kind.growable_size(), new.kind.growable_size()) {
         (Some(before), Some(after)) => before <= after && old.volume == new.volume,
@@ -65,7 +65,7 @@ fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
 }
 
 /// The reason if this host has too little memory for the larger VMs.
-pub fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
+pub(crate) fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
     if !facts.members.is_empty() {
         let refusals =
             hosts::on_each(new, facts, &ObservedHost::default(), |new, member, _| memory_refusal(old, new, &member.libvirt));
@@ -98,7 +98,7 @@ impl Run {
                     counted(node.domain.cpus.into(), "CPU"),
                     node.domain.memory_mib,
                     plan.spec.vms.root_disk_gib,
-                    plan.spec.vms.volume_capacity_gib()
+                    plan.spec.vms.volume_disk_gib
                 ));
                 self.resize(dir, plan, node, world, events).await?;
             }
@@ -125,7 +125,7 @@ impl Run {
         // Drain only if the pods have somewhere to go.
         if node.has_kubelet() && plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, name)) {
             // Pods without a controller restart with the VM.
-            let drain = Step {
+            let drain = ApplyStep {
                 id: NodeStep::Drain.of(name),
                 stage: Stage::Workers,
                 node: Some(name.clone()),

@@ -20,6 +20,7 @@ use reason::Reason;
 /// Decides the exit code of the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
+    /// Any failure that has no kind of its own. The operation may have made changes: see [`OpError::left`](field@OpError::left).
     Failed,
     /// The request itself cannot be accepted. Nothing was changed.
     Usage,
@@ -35,11 +36,18 @@ pub enum Kind {
     Interrupted,
 }
 
+/// A failed operation, worded for the user. Callers tell errors apart by [`Kind`] and [`Reason`], not by their text.
+///
+/// Most operations can meet the following errors, so their own documentation does not list them all. A file in the state directory that
+/// cannot be read or written is `Kind::Failed`, with `Reason::Damaged` if a record cannot be parsed. A libvirt or host that does not answer
+/// is `Kind::Host` with `Reason::Unreachable`. A failed request to libvirt, a node or the Kubernetes API is `Kind::Failed`.
 #[derive(Debug)]
 pub struct OpError {
+    /// Decides the exit code.
     pub kind: Kind,
     /// `None` if nobody needs to tell this error from others of its kind.
     pub reason: Option<Reason>,
+    /// What went wrong. It is printed after `error: `, and may have several lines.
     pub message: String,
     /// What the failed operation left behind: a sentence, printed on a line of its own.
     pub left: Option<String>,
@@ -48,33 +56,41 @@ pub struct OpError {
 }
 
 impl OpError {
+    /// An error without a reason, a hint or a statement of what was left behind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, reason: None, message: message.into(), left: None, hint: None }
     }
+    /// A [`Kind::Failed`]. If `message` is an error, its causes are not included.
     pub fn failed(message: impl ToString) -> Self {
         Self::new(Kind::Failed, message.to_string())
     }
     /// The error's message, followed by its causes.
-    pub fn because(error: &dyn std::error::Error) -> Self {
+    pub(crate) fn because(error: &dyn std::error::Error) -> Self {
         Self::failed(chain(error))
     }
+    /// A [`Kind::Usage`]: the user must change the request.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Kind::Usage, message)
     }
+    /// A [`Kind::Busy`]: the same request may succeed when the other process has ended.
     pub fn busy(message: impl Into<String>) -> Self {
         Self::new(Kind::Busy, message)
     }
+    /// A [`Kind::Host`]: the host does not meet a requirement.
     pub fn host(message: impl ToString) -> Self {
         Self::new(Kind::Host, message.to_string())
     }
+    /// Sets the code by which callers and scripts recognize this error.
     pub fn reason(mut self, reason: Reason) -> Self {
         self.reason = Some(reason);
         self
     }
+    /// Sets what the user should do next. Replaces an earlier hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
+    /// Sets the sentence about what the operation left behind, for example `No changes were made.` Replaces an earlier one.
     pub fn left(mut self, left: impl Into<String>) -> Self {
         self.left = Some(left.into());
         self

@@ -9,7 +9,7 @@ use ktcw_image::archive::ArchivedImage;
 use ktcw_image::{ImageEvent, addons, cache_dir};
 use ktcw_model::plan::{AddonPlan, Plan};
 
-/// The programs that workers must load. Older node images contain them, and an older plan may name other versions.
+/// The programs that workers must load: those that the plan names in their current version, unless the node image has them.
 fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
     let is_planned = |program: &&Program| plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
     let is_missing = |program: &&Program| plan.resolved.image.versions.addons.get(program.binary) != Some(&program.version());
@@ -17,6 +17,10 @@ fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
 }
 
 /// Builds what is missing of the plan's add-ons, which can take minutes.
+///
+/// # Errors
+/// `Reason::Unavailable` if a source cannot be downloaded, `Kind::Host` if this computer lacks a requirement of the build, and
+/// `Kind::Failed` if a build tool fails. Add-ons that were already built stay in the cache.
 pub fn build_missing(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpError> {
     let mut on_event = |event: ImageEvent| on_progress(&progress::line(&event));
     for program in programs_to_load(plan) {
@@ -26,7 +30,7 @@ pub fn build_missing(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpEr
 }
 
 /// An add-on of the plan that is not in the cache. That matters only to a worker which does not have it yet.
-pub fn unbuilt(plan: &Plan) -> Option<&'static str> {
+pub(crate) fn unbuilt(plan: &Plan) -> Option<&'static str> {
     programs_to_load(plan).map(|program| program.module).find(|addon| addons::find(&cache_dir(), addon).is_none())
 }
 

@@ -18,12 +18,15 @@ use std::time::Duration;
 pub struct LoadedArchive {
     /// File name in the cluster's image directory. For an add-on, an absolute path.
     pub file: String,
+    /// Size of the stored tar file; 0 for an add-on.
     pub bytes: u64,
+    /// When the archive was copied to the cluster's directory; the Unix epoch for an add-on.
     pub loaded: Timestamp,
+    /// Its images, without those whose names a later archive has taken over.
     pub images: Vec<ArchivedImage>,
 }
 
-/// Time for importing an archive on a node.
+/// Cluster time allowed for importing an archive on a node.
 pub const IMPORT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// Label of an image on a worker: the archive that it was loaded from.
@@ -124,6 +127,9 @@ pub(crate) async fn load_missing(
 }
 
 /// Writes the record, then deletes the archives that it no longer names.
+///
+/// # Errors
+/// `Kind::Failed` if the record cannot be written, in which case nothing is deleted, or if an unused archive cannot be deleted.
 pub fn save(dir: &ClusterDir, lock: &Lock, archives: &[LoadedArchive]) -> Result<(), OpError> {
     dir.save_images(lock, &archives)?;
     let files: Vec<String> = archives.iter().map(|archive| archive.file.clone()).collect();

@@ -10,6 +10,10 @@ use std::collections::BTreeSet;
 
 /// Returns when new pods use these archives' images whatever their `imagePullPolicy` is. Removes the policy if there is no archive, or if
 /// the user has turned it off.
+///
+/// # Errors
+/// `Kind::Failed` if the change has not taken effect after two of the plan's probe deadlines. Pods with `imagePullPolicy: Always` may then
+/// not find their image.
 pub async fn ensure(api: &Api, plan: &Plan, set: ImageSet, archives: &[LoadedArchive]) -> Result<(), OpError> {
     let names = if plan.spec.settings.keep_pull_policy { BTreeSet::new() } else { all_names(archives) };
     let references = archives.iter().flat_map(|archive| &archive.images).filter(|image| names.contains(&image.name));

@@ -13,6 +13,10 @@ use ktcw_pki::Keyring;
 use ktcw_state::ClusterDir;
 
 /// Loads missing images again, and updates their admission policy. `show` gets a line for each image and each failure.
+///
+/// # Errors
+/// `Kind::Failed` if the record of loaded images or the credentials for the API are unusable. A failed import or policy update is only
+/// shown.
 pub async fn reload(
     dir: &ClusterDir,
     plan: &Plan,

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Command as Process, Stdio};
+use std::process::{Command, Stdio};
 
 /// Programs that can write an image to their standard output, with the arguments before its name.
 const TOOLS: [(&str, &[&str]); 4] = [
@@ -20,7 +20,12 @@ const TOOLS: [(&str, &[&str]); 4] = [
     ("ctr", &["images", "export", "-"]),
 ];
 
-/// Copies the source to the cluster's directory and checks it. Returns the path of the copy.
+/// Copies an archive to the cluster's directory and checks it. Returns the path of the copy, and its record. `source` is a file, `-` for
+/// standard input, or the name of an image in a container tool. `name` is for an image that has no name in the archive.
+///
+/// # Errors
+/// `Kind::Usage` for an unusable source: with `Reason::NotFound` if there is no such file or image, `Reason::Damaged` if it is corrupt, and
+/// `Reason::Incompatible` if it is for another platform. `Kind::Host` if the disk is nearly full. The copy is deleted.
 pub fn read_source<'a>(
     dir: &ClusterDir,
     lock: &Lock,
@@ -65,6 +70,7 @@ pub fn read_source<'a>(
     }
 }
 
+/// The source as messages name it: `-` becomes `standard input`.
 pub fn describe(source: &str) -> &str {
     if source == "-" { "standard input" } else { source }
 }
@@ -91,7 +97,7 @@ fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError
         io::Seek::rewind(&mut &*to).map_err(OpError::failed)?;
         // containerd knows images only by their full names.
         let wanted = if tool == "ctr" { archive::full_name(name) } else { name.to_owned() };
-        let mut process = Process::new(tool);
+        let mut process = Command::new(tool);
         let started =
             process.args(arguments).arg(wanted).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let Ok(mut child) = started else { continue };

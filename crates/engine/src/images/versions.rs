@@ -18,6 +18,9 @@ use std::time::Duration;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// Sets the versions that `raw` asks for. An existing cluster must already have them.
+///
+/// # Errors
+/// One problem for each version that is malformed, unknown, or not the one that the existing cluster runs.
 pub fn choose(raw: &RawSpec, mut spec: ClusterSpec, existing: Option<&ClusterDir>) -> Result<ClusterSpec, Vec<Problem>> {
     let running = existing.and_then(|dir| dir.load_plan().ok()?).map(|plan| plan.releases());
     let mut chosen = spec.versions.cluster.unwrap_or_else(release::defaults);
@@ -50,6 +53,10 @@ pub fn programs(image: &ImageRef, product: Product, version: Version) -> Option<
 }
 
 /// Builds what is missing of these versions, which can take minutes. Returns the directory with the programs of Kubernetes.
+///
+/// # Errors
+/// `Kind::Usage` for an unknown version, `Reason::Unavailable` if a source cannot be downloaded, `Kind::Host` if this computer lacks a
+/// requirement of the build, and `Kind::Failed` if a build tool fails. No cluster is changed.
 pub fn ensure_built(image: &ImageRef, releases: Releases, on_progress: &dyn Fn(&str)) -> Result<PathBuf, OpError> {
     let ensure = |product| {
         let (version, options) = (releases.get(product), build_options(cache_dir()));
@@ -71,6 +78,10 @@ pub fn products_of(node: &NodePlan) -> &'static [Product] {
 }
 
 /// Loads a version's container image unless the node has it, and makes the node's kubectl or etcdctl that version.
+///
+/// # Errors
+/// [`GuestError::Local`] if the node lacks the version and it is not built on this computer. Any other variant means that SSH or a command
+/// on the node failed. The call can be repeated.
 pub async fn install(guests: &dyn Guest, node: &NodeName, product: Product, version: Version) -> Result<(), GuestError> {
     let (binary, tool) = match product {
         Product::Kubernetes => ("hyperkube", "kubectl"),

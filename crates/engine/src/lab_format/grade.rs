@@ -8,29 +8,40 @@ use serde::Serialize;
 
 /// Result of one check on one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Outcome {
+pub struct CheckOutcome {
     /// `None`: the host.
     pub node: Option<NodeName>,
+    /// `Unknown` if the script gave no result. Only `Pass` earns points.
     pub verdict: Verdict,
     /// End of the script's output, on one line.
     pub evidence: String,
 }
 
+/// The points for one check, over all VMs on which it ran.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Graded {
+    /// What is true when the check passes, in the words of the lab file.
     pub what: String,
+    /// Points earned: `of` times the share of outcomes that passed, rounded down.
     pub got: u16,
+    /// Points possible, 1 to 100.
     pub of: u16,
     /// It may pass before the user does anything.
-    pub stays: bool,
-    pub outcomes: Vec<Outcome>,
+    pub(crate) stays: bool,
+    /// One for each VM, or one for the host. If there is none, the check has not passed.
+    pub outcomes: Vec<CheckOutcome>,
 }
 
+/// The result of running all checks of a lab once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Score {
+    /// Points earned by all checks together.
     pub got: u32,
+    /// Points possible for all checks together.
     pub of: u32,
+    /// The lab is solved: every check has run, and has passed everywhere.
     pub done: bool,
+    /// In the order of the lab file.
     pub checks: Vec<Graded>,
 }
 
@@ -61,7 +72,7 @@ pub fn one_line(text: &str) -> String {
 }
 
 /// `outcomes`: results of each check, in the lab's order. A check without results has not passed.
-pub fn score(lab: &Lab, outcomes: Vec<Vec<Outcome>>) -> Score {
+pub fn score(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Score {
     let mut outcomes = outcomes.into_iter();
     let checks: Vec<Graded> = lab
         .checks
@@ -104,8 +115,8 @@ mod tests {
         lab
     }
 
-    fn outcomes(verdicts: &[Verdict]) -> Vec<Outcome> {
-        let one = |verdict: &Verdict| Outcome { node: None, verdict: *verdict, evidence: String::new() };
+    fn outcomes(verdicts: &[Verdict]) -> Vec<CheckOutcome> {
+        let one = |verdict: &Verdict| CheckOutcome { node: None, verdict: *verdict, evidence: String::new() };
         verdicts.iter().map(one).collect()
     }
 

@@ -9,7 +9,9 @@ use ktcw_model::spec::NodeName;
 /// A cluster and the nodes that have the lab's faults.
 #[derive(Clone, Copy)]
 pub struct Placeholders<'a> {
+    /// Provides the names and addresses that are filled in.
     pub plan: &'a Plan,
+    /// The nodes with faults. Empty if they have not been chosen yet.
     pub hit: &'a [NodeName],
 }
 
@@ -35,7 +37,7 @@ impl<'a> Placeholders<'a> {
     }
 
     /// Shell code that sets the variables of every script.
-    pub fn variables(&self, node: Option<&NodePlan>, now: Timestamp) -> String {
+    pub(crate) fn variables(&self, node: Option<&NodePlan>, now: Timestamp) -> String {
         let name = |node: &NodePlan| node.name.to_string();
         let ip = |node: &NodePlan| node.ip.to_string();
         let mut variables = vec![

@@ -24,7 +24,7 @@ struct Need {
     kind: &'static str,
     list: &'static str,
     /// False if the object shows that the user's own software serves it.
-    is_unmet: fn(&Value) -> bool,
+    needs_addon: fn(&Value) -> bool,
 }
 
 const NEEDS: [Need; 4] = [
@@ -32,7 +32,7 @@ const NEEDS: [Need; 4] = [
         addon: "load-balancer",
         kind: "Service",
         list: "/api/v1/services?fieldSelector=spec.type%3DLoadBalancer",
-        is_unmet: |service| {
+        needs_addon: |service| {
             service["status"]["loadBalancer"]["ingress"].is_null() && service["spec"]["loadBalancerClass"].is_null()
         },
     },
@@ -40,13 +40,13 @@ const NEEDS: [Need; 4] = [
         addon: "network-policies",
         kind: "NetworkPolicy",
         list: "/apis/networking.k8s.io/v1/networkpolicies?limit=1",
-        is_unmet: |_| true,
+        needs_addon: |_| true,
     },
     Need {
         addon: "metrics",
         kind: "HorizontalPodAutoscaler",
         list: "/apis/autoscaling/v2/horizontalpodautoscalers",
-        is_unmet: |autoscaler| {
+        needs_addon: |autoscaler| {
             elements(&autoscaler["spec"]["metrics"])
                 .any(|metric| metric["type"] == "Resource" || metric["type"] == "ContainerResource")
                 && !elements(&autoscaler["status"]["conditions"]).any(|condition| condition["reason"] == "ValidMetricFound")
@@ -56,26 +56,29 @@ const NEEDS: [Need; 4] = [
         addon: "ingress",
         kind: "Ingress",
         list: "/apis/networking.k8s.io/v1/ingresses",
-        is_unmet: |ingress| {
+        needs_addon: |ingress| {
             ingress["status"]["loadBalancer"]["ingress"].is_null() && ingress["spec"]["ingressClassName"].is_null()
         },
     },
 ];
 
+/// The items of a JSON array. Any other value, such as that of a missing field, has none.
 pub fn elements(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
 /// Something that the user should know, and the command that changes it.
 pub struct Warning {
+    /// For example `Ingress default/web needs the add-on ingress`.
     pub summary: String,
+    /// Names the command that resolves the warning.
     pub hint: String,
 }
 
 impl Need {
     fn warning(&self, list: &Value, cluster: &str) -> Option<Warning> {
-        let Need { addon, kind, is_unmet, .. } = self;
-        let object = elements(&list["items"]).find(|object| is_unmet(object))?;
+        let Need { addon, kind, needs_addon, .. } = self;
+        let object = elements(&list["items"]).find(|object| needs_addon(object))?;
         let [namespace, name] =
             ["namespace", "name"].map(|field| one_line(object["metadata"][field].as_str().unwrap_or_default()));
         Some(Warning {

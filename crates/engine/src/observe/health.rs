@@ -5,7 +5,7 @@ use crate::error::OpError;
 use crate::power::state::Power;
 use jiff::Timestamp;
 use ktcw_clients::ssh::Guest;
-use ktcw_health::certs::{Problem, Trust};
+use ktcw_health::certs::{Trust, TrustProblem};
 use ktcw_health::vms::FREE_DISK_SPACE;
 use ktcw_health::{Check, Group, ObservedMember, Report, Since, Tunnels};
 use ktcw_model::cluster_time;
@@ -38,11 +38,11 @@ pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterNam
     power.not_running().map(check).collect()
 }
 
-/// Message of `status` and `verify` for such a node.
+/// Message of `status` and `verify` for a node whose `stop` was interrupted.
 pub const INTERRUPTED_STOP: &str = "its stop was interrupted: it is off, or will be once its pods have ended";
 
 /// HTTP access to services on the nodes, with the host's client certificates.
-pub fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
+pub(crate) fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
     Tunnels::new(guests, [Ca::Etcd, Ca::Kubernetes].into_iter().filter_map(|ca| Some((ca, admin(keyring, ca).ok()?))))
 }
 
@@ -51,12 +51,19 @@ pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, even
     run_checks_since(plan, keyring, guests, Since::default(), events).await
 }
 
-pub async fn run_checks_since(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, since: Since, events: &Events) -> Report {
+pub(crate) async fn run_checks_since(
+    plan: &Plan,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+    since: Since,
+    events: &Events,
+) -> Report {
     let now = Timestamp::now;
-    let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<Problem> {
+    let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<TrustProblem> {
         let findings = keyring.check_cert(cert, pem, now());
-        let message =
-            findings.iter().map(|finding| Problem { what: finding.problem.to_string(), warning: finding.problem.is_warning() });
+        let message = findings
+            .iter()
+            .map(|finding| TrustProblem { what: finding.problem.to_string(), warning: finding.problem.is_warning() });
         message.collect()
     };
     let ca = |ca: Ca| keyring.ca_pem(ca).map(str::to_owned);
@@ -64,7 +71,10 @@ pub async fn run_checks_since(plan: &Plan, keyring: &Keyring, guests: &dyn Guest
 }
 
 /// Repeats the checks after a change until all pass, because Services, DNS and leases need some time. Returns the last report after two
-/// minutes, or two of the plan's probe deadlines if that is longer.
+/// minutes of cluster time, or two of the plan's probe deadlines if that is longer.
+///
+/// # Errors
+/// `Kind::Failed` only if no round of checks finished in that time. Failed checks are `Ok`, so the caller must read the verdict.
 pub async fn await_healthy(
     plan: &Plan,
     keyring: &Keyring,

@@ -6,8 +6,10 @@ use ktcw_model::spec::Role;
 use serde::Serialize;
 use std::fmt;
 
+/// A node's memory according to its `/proc/meminfo`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Memory {
+    /// `MemTotal`: the VM's memory, less what the kernel reserves at boot.
     pub total_mib: u64,
     /// The kernel's estimate of what programs can get without swapping.
     pub available_mib: u64,
@@ -17,7 +19,7 @@ pub struct Memory {
 
 impl Memory {
     /// Finds the lines of /proc/meminfo in a node's answer.
-    pub fn parse(answer: &str) -> Option<Memory> {
+    pub(crate) fn parse(answer: &str) -> Option<Memory> {
         let mib = |key: &str| {
             let value = answer.lines().find_map(|line| line.strip_prefix(key))?;
             value.trim().strip_suffix(" kB")?.parse::<u32>().ok().map(|kib| u64::from(kib >> 10))
@@ -25,11 +27,12 @@ impl Memory {
         Some(Memory { total_mib: mib("MemTotal:")?, available_mib: mib("MemAvailable:")?, swap_mib: mib("SwapTotal:")? })
     }
 
-    /// By `NODE_MEMORY_PERCENT`.
+    /// Judges the share of memory that is not available by the thresholds of `NODE_MEMORY_PERCENT`.
     pub fn severity(self) -> Severity {
         NODE_MEMORY_PERCENT.judge_share(self.total_mib.saturating_sub(self.available_mib), self.total_mib)
     }
 
+    /// Whether so much is in use that [`Self::severity`] is a warning or a failure.
     pub fn is_low(self) -> bool {
         self.severity() != Severity::Pass
     }

@@ -20,7 +20,7 @@ use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::Guest;
 use ktcw_clients::ssh::clock::ClockOffset;
 use ktcw_health::observe::observe_system;
-use ktcw_health::observed::{Link as SshLink, ObservedNode};
+use ktcw_health::observed::{ObservedNode, SshLink};
 use ktcw_health::{Report, Since};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::event::Events;
@@ -33,12 +33,16 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// For each answer. On a busy host a healthy VM may need several seconds.
+/// Cluster time to wait for each answer. On a busy host a healthy VM may need several seconds.
 pub const TIMEOUT: Duration = Duration::from_secs(12);
 
+/// Clients that read a cluster's state. It takes no lock, so it also works while another command changes the cluster.
 pub struct Observer {
+    /// The plan and keys at the time of `open`. They are not reloaded.
     pub session: Session,
+    /// The administrator's client, with [`TIMEOUT`] for each request.
     pub api: Api,
+    /// SSH to the nodes.
     pub guests: Arc<dyn Guest>,
     host: OnceLock<Arc<dyn Host>>,
     members: BTreeMap<NodeName, Link>,
@@ -49,8 +53,11 @@ pub struct Observer {
 pub struct System {
     /// Planned unit → systemd's state.
     pub units: BTreeMap<String, String>,
+    /// The virtual IP of the API servers is among the node's addresses.
     pub holds_vip: bool,
+    /// How far its clock is from this computer's. `None`: the clock could not be read.
     pub clock: Option<ClockOffset>,
+    /// `None`: its `/proc/meminfo` could not be parsed.
     pub memory: Option<Memory>,
     /// (mount point, total bytes, used bytes)
     pub disks: Vec<(String, u64, u64)>,
@@ -59,7 +66,10 @@ pub struct System {
 }
 
 impl Observer {
-    /// Does not connect to anything yet.
+    /// Loads the cluster of `env`. Does not connect to anything yet.
+    ///
+    /// # Errors
+    /// Those of [`Session::open`]. `Kind::Failed` if the credentials for etcd, the API or SSH are missing or unusable.
     pub fn open(env: &Env) -> Result<Observer, OpError> {
         let session = Session::open(env)?;
         let tls = admin(&session.keyring, Ca::Etcd)?;
@@ -69,12 +79,18 @@ impl Observer {
     }
 
     /// The cluster's libvirt, or those of its hosts that answer.
+    ///
+    /// # Errors
+    /// Those of [`Env::connect_to_reachable`]. Only a success is cached, so the next call tries again.
     pub fn host(&self) -> Result<Arc<dyn Host>, OpError> {
         let host = self.host.get().cloned().map_or_else(|| self.session.env.connect_to_reachable(&self.session.dir), Ok)?;
         Ok(self.host.get_or_init(|| host).clone())
     }
 
     /// The state of the VMs, and everything else that libvirt has.
+    ///
+    /// # Errors
+    /// Those of [`Self::host`], or libvirt cannot list its objects. An unreachable host of a fleet is no error: its VMs are `Unknown`.
     pub async fn vms(&self) -> Result<(Power, ObservedHost), OpError> {
         let host = self.host()?;
         let seen = blocking(move || host.observe()).await?;
@@ -87,7 +103,10 @@ impl Observer {
         route_of(env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned), plan.clone()).await
     }
 
-    /// The error says why the node did not answer.
+    /// Asks the node's operating system over SSH. `timeout` is cluster time.
+    ///
+    /// # Errors
+    /// A message for the user if SSH fails, the time runs out, or the answer is incomplete.
     pub async fn system(&self, node: &NodePlan, timeout: Duration) -> Result<System, String> {
         let plan = &self.session.plan;
         let seen = cluster_time::timeout(timeout, observe_system(plan, node, &*self.guests, &Timestamp::now)).await;
@@ -99,7 +118,10 @@ impl Observer {
         Some(self.members.get(&node.name)?.status(TIMEOUT).await)
     }
 
-    /// The response time of the node's API server, if that is ready.
+    /// The response time of the node's API server, in cluster time.
+    ///
+    /// # Errors
+    /// The server cannot be reached, does not answer in time, or says that it is not ready.
     pub async fn api_server(&self, node: &NodePlan) -> Result<Duration, ApiError> {
         let sent = Instant::now();
         self.api.ready(node.ip).await.map(|()| sent.elapsed())
@@ -125,6 +147,9 @@ impl Observer {
     }
 
     /// Reads what `system` reads from all nodes, sends requests from each of them, and judges the answers.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the journal cannot be read. Failed checks and silent nodes are part of the report.
     pub async fn health_checks(&self) -> Result<Report, OpError> {
         let Session { dir, plan, keyring, .. } = &self.session;
         let since = Since { leases: None, restored: last_restore(&dir.history()?) };

@@ -12,11 +12,16 @@ use ktcw_model::spec::NodeName;
 /// Why a single VM will stop answering.
 #[derive(Clone, Copy)]
 pub enum PowerAction {
+    /// `stop --node` shuts it down.
     Stop,
+    /// `pause --node` suspends it.
     Pause,
 }
 
-/// Fails if etcd would lose quorum without `node`. Asks etcd, not libvirt: a running VM whose etcd does not answer has no vote.
+/// Checks that etcd can do without `node`. Asks etcd, not libvirt: a running VM whose etcd does not answer has no vote.
+///
+/// # Errors
+/// `Reason::WouldLoseQuorum` if etcd has quorum now and would lose it, unless `node` is its only member. `Kind::Interrupted` on Ctrl-C.
 pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: PowerAction, node: &NodeName) -> Result<(), OpError> {
     let plan = &opened.session.plan;
     if plan.controllers().all(|member| member.name != *node) {

@@ -27,6 +27,9 @@ pub fn pending_clock_sync(history: &History) -> Vec<(StepId, Option<NodeName>)> 
 }
 
 /// Records in the journal that the clocks of all running VMs are correct.
+///
+/// # Errors
+/// The journal cannot be written. The remaining steps stay open, so a later run corrects the clocks again.
 pub fn mark_clocks_synced(journal: &Journal, history: &History) -> Result<(), JournalError> {
     pending_clock_sync(history).iter().try_for_each(|(step, node)| journal.done(step, node.as_ref()))
 }
@@ -43,11 +46,11 @@ pub fn nodes_to_sync(all_running: bool, resumed: &[NodeName], power: &Power) -> 
 /// A correction of a node's clock.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Shift {
-    pub node: NodeName,
+    pub(crate) node: NodeName,
     /// Correction in milliseconds; positive if the clock was late.
     pub by_ms: i64,
     /// Milliseconds that the clock is ahead of this host's after the correction.
-    pub left_ms: i64,
+    pub(crate) left_ms: i64,
 }
 
 /// Where the memory of a resumed VM comes from.

@@ -3,10 +3,10 @@
 
 pub mod clocks;
 pub mod error;
-pub mod pods;
+pub(crate) mod pods;
 pub mod state;
 pub mod stop;
-pub mod stopped_by_user;
+pub(crate) mod stopped_by_user;
 pub mod vms;
 
 pub use clocks::{
@@ -14,11 +14,10 @@ pub use clocks::{
     sync_clocks_after_boot,
 };
 pub use error::PowerError;
-pub use stop::{
-    ShutdownPhase, StopMethod, Stopped, check_quorum_without, finish_stops, interrupted_stops, shutdown_phases, stop,
-};
-pub use stopped_by_user::stopped_or_paused;
-pub use vms::{Span, Vms, window};
+pub use stop::{StopMethod, Stopped, interrupted_stops, stop};
+pub(crate) use stop::{check_quorum_without, finish_stops};
+pub(crate) use stopped_by_user::stopped_or_paused;
+pub use vms::{Span, Vms};
 
 #[cfg(test)]
 mod tests;

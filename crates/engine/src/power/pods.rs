@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// Shell command that succeeds while a requested shutdown waits for pods.
-pub const SHUTTING_DOWN: &str = "busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \
+pub(crate) const SHUTTING_DOWN: &str = "busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \
      PreparingForShutdown | grep -q true";
 
 /// containerd has a directory here for each running container.
@@ -24,7 +24,7 @@ const TASKS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
 ///
 /// During a shutdown the kubelet reports its pods as Failed, and pods without a controller would never run again. To prevent
 /// that, the command first blocks the kubelet's connections to the API. Pods can still reach it.
-pub fn shutdown_command() -> String {
+pub(crate) fn shutdown_command() -> String {
     format!(
         "nft 'table inet ktcw_stop {{ chain output {{ type filter hook output priority 0; \
          socket cgroupv2 level 2 \"system.slice/kubelet.service\" tcp dport 6443 reject with tcp reset; }}; }}'; \
@@ -33,7 +33,7 @@ pub fn shutdown_command() -> String {
 }
 
 /// Shell script that prints the pods with running containers as `namespace/name`, one per line.
-pub fn list_running_pods() -> String {
+pub(crate) fn list_running_pods() -> String {
     format!(
         "cd {TASKS} && cat */config.json 2>/dev/null | jq -r '.annotations \
          | select(.\"io.kubernetes.cri.container-type\" == \"container\") \
@@ -51,7 +51,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Waits until no pod runs on a worker that is shutting down, its VM is off, or it has not answered for `MAX_SILENCE`. Reports
 /// the remaining pods to `on_progress`.
-pub async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
+pub(crate) async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
     // The last answer and its time.
     let last = Mutex::new((String::new(), Instant::now()));
     let report = |pods: &str| {

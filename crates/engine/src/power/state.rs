@@ -14,8 +14,11 @@ pub struct Power(pub Vec<(NodeName, Option<DomainState>)>);
 /// The state of all VMs together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterPower {
+    /// Every VM runs. This says nothing about the cluster's health.
     Running,
+    /// Every VM is suspended. VMs that QEMU has paused after a disk error count as `Mixed`.
     Paused,
+    /// Every VM is defined, but shut off.
     Off,
     /// No VM is defined.
     Absent,
@@ -24,10 +27,12 @@ pub enum ClusterPower {
 }
 
 impl Power {
+    /// Picks the plan's VMs from everything that libvirt has reported.
     pub fn of(plan: &Plan, seen: &ObservedHost) -> Power {
         Power(plan.nodes.iter().map(|node| (node.name.clone(), seen.state_of(&node.domain))).collect())
     }
 
+    /// The state of the node's VM. `None` if the VM is not defined, or the node is not in the plan.
     pub fn get(&self, node: &NodeName) -> Option<DomainState> {
         self.0.iter().find(|(name, _)| name == node).and_then(|(_, state)| *state)
     }
@@ -47,6 +52,7 @@ impl Power {
         self.0.iter().filter_map(|(node, state)| Some((node.clone(), (*state)?))).collect()
     }
 
+    /// Whether the node's VM is known to run. False if it is paused, or its host is unreachable.
     pub fn is_running(&self, node: &NodeName) -> bool {
         self.get(node) == Some(DomainState::Running)
     }
@@ -56,6 +62,7 @@ impl Power {
         self.0.iter().filter(|(_, state)| *state != Some(DomainState::Running)).map(|(node, state)| (node, word(*state)))
     }
 
+    /// The state that all VMs share. `Mixed` if they differ, or share a state without its own variant, such as `3 crashed`.
     pub fn summary(&self) -> ClusterPower {
         let mut words: Vec<(&'static str, usize)> = Vec::new();
         for (_, state) in &self.0 {

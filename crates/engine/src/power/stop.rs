@@ -19,20 +19,21 @@ use std::time::Duration;
 
 /// One phase of the shutdown. The next one begins when it has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ShutdownPhase {
+pub(crate) enum ShutdownPhase {
     /// Stop the control plane units, so that nothing writes to etcd while its members shut down.
     StopUnits(Vec<NodeName>),
     PowerOff(Vec<NodeName>),
 }
 
 /// The units that `StopUnits` stops: etcd's clients, and keepalived, which routes to them.
-pub const CONTROL_PLANE: &str =
+pub(crate) const CONTROL_PLANE: &str =
     "keepalived.service kube-scheduler.service kube-controller-manager.service kube-apiserver.service";
 
 /// How a VM was switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StopMethod {
+    /// There was nothing to do: it was off, had crashed or was not defined.
     WasOff,
     /// `systemctl poweroff`.
     Clean,
@@ -42,11 +43,14 @@ pub enum StopMethod {
     PowerCut,
 }
 
+/// The result of shutting down one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Stopped {
+    /// The node whose VM is now off.
     pub node: NodeName,
+    /// The last method that was needed.
     pub how: StopMethod,
-    /// Milliseconds until the VM was off.
+    /// Milliseconds of real time until the VM was off.
     pub took_ms: u64,
     /// Why the shutdown was not clean.
     pub why: Option<String>,
@@ -54,7 +58,7 @@ pub struct Stopped {
 
 /// The phases for the whole cluster, or for the node `only`. All controllers shut down together: if they did so one by one, the
 /// last ones would have no quorum and could not shut down cleanly.
-pub fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<ShutdownPhase> {
+pub(crate) fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<ShutdownPhase> {
     if let Some(node) = only {
         return vec![ShutdownPhase::PowerOff(vec![node.clone()])];
     }
@@ -73,7 +77,11 @@ pub fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<ShutdownPhas
 }
 
 /// Fails if the members that answer have quorum now, but not without `node`. The error is (members left, members needed).
-pub fn check_quorum_without(plan: &Plan, answers: impl Fn(&NodeName) -> bool, node: &NodeName) -> Result<(), (usize, usize)> {
+pub(crate) fn check_quorum_without(
+    plan: &Plan,
+    answers: impl Fn(&NodeName) -> bool,
+    node: &NodeName,
+) -> Result<(), (usize, usize)> {
     let members: Vec<&NodeName> = plan.controllers().map(|member| &member.name).collect();
     let needed = quorum(members.len());
     let now = members.iter().filter(|member| answers(member)).count();
@@ -83,6 +91,10 @@ pub fn check_quorum_without(plan: &Plan, answers: impl Fn(&NodeName) -> bool, no
 
 /// Shuts down all VMs, or only that of `only`. Resumes paused VMs first, because a paused guest cannot shut down. On success
 /// every VM on a reachable host is off.
+///
+/// # Errors
+/// [`PowerError::Host`] if a call to libvirt fails, and [`PowerError::Journal`] if a shutdown cannot be recorded. Some VMs may then be off
+/// or shutting down; another call continues. A guest that does not shut down is no error: its power is cut.
 pub async fn stop(
     vms: &Vms,
     guest: &dyn Guest,
@@ -211,7 +223,7 @@ pub fn interrupted_stops(history: &History) -> Vec<NodeName> {
 
 /// Waits for VMs that are still shutting down after an interrupted `stop`; libvirt shows them as running. `only`: wait for this
 /// node alone. Does not stop VMs that are not shutting down.
-pub async fn finish_stops(
+pub(crate) async fn finish_stops(
     vms: &Vms,
     guest: &dyn Guest,
     (journal, history): (&Journal, &History),

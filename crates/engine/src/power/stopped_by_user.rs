@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// Nodes that were stopped or paused and not started or resumed since. Interrupted commands count, because the user asked for
 /// them.
-pub fn stopped_or_paused(history: &History, plan: &Plan) -> BTreeSet<NodeName> {
+pub(crate) fn stopped_or_paused(history: &History, plan: &Plan) -> BTreeSet<NodeName> {
     let mut stopped = BTreeSet::new();
     for record in &history.records {
         let Entry::Step { step, node, phase: Phase::Begin, .. } = &record.entry else { continue };

@@ -1,6 +1,7 @@
 //! Stops, pauses and resumes clusters of fake VMs.
 
 use super::state::{ClusterPower, Power};
+use super::stop::{ShutdownPhase, shutdown_phases};
 use super::*;
 use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
 use ktcw_clients::libvirt::{Domains, Host, Volumes};

@@ -17,20 +17,23 @@ use std::time::{Duration, Instant};
 /// The VMs of one cluster.
 #[derive(Clone)]
 pub struct Vms {
+    /// Its nodes decide which VMs the methods work on.
     pub plan: Arc<Plan>,
+    /// The cluster's libvirt, or the fleet of its hosts.
     pub host: Arc<dyn Host>,
+    /// The cluster's mark in libvirt, which protects foreign VMs of the same name.
     pub owner: Owner,
 }
 
 /// When a call to libvirt began and returned. Its effect happened in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
-    pub began: Instant,
-    pub ended: Instant,
+    pub(crate) began: Instant,
+    pub(crate) ended: Instant,
 }
 
 /// Time from the first start to the last end: an upper bound for the time between any two effects.
-pub fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
+pub(crate) fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
     let spans: Vec<&Span> = spans.into_iter().collect();
     match (spans.iter().map(|span| span.began).min(), spans.iter().map(|span| span.ended).max()) {
         (Some(first), Some(last)) => last.saturating_duration_since(first),
@@ -39,14 +42,20 @@ pub fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
 }
 
 impl Vms {
-    /// VMs on an unreachable host have the state `Unknown`.
+    /// Asks libvirt for the state of each VM. VMs on an unreachable host of a fleet have the state `Unknown`.
+    ///
+    /// # Errors
+    /// libvirt cannot list its objects or, for a cluster on this computer, does not answer.
     pub async fn power(&self) -> Result<Power, HostError> {
         let host = fleet::reachable(&self.host);
         let seen = blocking(move || host.observe()).await?;
         Ok(Power::of(&self.plan, &seen))
     }
 
-    /// Fails if the host of the node `only`, or of any node, is unreachable.
+    /// Connects to the host of the node `only`, or to those of all nodes. Does nothing for a cluster on this computer.
+    ///
+    /// # Errors
+    /// [`HostError::HostUnreachable`] if one of these hosts does not answer.
     pub async fn ensure_reachable(&self, only: Option<&NodeName>) -> Result<(), HostError> {
         let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
         let hosts: BTreeSet<HostName> = self.nodes(only).into_iter().filter_map(|node| node.domain.host).collect();
@@ -54,7 +63,7 @@ impl Vms {
     }
 
     /// Makes each host resume its VMs by itself if it loses contact with this computer.
-    pub async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
+    pub(crate) async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
         let (Some(fleet), plan) = (self.host.fleet().cloned(), self.plan.clone()) else { return Ok(Vec::new()) };
         blocking(move || {
             try_in_parallel(fleet.members(), |member| {
@@ -71,6 +80,9 @@ impl Vms {
     }
 
     /// Makes the same call for each VM in parallel. Waits for all calls, even if one fails.
+    ///
+    /// # Errors
+    /// [`PowerError::Host`] with the first error in the order of `nodes`. The calls that succeeded are not undone.
     pub async fn each<T, F>(&self, nodes: Vec<NodePlan>, call: F) -> Result<BTreeMap<NodeName, (T, Span)>, PowerError>
     where
         T: Send + 'static,
@@ -103,18 +115,24 @@ impl Vms {
     }
 
     /// Host memory that each running VM uses, in bytes.
-    pub async fn resident_bytes(&self, nodes: Vec<NodePlan>) -> Result<BTreeMap<NodeName, u64>, PowerError> {
+    pub(crate) async fn resident_bytes(&self, nodes: Vec<NodePlan>) -> Result<BTreeMap<NodeName, u64>, PowerError> {
         let sizes = self.each(nodes, |host, domain, _| host.resident_bytes(domain)).await?;
         Ok(sizes.into_iter().map(|(node, (bytes, _))| (node, bytes)).collect())
     }
 
-    /// Suspends VMs at the same moment. Returns an upper bound for the time between any two.
+    /// Suspends VMs at the same moment. Returns an upper bound for the real time between any two.
+    ///
+    /// # Errors
+    /// [`PowerError::Host`] if a VM cannot be suspended. The others stay paused until the caller resumes them.
     pub async fn suspend(&self, nodes: Vec<NodePlan>) -> Result<Duration, PowerError> {
         let done = self.each(nodes, |host, domain, owner| host.suspend(domain, owner)).await?;
         Ok(window(done.values().map(|(_, span)| span)))
     }
 
     /// Activates the network and pools, then starts or resumes every VM. Returns the nodes that were not running.
+    ///
+    /// # Errors
+    /// [`PowerError::Host`]. If the network or a pool failed, no VM was started. If a VM failed, the others were still started.
     pub async fn ensure_running(&self) -> Result<Vec<NodeName>, PowerError> {
         let (host, owner, plan) = (self.host.clone(), self.owner.clone(), self.plan.clone());
         blocking(move || ensure_pools_and_network(&*host, &plan, &owner)).await?;
@@ -122,8 +140,11 @@ impl Vms {
         Ok(done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect())
     }
 
-    /// Resumes paused VMs at the same moment; VMs that are off stay off. Returns the resumed nodes and an upper bound for the
-    /// time between any two.
+    /// Resumes paused VMs at the same moment; VMs that are off stay off. Returns the resumed nodes and an upper bound for the real time
+    /// between any two.
+    ///
+    /// # Errors
+    /// [`PowerError::Host`] if a VM cannot be resumed. The others are still resumed.
     pub async fn resume(&self, nodes: Vec<NodePlan>) -> Result<(Vec<NodeName>, Duration), PowerError> {
         let done = self.each(nodes, |host, domain, owner| host.resume(domain, owner)).await?;
         let window = window(done.values().map(|(_, span)| span));

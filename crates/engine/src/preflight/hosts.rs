@@ -13,10 +13,11 @@ const MIN_LIBVIRT: &str = "8.0";
 const MIN_QEMU: &str = "5.1";
 /// VMs start with their host's time, and `verify` accepts a second.
 const CLOCK_TOLERANCE_MS: u64 = 1000;
+/// The hint that goes with a [`clock_problem`].
 pub const SET_CLOCK: &str = "switch on time synchronization on both: sudo timedatectl set-ntp true";
 
 /// Runs a check for each reachable host of a fleet, with that host's part of the plan. The messages get the host's name.
-pub fn on_each<R: IntoIterator<Item = Refusal>>(
+pub(crate) fn on_each<R: IntoIterator<Item = Refusal>>(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
@@ -30,11 +31,12 @@ pub fn on_each<R: IntoIterator<Item = Refusal>>(
     facts.members.iter().flat_map(of_host).collect()
 }
 
-pub fn refusals(plan: &Plan, member: &MemberFacts) -> Vec<Refusal> {
+pub(crate) fn refusals(plan: &Plan, member: &MemberFacts) -> Vec<Refusal> {
     let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
     system_refusals(&member.system, encrypt).into_iter().chain(version_refusal(&member.libvirt)).collect()
 }
 
+/// Refuses a host that is not x86-64 or lacks programs. WireGuard's `wg` is needed only with `encrypt`.
 pub fn system_refusals(system: &SystemFacts, encrypt: bool) -> Vec<Refusal> {
     let processor = (system.architecture != "x86_64").then(|| Refusal {
         about: Subject::Processor,
@@ -45,7 +47,7 @@ pub fn system_refusals(system: &SystemFacts, encrypt: bool) -> Vec<Refusal> {
     processor.into_iter().chain(programs(&missing, Family::of(&system.os_release), "the host")).collect()
 }
 
-/// The programs with which this computer joins a cluster's network.
+/// A refusal if this computer lacks one of the programs with which it joins a cluster's network.
 pub fn own_programs(encrypt: bool) -> Option<Refusal> {
     let needed = ["ssh", "ip", "bridge", "nft", "ping"].into_iter().chain(encrypt.then_some("wg"));
     programs(&needed.filter(|program| !ktcw_image::installed(program)).collect::<Vec<_>>(), distro::current(), "this computer")
@@ -59,6 +61,7 @@ fn programs(missing: &[&str], family: Family, place: &str) -> Option<Refusal> {
     })
 }
 
+/// Refuses a libvirt or QEMU that is too old for the VMs' definitions. `None`: both are recent enough.
 pub fn version_refusal(facts: &HostFacts) -> Option<Refusal> {
     let (libvirt, qemu) = (&facts.libvirt_version, &facts.qemu_version);
     let is_too_old = version_numbers(libvirt) < version_numbers(MIN_LIBVIRT) || version_numbers(qemu) < version_numbers(MIN_QEMU);
@@ -69,6 +72,7 @@ pub fn version_refusal(facts: &HostFacts) -> Option<Refusal> {
     })
 }
 
+/// A message if the host's clock differs from this computer's by more than a second.
 pub fn clock_problem(system: &SystemFacts) -> Option<String> {
     let (off_ms, direction) =
         (system.clock_ahead_ms.unsigned_abs(), if system.clock_ahead_ms > 0 { "ahead of" } else { "behind" });
@@ -76,7 +80,7 @@ pub fn clock_problem(system: &SystemFacts) -> Option<String> {
 }
 
 /// What the user should know about the hosts of a fleet, although the cluster works.
-pub fn notes(facts: &HostFacts) -> Vec<String> {
+pub(crate) fn notes(facts: &HostFacts) -> Vec<String> {
     let clock = |(name, member): (_, &MemberFacts)| Some(format!("{name}: {}; {SET_CLOCK}", clock_problem(&member.system)?));
     let mut notes: Vec<String> = facts.members.iter().filter_map(clock).collect();
     let versions =

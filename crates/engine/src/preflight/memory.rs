@@ -22,7 +22,7 @@ const CONTROLLER_AT_REST_MIB: u32 = 1280;
 
 /// Estimate for a VM that was never measured, in MiB: guest memory, QEMU's own, and under TCG the translated code.
 /// Up to half of a controller's memory is a reserve for peaks. It does not count, because guests return unused memory to the host.
-pub fn resident_mib(node: &NodePlan) -> u64 {
+pub(crate) fn resident_mib(node: &NodePlan) -> u64 {
     let (domain, size) = (&node.domain, node.domain.memory_mib);
     let guest = if !node.has_kubelet() { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
     u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
@@ -53,6 +53,9 @@ impl Measured {
     }
 
     /// For the next `up` of a cluster.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the journal or the snapshot records cannot be read. Missing measurements are no error.
     pub fn of_cluster(dir: &ClusterDir) -> Result<Measured, OpError> {
         let history = dir.history()?;
         if golden_record::is_down(&history) {
@@ -68,7 +71,7 @@ impl Measured {
 }
 
 /// `only`: the node to start; `None`: all VMs that are off.
-pub fn refusal(
+pub(crate) fn refusal(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,

@@ -7,7 +7,7 @@ pub mod placement;
 pub mod refusal;
 pub mod resolve;
 pub mod settings;
-pub mod snapshot_space;
+pub(crate) mod snapshot_space;
 
 use crate::error::OpError;
 use crate::error::reason::Reason;
@@ -103,7 +103,7 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
     })
 }
 
-/// Matters only for VMs with time dilation.
+/// Refuses a host that cannot load libfaketime. This matters only for VMs with time dilation.
 pub fn no_faketime(facts: &HostFacts) -> Option<Refusal> {
     (!facts.faketime).then(|| Refusal {
         about: Subject::Programs,
@@ -255,7 +255,7 @@ fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
 }
 
 /// Refuses TCG on an old QEMU, which crashes modern guests (double faults after cmpxchg16b).
-pub fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusal> {
+pub(crate) fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusal> {
     match (accel, qemu_refusal) {
         (Accel::Tcg, Some(message)) => Some(Refusal {
             about: Subject::Qemu,
@@ -266,7 +266,10 @@ pub fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusa
     }
 }
 
-/// Fails if there are any refusals, and lists all of them.
+/// Turns the results of the checks into one error.
+///
+/// # Errors
+/// `Reason::HostUnfit` unless `refusals` is empty. The message lists each refusal with its hint.
 pub fn refuse(refusals: &[Refusal]) -> Result<(), OpError> {
     if refusals.is_empty() {
         return Ok(());

@@ -5,7 +5,7 @@ use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::preflight;
 use crate::records::host_registry::{self, Registry};
-use ktcw_clients::hosts::links::{self, Endpoint};
+use ktcw_clients::hosts::links::{self, HostEndpoint};
 use ktcw_clients::hosts::{HostEntry, Shell};
 use ktcw_clients::libvirt::{Fleet, Host as _};
 use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
@@ -18,6 +18,11 @@ use ktcw_state::ClusterDir;
 const MIN_MTU: u16 = 1280;
 
 /// Gives every node of `spec` a host, if the options or the existing cluster ask for other hosts. Nodes of an existing cluster stay.
+///
+/// # Errors
+/// `Reason::InvalidSettings` for unusable options, `Reason::NotFound` for an unknown host, and `Reason::CannotChange` if an existing
+/// cluster would move, lose a host or change `--encrypt`. `Reason::HostUnfit` if the MTU is too small or this computer lacks programs. Also
+/// those of [`join`] and [`place_new_nodes`].
 pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<&ClusterDir>) -> Result<ClusterSpec, OpError> {
     let is_requested = raw.hosts.is_some() || raw.place.is_some();
     match (existing, &mut spec.placement) {
@@ -41,6 +46,10 @@ pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<
 }
 
 /// Chooses hosts for the nodes that have none. Refuses new etcd members if one failure could then cost the quorum.
+///
+/// # Errors
+/// Those of [`ensure_safe`], unless `allow_unsafe` is set, and those of [`Env::fleet`] and [`unallocated`]. `Kind::Failed` if no host can
+/// take a node.
 pub fn place_new_nodes(env: &Env, spec: &ClusterSpec, allow_unsafe: bool) -> Result<ClusterSpec, OpError> {
     let new = spec.unplaced_nodes();
     let Some(placement) = spec.placement.as_ref().filter(|_| !new.is_empty()) else { return Ok(spec.clone()) };
@@ -51,7 +60,10 @@ pub fn place_new_nodes(env: &Env, spec: &ClusterSpec, allow_unsafe: bool) -> Res
     Ok(placed)
 }
 
-/// `remedy`: how to get a safe placement.
+/// Checks how the etcd members are spread over the zones. `remedy` tells the user how to get a safe placement.
+///
+/// # Errors
+/// `Reason::WouldLoseQuorum` if [`Placement::unsafe_zone`] finds a zone whose failure would cost the quorum.
 pub fn ensure_safe(spec: &ClusterSpec, remedy: &str) -> Result<(), OpError> {
     let Some(zone) = spec.placement.as_ref().and_then(Placement::unsafe_zone) else { return Ok(()) };
     Err(OpError::usage(format!("cluster {}: {zone}", spec.name))
@@ -110,6 +122,11 @@ fn extend(env: &Env, dir: &ClusterDir, placement: &mut Placement, wanted: &[Host
 }
 
 /// Adds a host to an existing cluster, unless the cluster has it.
+///
+/// # Errors
+/// `Reason::NotFound` or `Reason::Unreachable` if the host is not registered or does not answer. `Reason::InvalidSettings` if it is drained
+/// or would be one too many. `Reason::HostUnfit` if it has remains of the cluster, or lacks the KVM or MTU that the cluster needs.
+/// `placement` is then unchanged.
 pub fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name: &HostName) -> Result<(), OpError> {
     if placement.hosts.contains_key(name) {
         return Ok(());
@@ -132,7 +149,7 @@ pub fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name: &HostN
         return unfit("the cluster needs KVM".to_owned(), format!("enable virtualization in the firmware of {name}"));
     }
     if let Some(address) = links::own_address(&[entry.address])? {
-        let path = links::path_mtu(&[member.endpoint(), Endpoint { shell: Shell::Local, address }])?;
+        let path = links::path_mtu(&[member.endpoint(), HostEndpoint { shell: Shell::Local, address }])?;
         let possible = overlay_mtu(path, placement.encrypt);
         if possible < placement.mtu {
             let why = format!("the cluster's VMs have an MTU of {}, but its network allows only {possible}", placement.mtu);
@@ -191,7 +208,11 @@ fn roomiest(env: &Env, candidates: &Fleet, spec: &ClusterSpec) -> Result<HostNam
     }
 }
 
-/// Each reachable host's memory, less that of its VMs.
+/// Each reachable host's memory, less that of its VMs, in MiB. Negative on an overcommitted host.
+///
+/// # Errors
+/// `Reason::Unreachable` if a host does not answer, unless `fleet` skips such hosts. `Kind::Failed` if the state directory cannot be listed
+/// or a query to libvirt fails.
 pub fn unallocated(env: &Env, fleet: &Fleet) -> Result<Unallocated, OpError> {
     let clusters: Vec<ClusterSpec> =
         host_registry::placed_clusters(&env.state_dir)?.iter().map(|dir| dir.spec().clone()).collect();

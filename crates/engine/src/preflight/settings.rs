@@ -19,14 +19,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Contents of files, by their SHA-256.
-pub type Contents = BTreeMap<String, Secret>;
+pub(crate) type Contents = BTreeMap<String, Secret>;
 
 /// What `read_files` found beside the specification.
 #[derive(Debug, Clone, Default)]
 pub struct SettingsFiles {
-    pub contents: Contents,
+    pub(crate) contents: Contents,
     /// URLs of registries and mirrors that must be reachable.
-    pub registries: Vec<String>,
+    pub(crate) registries: Vec<String>,
 }
 
 /// Maximum size of one file in bytes. All files of a node are part of its cloud-init data.
@@ -39,6 +39,10 @@ const REGISTRIES: &str = "/etc/containerd/certs.d";
 const PULL_PROXY: &str = "/etc/systemd/system/containerd.service.d/proxy.conf";
 
 /// Reads the files that `raw` names and adds them to `spec`. Tables that `raw` does not have keep their files.
+///
+/// # Errors
+/// All problems at once: files that are unreadable, larger than 256 KiB or badly named, and invalid settings of registries or the proxy.
+/// `spec` is then unchanged.
 pub fn read_files(raw: &RawSpec, spec: &mut ClusterSpec) -> Result<SettingsFiles, Vec<Problem>> {
     let mut reader = Reader::default();
     let mut tables = Vec::new();
@@ -85,7 +89,7 @@ fn first_urls(name: &str, registry: &RawRegistry) -> Vec<String> {
 }
 
 /// Tries to connect to each registry or mirror, because workers would otherwise wait for it at every pull.
-pub fn check_registries(urls: &[String]) -> Result<(), OpError> {
+pub(crate) fn check_registries(urls: &[String]) -> Result<(), OpError> {
     for url in urls {
         let host = mirror_host(url).unwrap_or_default();
         let port = if url.starts_with("https") { ":443" } else { ":80" };

@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 const GROWTH_MIB: u64 = 192;
 
 /// Reserve for everything else.
-pub const RESERVE_MIB: u64 = 512;
+pub(crate) const RESERVE_MIB: u64 = 512;
 
 /// Disk space that a snapshot may need: the VMs' memory, and their later disk writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SpaceEstimate {
+pub(crate) struct SpaceEstimate {
     pub memory_mib: u64,
     pub growth_mib: u64,
 }
 
 /// Upper bound, for VMs whose memory use is unknown.
-pub fn at_most(plan: &Plan) -> SpaceEstimate {
+pub(crate) fn at_most(plan: &Plan) -> SpaceEstimate {
     estimate(plan, &BTreeMap::new())
 }
 
-pub fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> SpaceEstimate {
+pub(crate) fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> SpaceEstimate {
     let memory_mib = plan
         .nodes
         .iter()
@@ -38,7 +38,7 @@ pub fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> SpaceE
 
 /// `Err` says what is needed and what is free. For an inactive pool `free_disk_mib` of the host counts. If neither is known, saving is
 /// allowed.
-pub fn check_disk_space(
+pub(crate) fn check_disk_space(
     plan: &Plan,
     seen: &ObservedHost,
     resident_bytes: &BTreeMap<NodeName, u64>,

@@ -8,7 +8,11 @@ use ktcw_clients::kube::{NodeData, retry_read};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{ClusterName, NodeName};
 
-/// Lists everything that is lost with the worker. Fails if some of it exists only there and `--force` is not given.
+/// Shows the user everything that is lost with the worker. Changes nothing.
+///
+/// # Errors
+/// Without `--force`: `Reason::WouldLoseData` if the node has persistent volumes or pods that no controller recreates, and `Kind::Failed`
+/// if the API cannot tell. Those of [`Session::api`] also apply with `--force`.
 pub async fn check(session: &Session, args: &RemoveRequest) -> Result<(), OpError> {
     let (env, plan, node) = (&session.env, &session.plan, &args.node);
     let api = session.api()?;
@@ -63,9 +67,11 @@ fn data_list(data: &NodeData) -> String {
 /// Which node to remove, and how.
 #[derive(Clone)]
 pub struct RemoveRequest {
+    /// A worker or a controller. Its VM and disks are deleted.
     pub node: NodeName,
     /// Remove the node even if that deletes the only copy of data or violates a PodDisruptionBudget.
     pub force: bool,
+    /// Wait for the health checks of the remaining cluster to pass.
     pub verify: bool,
 }
 

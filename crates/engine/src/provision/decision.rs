@@ -2,7 +2,7 @@
 
 /// What exists under the requested name.
 #[derive(Debug, Clone, Default)]
-pub struct Found {
+pub(crate) struct Found {
     /// Without a stored plan, no VM was created yet.
     pub has_plan: bool,
     /// Shut down with `down --keep-golden`.
@@ -13,7 +13,7 @@ pub struct Found {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     Create,
     /// Keep the VMs, and make the missing changes.
     Update,
@@ -29,7 +29,7 @@ pub enum Decision {
     },
 }
 
-pub fn decide(found: Found) -> Decision {
+pub(crate) fn decide(found: Found) -> Decision {
     match found {
         Found { has_plan: false, .. } => Decision::Create,
         Found { is_golden_only: false, .. } => Decision::Update,

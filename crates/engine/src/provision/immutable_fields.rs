@@ -7,9 +7,12 @@ use crate::error::reason::Reason;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, KernelSpec, NodeName};
 
-/// Accepts a new plan for an existing cluster, or returns an error that lists every difference that cannot be applied in place.
+/// Checks that an existing cluster can change from the plan `old` to `new` in place.
 ///
 /// `stored`: the specification on disk. Nodes that are missing from it are already being removed.
+///
+/// # Errors
+/// `Reason::CannotChange`, with every difference that cannot be applied, such as another subnet, a smaller disk or fewer nodes.
 pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError> {
     let mut problems = settings(old, new);
     let is_leaving = |node: &NodeName| !stored.nodes_of(node.role()).contains(node);
@@ -83,14 +86,8 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     if wanted.vms.root_disk_gib < current.vms.root_disk_gib {
         problems.push(format!("--root-disk can only grow (currently {} GiB)", current.vms.root_disk_gib));
     }
-    match (current.vms.volume_disk_gib, wanted.vms.volume_disk_gib) {
-        (None, Some(_)) => {
-            problems.push("it has no volume disks, and new ones would hide the volumes on its root disks".to_owned())
-        }
-        (Some(size), Some(wanted)) if wanted < size => {
-            problems.push(format!("--volume-disk can only grow (currently {size} GiB)"))
-        }
-        _ => {}
+    if wanted.vms.volume_disk_gib < current.vms.volume_disk_gib {
+        problems.push(format!("--volume-disk can only grow (currently {} GiB)", current.vms.volume_disk_gib));
     }
     problems
 }

@@ -1,6 +1,6 @@
 //! The main path: the phases that create or update a cluster.
 
-use crate::apply::outcome::Outcome;
+use crate::apply::outcome::ApplyOutcome;
 use crate::converge::{ConvergeRequest, Convergence};
 use crate::env::Env;
 use crate::error::OpError;
@@ -18,22 +18,29 @@ pub mod remove_node;
 mod request;
 pub mod teardown;
 
-pub use prepare::CheckedPlan;
+#[cfg(test)]
+pub(crate) use prepare::CheckedPlan;
 pub use request::{UpRequest, existing, request};
 
-/// `existing`: the cluster that the request is based on, with its lock.
+/// Does the work of `up`: creates, updates, restores or recreates the cluster so that it matches the request. `existing`: the cluster that
+/// the request is based on, with its lock.
+///
+/// # Errors
+/// `Reason::CannotChange` for a change that is not possible in place, `Reason::HostUnfit` if the host cannot run the cluster, and errors of
+/// the image build: these come before the request is applied. Later errors are those of [`converge`], of restoring the golden snapshot, or
+/// of deleting the cluster that is replaced.
 pub async fn create_or_update(
     env: &Env,
     request: &UpRequest<'_>,
     existing: Option<(ClusterDir, Lock)>,
     events: &Events,
-) -> Result<Outcome, OpError> {
+) -> Result<ApplyOutcome, OpError> {
     // 1. Resolve: look at the host, and decide whether to create, update, restore or recreate.
     let preparation = Preparation::resolve(env, request, existing, events).await?;
     // 2. Preflight: report every known problem before the image build, which takes minutes.
     preparation.preflight().await?;
     if request.preflight_only {
-        return Ok(Outcome::unchanged(preparation.draft));
+        return Ok(ApplyOutcome::unchanged(preparation.draft));
     }
     if preparation.decision == Decision::Restore {
         return preparation.restore_golden().await;
@@ -42,11 +49,16 @@ pub async fn create_or_update(
     let (plan, files) = preparation.image()?;
     let (checked, replaced) = preparation.make_room(plan, files).await?;
     let outcome = converge(env, checked.open(env, request).await?, events).await?;
-    Ok(Outcome { replaced, ..outcome })
+    Ok(ApplyOutcome { replaced, ..outcome })
 }
 
 /// The phases that change the cluster. Commands that already have their plans, such as `start`, begin here.
-pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// Those of [`preconditions::check`](crate::cluster::preconditions::check) come before any change. Later, `Kind::Failed` if a step fails,
+/// `Reason::Unreachable` if a host does not answer, and `Kind::Interrupted` on Ctrl-C. Finished steps are kept, and `up` continues from
+/// there. Failed health checks are no error: the caller must read the outcome's report.
+pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> Result<ApplyOutcome, OpError> {
     let mut cluster = Convergence::begin(env, request, events).await?;
     // There is one plan for each node that joins or leaves.
     for plan in cluster.plans() {

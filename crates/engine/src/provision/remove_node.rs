@@ -1,7 +1,7 @@
 //! Removes a node, unless that would break quorum or remove the last control plane.
 //! The node is stored in the specification first, so that `up` can finish an interrupted removal.
 
-use crate::apply::outcome::Outcome;
+use crate::apply::outcome::ApplyOutcome;
 use crate::cluster::preconditions::Command;
 use crate::cluster::session::{MIGRATE, Session, check_same_program};
 use crate::converge::ConvergeRequest;
@@ -23,15 +23,24 @@ use std::sync::Arc;
 
 /// A removal that passed all checks and that the user has confirmed.
 pub struct Removal {
+    /// The node, and the user's options.
     pub request: RemoveRequest,
+    /// The cluster before the removal, loaded under `lock`.
     pub session: Session,
+    /// The cluster's libvirt, or the fleet of its hosts.
     pub host: Arc<dyn Host>,
+    /// The cluster's lock. It is released when the removal ends.
     pub lock: Lock,
+    /// The specification to reach, from [`spec_without`].
     pub next: ClusterSpec,
 }
 
 /// Removes a node without a question, for a caller that has asked the user and holds the lock.
-pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// Before the removal begins: those of [`Session::open`], [`spec_without`], [`Env::connect_to`], [`DrillContext::repair_after_a_crash`] and
+/// [`data_loss::check`]. Then those of [`remove`].
+pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<ApplyOutcome, OpError> {
     let session = Session::open(env)?;
     let (next, host) = (spec_without(&session, &request)?, env.connect_to(&session.dir)?);
     DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
@@ -46,8 +55,12 @@ pub fn is_leaving(dir: &ClusterDir, node: &NodeName) -> bool {
     dir.spec().membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *node)
 }
 
-/// The spec without the node, or an error that says why it cannot be removed. Finishes an interrupted removal of this node. If
-/// the node is still joining, it is removed right away; any other membership change is completed first.
+/// The specification without the node. Applying it finishes an interrupted removal of this node. If the node is still joining, it is
+/// removed right away; any other membership change is completed first.
+///
+/// # Errors
+/// `Reason::NotFound` for an unknown node, and `Reason::NotRemovable` for the only etcd member or control plane. `Reason::Incompatible` if
+/// another version of ktcw-vm created the cluster.
 pub fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSpec, OpError> {
     check_same_program(&session.plan, MIGRATE)?;
     let (stored, node) = (session.dir.spec(), &args.node);
@@ -68,7 +81,11 @@ pub fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSp
 }
 
 /// Removes the node from etcd and the API, then deletes its VM and disks.
-pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// `Reason::WouldLoseQuorum`, before any change, if the node is an etcd member and too few members answer for a quorum before or after its
+/// removal. `force` does not override that. Then those of [`converge`].
+pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<ApplyOutcome, OpError> {
     let Removal { request: args, session, host, lock, next } = removal;
     let dir = session.dir.clone();
     if args.node.role() == Role::Controller && !is_leaving(&dir, &args.node) {

@@ -9,6 +9,9 @@ use ktcw_model::spec::ClusterSpec;
 use ktcw_state::ClusterDir;
 
 /// Opens the cluster if it exists.
+///
+/// # Errors
+/// `Kind::Failed` if its directory exists but is unreadable or damaged.
 pub fn existing(env: &Env) -> Result<Option<ClusterDir>, OpError> {
     let exists = ClusterDir::exists(&env.state_dir, &env.cluster);
     Ok(exists.then(|| ClusterDir::open(&env.state_dir, &env.cluster)).transpose()?)
@@ -16,20 +19,24 @@ pub fn existing(env: &Env) -> Result<Option<ClusterDir>, OpError> {
 
 /// The wanted cluster, and the command that asks for it.
 pub struct UpRequest<'a> {
+    /// The whole cluster as it should be afterwards, not only the changes.
     pub spec: &'a ClusterSpec,
+    /// Selects the preconditions, and names the run in the journal.
     pub command: Command,
+    /// Wait for the health checks to pass at the end. Without that, no golden snapshot is saved.
     pub verify: bool,
     /// Save a golden snapshot once the cluster is verified.
     pub golden: bool,
     /// `--kernel` was given. For an existing cluster it must be the same file.
-    pub kernel_given: bool,
+    pub has_kernel_flag: bool,
     /// `--preflight`: stop after the capacity checks.
     pub preflight_only: bool,
     /// New files of the settings.
     pub files: &'a SettingsFiles,
 }
 
+/// The request of `node add` for a cluster that should grow to `spec`. It renews the golden snapshot if the cluster has one.
 pub fn request<'a>(dir: &ClusterDir, spec: &'a ClusterSpec, files: &'a SettingsFiles, verify: bool) -> UpRequest<'a> {
     let golden = golden_record::is_kept(dir);
-    UpRequest { spec, command: Command::AddNode, verify, golden, kernel_given: false, preflight_only: false, files }
+    UpRequest { spec, command: Command::AddNode, verify, golden, has_kernel_flag: false, preflight_only: false, files }
 }

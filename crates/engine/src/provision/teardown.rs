@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The entries that `kubeconfig --merge` added to the user's kubeconfig. They are recognized by the cluster's CA.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     path: &'a Path,
     name: ClusterName,
     ca: String,
@@ -24,7 +24,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// `None`: the kubeconfig or the cluster's CA does not exist.
-    pub fn find<'a>(kubeconfig: Option<&'a Path>, dir: &ClusterDir) -> Option<Context<'a>> {
+    pub(crate) fn find<'a>(kubeconfig: Option<&'a Path>, dir: &ClusterDir) -> Option<Context<'a>> {
         let ca = std::fs::read_to_string(Keyring::ca_cert(&dir.pki(), Ca::Kubernetes)).ok()?;
         Some(Context { path: kubeconfig.filter(|path| path.exists())?, name: dir.name().clone(), ca })
     }
@@ -50,6 +50,10 @@ impl Context<'_> {
 }
 
 /// Deletes a locked cluster and its context in the user's `kubeconfig`.
+///
+/// # Errors
+/// `Reason::Unreachable` if a host does not answer, and `Kind::Failed` if something cannot be deleted. The directory is deleted last, so
+/// `down` can continue with a partly deleted cluster. A kubeconfig that cannot be changed is only reported.
 pub async fn remove(
     env: &Env,
     dir: ClusterDir,

@@ -8,9 +8,9 @@ use ktcw_clients::libvirt::Host;
 use ktcw_state::ClusterDir;
 
 /// In the cluster's directory. A cluster that was never adopted has no such file.
-pub const FILE: &str = "adoptions.json";
+pub(crate) const FILE: &str = "adoptions.json";
 
-pub fn parse(file: Option<&[u8]>) -> u32 {
+pub(crate) fn parse(file: Option<&[u8]>) -> u32 {
     file.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or(0)
 }
 
@@ -20,6 +20,10 @@ pub(super) fn count(dir: &ClusterDir) -> u32 {
 
 /// Refuses a cluster that another computer has adopted, because this directory may be outdated. Does nothing for a cluster on this
 /// computer.
+///
+/// # Errors
+/// `Reason::Adopted` if a host knows of more adoptions than the directory. `Reason::Unreachable` if a host does not answer, unless the
+/// fleet skips such hosts.
 pub fn ensure_not_adopted(dir: &ClusterDir, host: &dyn Host) -> Result<(), OpError> {
     let Some(fleet) = host.fleet() else { return Ok(()) };
     let (own, owner) = (count(dir), dir.owner());

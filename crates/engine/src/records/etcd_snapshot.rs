@@ -11,12 +11,17 @@ use sha2::{Digest, Sha256};
 /// Record of one snapshot of etcd.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdSnapshot {
+    /// Snapshots of etcd and of the VMs share one set of names.
     pub name: Name,
+    /// A free-text description, if one was given.
     pub note: Option<String>,
+    /// When it was saved, by this computer's clock.
     pub taken: Timestamp,
     /// Lowest revision of all members before the save: the snapshot has everything up to it.
     pub revision: i64,
+    /// Size of the snapshot file.
     pub bytes: u64,
+    /// Digest of the whole file in hex. A restore checks it before it deletes any data.
     pub sha256: String,
     /// The versions that wrote the data; `None`: not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,6 +29,9 @@ pub struct EtcdSnapshot {
 }
 
 /// All readable records, sorted by name.
+///
+/// # Errors
+/// `Kind::Failed` if the directory of the snapshots cannot be listed. For single records, see [`unreadable`].
 pub fn all(dir: &ClusterDir) -> Result<Vec<EtcdSnapshot>, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
 }
@@ -38,17 +46,26 @@ pub fn count_suffix(dir: &ClusterDir) -> String {
 }
 
 /// Names of unreadable records, each with the reason.
+///
+/// # Errors
+/// `Kind::Failed` if the directory of the snapshots cannot be listed.
 pub fn unreadable(dir: &ClusterDir) -> Result<Vec<(String, String)>, OpError> {
     let broken = |(name, record): (String, Result<EtcdSnapshot, _>)| record.err().map(|why: StoreError| (name, why.to_string()));
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(broken).collect())
 }
 
 /// The readable record of that name.
+///
+/// # Errors
+/// Those of [`all`]. A missing or unreadable record is `Ok(None)`.
 pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpError> {
     Ok(all(dir)?.into_iter().find(|one| one.name == *name))
 }
 
 /// Whether there is a record of that name, readable or not.
+///
+/// # Errors
+/// `Kind::Failed` if the directory of the snapshots cannot be listed.
 pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.iter().any(|(known, _)| known == name))
 }
@@ -60,6 +77,7 @@ pub fn has_valid_checksum(bytes: &[u8]) -> bool {
     data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
 }
 
+/// The SHA-256 digest of `bytes`, as 64 lower-case hex digits.
 pub fn hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }

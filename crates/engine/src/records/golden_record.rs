@@ -38,6 +38,6 @@ pub fn record(dir: &ClusterDir) -> Result<Option<Record>, OpError> {
 }
 
 /// Whether there is a complete golden snapshot. Adding and removing nodes renews it, but does not create the first one.
-pub fn is_kept(dir: &ClusterDir) -> bool {
+pub(crate) fn is_kept(dir: &ClusterDir) -> bool {
     record(dir).is_ok_and(|record| record.is_some())
 }

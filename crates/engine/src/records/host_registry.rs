@@ -15,11 +15,14 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "hosts.toml";
 
+/// The content of `hosts.toml`, which all clusters of a state directory share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registry {
+    /// The `[[host]]` tables. [`Self::edit`] stores them sorted by name.
     #[serde(default, rename = "host")]
     pub hosts: Vec<HostEntry>,
+    /// What must be deleted from lost hosts if they come back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<Abandoned>,
 }
@@ -30,27 +33,40 @@ pub struct Registry {
 pub struct Abandoned {
     /// Identifies the host, which may come back under another name.
     pub host_key: HostKey,
+    /// The mark that the cluster's objects have in that host's libvirt.
     pub owner: Owner,
     /// How often the cluster had been adopted. A host that knows of more adoptions has joined the cluster again.
     pub adoptions: u32,
 }
 
 impl Abandoned {
+    /// The record for a cluster that gives up `host` now, with the cluster's current number of adoptions.
     pub fn new(dir: &ClusterDir, host: &HostEntry) -> Abandoned {
         Abandoned { host_key: host.host_key.clone(), owner: dir.owner(), adoptions: adoptions::count(dir) }
     }
 }
 
 impl Registry {
+    /// Parses the text of `hosts.toml`. An empty text has no hosts.
+    ///
+    /// # Errors
+    /// The parser's message for invalid TOML, an unknown or missing key, or an invalid value.
     pub fn parse(text: &str) -> Result<Registry, String> {
         toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
     }
 
+    /// The TOML text that [`Self::parse`] reads.
+    ///
+    /// # Errors
+    /// The serializer's message if TOML cannot represent a value, such as a path that is not UTF-8.
     pub fn to_text(&self) -> Result<String, String> {
         toml::to_string(self).map_err(|error| error.to_string())
     }
 
-    /// Empty if the file does not exist.
+    /// Reads `hosts.toml`. The registry is empty if the file does not exist.
+    ///
+    /// # Errors
+    /// `Reason::Damaged` if the file cannot be parsed. `Kind::Failed` if it cannot be read, or other users have access to it.
     pub fn load(state_dir: &Path) -> Result<Registry, OpError> {
         let path = state_dir.join(FILE);
         let text = files::if_exists(files::read_secret(&path)).map_err(StoreError::from)?;
@@ -62,6 +78,9 @@ impl Registry {
     }
 
     /// Changes the file atomically.
+    ///
+    /// # Errors
+    /// The file cannot be locked, read, parsed or replaced. It then has either the old or the new content, never a part.
     pub fn edit(state_dir: &Path, change: impl FnOnce(&mut Registry)) -> Result<(), OpError> {
         ktcw_state::ensure_state_dir(state_dir)?;
         shared::edit(&state_dir.join(FILE), |text| {
@@ -73,11 +92,15 @@ impl Registry {
         Ok(())
     }
 
+    /// The entry of that name, drained or not. [`Self::get`] turns a missing one into an error for the user.
     pub fn find(&self, name: &HostName) -> Option<&HostEntry> {
         self.hosts.iter().find(|entry| entry.name == *name)
     }
 
-    /// The error says how to add the host.
+    /// Like `find`, for a host that must be registered.
+    ///
+    /// # Errors
+    /// `Reason::NotFound`. The error suggests a similar name, and says how to add the host.
     pub fn get(&self, name: &HostName) -> Result<&HostEntry, OpError> {
         self.find(name).ok_or_else(|| {
             let suggestion = did_you_mean(name.as_str(), self.hosts.iter().map(|entry| entry.name.as_str()));
@@ -95,6 +118,9 @@ impl Registry {
 }
 
 /// Creates the directory for the files that `ssh` needs. Its name has a dot, so it is not a cluster's.
+///
+/// # Errors
+/// `Kind::Failed` if this directory or the state directory cannot be created, or is not safe to use.
 pub fn ensure_ssh_dir(state_dir: &Path) -> Result<PathBuf, OpError> {
     ktcw_state::ensure_state_dir(state_dir)?;
     let dir = state_dir.join("hosts.d");
@@ -103,6 +129,9 @@ pub fn ensure_ssh_dir(state_dir: &Path) -> Result<PathBuf, OpError> {
 }
 
 /// Writes the host's pinned key and its wrapper for `ssh` to `dir`, unless they are up to date.
+///
+/// # Errors
+/// `Kind::Failed` if a file cannot be written. Each file is replaced atomically.
 pub fn write_ssh_files(entry: &HostEntry, dir: &Path) -> Result<(), OpError> {
     for (path, text, mode) in entry.ssh_files(dir) {
         if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
@@ -113,11 +142,15 @@ pub fn write_ssh_files(entry: &HostEntry, dir: &Path) -> Result<(), OpError> {
 }
 
 /// The clusters that run on other hosts. Those whose directories cannot be read are left out.
+///
+/// # Errors
+/// `Kind::Failed` if the state directory itself cannot be listed.
 pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
     let readable = ktcw_state::list(state_dir)?.into_iter().filter_map(|listed| listed.opened.ok());
     Ok(readable.filter(|dir| dir.spec().placement.is_some()).collect())
 }
 
+/// Whether the cluster's placement lists the host, even if the host is lost or has no nodes.
 pub fn uses_host(dir: &ClusterDir, host: &HostName) -> bool {
     dir.spec().placement.as_ref().is_some_and(|placement| placement.hosts.contains_key(host))
 }

@@ -9,6 +9,7 @@ use std::fmt;
 /// An unfinished restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenRestore {
+    /// Name of the snapshot that was being restored; `?` if the journal does not have it.
     pub snapshot: String,
     /// Only etcd's data is restored, not the VMs.
     pub etcd_only: bool,
@@ -42,7 +43,7 @@ pub fn open_restore(history: &History) -> Option<OpenRestore> {
 }
 
 /// Time of the last restore of all VMs. A restore of etcd's data alone does not count.
-pub fn last_restore(history: &History) -> Option<Timestamp> {
+pub(crate) fn last_restore(history: &History) -> Option<Timestamp> {
     let (mut last, mut etcd_only) = (None, false);
     for record in &history.records {
         match &record.entry {

@@ -20,6 +20,10 @@ use std::fmt;
 pub struct Name(String);
 
 impl Name {
+    /// Validates a name such as `before-upgrade`.
+    ///
+    /// # Errors
+    /// A message with the rules if `text` does not match the pattern of [`Name`].
     pub fn parse(text: &str) -> Result<Name, String> {
         let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let first = text.chars().next().is_some_and(fits);
@@ -32,6 +36,7 @@ impl Name {
         ))
     }
 
+    /// The name as it was given. It is safe as a file name: it has no slash, and does not start with a dot.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -60,26 +65,32 @@ impl fmt::Display for Name {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
+    /// The save is running or was interrupted, so some VMs may lack their part.
     Making,
+    /// Every VM has saved its part.
     #[serde(rename = "whole")]
     Complete,
+    /// The deletion is running or was interrupted.
     Removing,
 }
 
 /// What must be the same for a restore, because saved VM memory works only with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compatibility {
+    /// Digest of the plan's JSON in hex. It detects the changes that no other field shows.
     pub plan_sha256: String,
+    /// Identifies the VM image on which the root disks are based.
     pub image_key: String,
+    /// Digest in hex of the kernel that the VMs boot: the user's, or else the image's.
     pub kernel_sha256: String,
+    /// Must match exactly. It is compared only if `qemu_of_hosts` is empty.
     pub qemu_version: String,
-    #[serde(default)]
+    /// The factor by which the VMs' clocks run slower than the host's.
     pub time_dilation: Dilation,
     /// For a cluster on other hosts: the QEMU version of each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub qemu_of_hosts: BTreeMap<HostName, String>,
-    /// Nodes in the snapshot; empty in records of older versions.
-    #[serde(default)]
+    /// Nodes in the snapshot.
     pub nodes: BTreeSet<NodeName>,
     /// A restore returns the cluster to these versions, see `Record::restored_plan`.
     #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
@@ -87,6 +98,7 @@ pub struct Compatibility {
 }
 
 impl Compatibility {
+    /// The current values, to store with a new snapshot or to compare with those of an old one.
     pub fn of(plan: &Plan, facts: &HostFacts) -> Compatibility {
         // A plan has only strings, numbers and lists, so this cannot fail.
         let text = serde_json::to_vec(plan).unwrap_or_default();
@@ -136,36 +148,38 @@ impl Compatibility {
     }
 
     /// Nodes that were added since, and nodes that were removed since.
-    pub fn moved(&self, now: &Compatibility) -> (Vec<NodeName>, Vec<NodeName>) {
-        if self.nodes.is_empty() {
-            return (Vec::new(), Vec::new());
-        }
+    pub(crate) fn moved(&self, now: &Compatibility) -> (Vec<NodeName>, Vec<NodeName>) {
         let only = |there: &BTreeSet<NodeName>, here: &BTreeSet<NodeName>| there.difference(here).cloned().collect();
         (only(&now.nodes, &self.nodes), only(&self.nodes, &now.nodes))
     }
 }
 
+/// What the cluster's directory stores about a snapshot of all VMs. Their memory and disks are kept by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
+    /// Also the name of each VM's snapshot in libvirt.
     pub name: Name,
+    /// Stored before a save or deletion touches the VMs, so that an interrupted one is recognized.
     pub state: State,
+    /// A free-text description, if one was given.
     pub note: Option<String>,
+    /// This computer's time just before the VMs were suspended.
     pub taken: Timestamp,
     /// The snapshot that was saved or restored last before this one.
     pub parent: Option<Name>,
+    /// The cluster and its hosts at the time of the save. A restore compares them with the current ones.
     pub fits: Compatibility,
     /// etcd members right before the save; a member that did not answer is missing.
     pub members: BTreeMap<NodeName, ObservedMember>,
     /// Checks that did not pass and were accepted with --force.
     pub accepted: Vec<String>,
-    /// Upper bound of the time between the first and the last suspend, in microseconds.
+    /// Upper bound of the time between the first and the last suspend, in microseconds of real time.
     pub skew_at_most_us: u64,
-    /// How long the VMs were suspended, in milliseconds.
+    /// How long the VMs were suspended, in milliseconds of real time.
     pub stood_ms: u64,
     /// By how much the disks grew, in bytes.
     pub bytes: u64,
-    /// Host memory that each VM used, in MiB; empty in records of older versions.
-    #[serde(default)]
+    /// Host memory that each VM used, in MiB.
     pub resident_mib: BTreeMap<NodeName, u64>,
 }
 
@@ -196,7 +210,7 @@ impl Record {
 
 /// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `except`: a snapshot that
 /// is renewed automatically.
-pub fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<String> {
+pub(crate) fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<String> {
     let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
     let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();
     match names.as_slice() {
@@ -207,7 +221,7 @@ pub fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<
 }
 
 /// The complete snapshot of that name, or a message that lists the existing ones.
-pub fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Record, String> {
+pub(crate) fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Record, String> {
     let complete = || records.iter().filter(|record| record.state == State::Complete);
     complete().find(|record| record.name == *name).ok_or_else(|| {
         let known: Vec<&str> = complete().map(|record| record.name.as_str()).collect();
@@ -241,7 +255,7 @@ pub fn tree(records: &[Record]) -> Vec<(usize, &Record)> {
     order
 }
 
-/// `worker-1, worker-2`
+/// Joins node names for a message: `worker-1, worker-2`.
 pub fn listed(nodes: &[NodeName]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -12,6 +12,9 @@ pub fn certificates_pending(history: &History) -> bool {
 
 /// For VMs that continue from a snapshot `taken` at some time in `history`. If they lack certificates that were renewed later, reopens
 /// the renewal in `journal`, so that the next `up` installs them. Returns a message for the user in that case.
+///
+/// # Errors
+/// The journal cannot be written. The next `up` may then not know that the VMs have old certificates.
 pub fn reopen_later_renewal(
     history: &History,
     taken: jiff::Timestamp,
@@ -29,7 +32,7 @@ pub fn reopen_later_renewal(
 }
 
 /// Whether some nodes may still have files of earlier settings.
-pub fn settings_pending(history: &History) -> bool {
+pub(crate) fn settings_pending(history: &History) -> bool {
     is_pending(history, ClusterStep::ChangeSettings)
 }
 
@@ -43,7 +46,7 @@ pub fn nodes_being_added(history: &History) -> Vec<NodeName> {
 }
 
 /// Nodes whose VM still has to be resized.
-pub fn nodes_being_resized(history: &History) -> Vec<NodeName> {
+pub(crate) fn nodes_being_resized(history: &History) -> Vec<NodeName> {
     nodes_in(history, NodeStep::Resize)
 }
 
@@ -58,6 +61,9 @@ fn nodes_in(history: &History, wanted: NodeStep) -> Vec<NodeName> {
 
 /// Records new nodes in the journal before they are created, so that a repeated `node add` after a crash finishes them instead of
 /// adding more.
+///
+/// # Errors
+/// The journal cannot be written. Only some nodes may be recorded, so the caller must not create any.
 pub fn journal_new_nodes(journal: &Journal, history: &History, old: &Plan, new: &Plan) -> Result<(), JournalError> {
     let open = nodes_being_added(history);
     for node in new.nodes.iter().filter(|node| old.node(&node.name).is_none() && !open.contains(&node.name)) {
@@ -67,6 +73,9 @@ pub fn journal_new_nodes(journal: &Journal, history: &History, old: &Plan, new: 
 }
 
 /// Records that the addition of all nodes is completed.
+///
+/// # Errors
+/// The journal cannot be written. The remaining nodes still count as being added.
 pub fn mark_nodes_added(journal: &Journal, history: &History) -> Result<(), JournalError> {
     for node in nodes_being_added(history) {
         journal.done(NodeStep::Add.of(&node), Some(&node))?;

@@ -9,9 +9,12 @@ use ktcw_state::journal::{Entry, History, Journal, JournalError, Phase};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+/// What the journal stores at the start of an upgrade, so that a later run can finish or undo it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
+    /// The versions before the upgrade. A rollback does not swap `from` and `to`.
     pub from: Releases,
+    /// The versions that the upgrade installs, or that a rollback removes.
     pub to: Releases,
     /// The nodes return to `from` and keep their data.
     pub rollback: bool,
@@ -30,14 +33,20 @@ impl Upgrade {
         })
     }
 
+    /// The newest upgrade, unless the journal shows it as finished.
     pub fn unfinished(history: &History) -> Option<Upgrade> {
         Upgrade::newest_first(history).next().filter(|_| history.is_unfinished(&ClusterStep::Upgrade.into()))
     }
 
+    /// Records the start in the journal. Until the step is done, commands such as `up` are refused.
+    ///
+    /// # Errors
+    /// The journal cannot be written. The caller must then not change any node.
     pub fn begin(&self, journal: &Journal) -> Result<(), JournalError> {
         journal.begin_with(ClusterStep::Upgrade, None, serde_json::json!(self))
     }
 
+    /// The versions that the nodes should reach: `to`, or `from` in a rollback.
     pub fn target(&self) -> Releases {
         if self.rollback { self.from } else { self.to }
     }
@@ -52,14 +61,17 @@ impl Upgrade {
         plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, node) && !self.cordoned.contains(&other.name))
     }
 
-    /// Name of the snapshot that is taken first.
+    /// Name of the snapshot that is taken first: `upgrade-from-KUBERNETES-ETCD`, with the two old versions.
+    ///
+    /// # Errors
+    /// The message of [`Name::parse`] if the versions make the name longer than 40 characters.
     pub fn snapshot(&self) -> Result<Name, String> {
         Name::parse(&format!("upgrade-from-{}-{}", self.from.kubernetes, self.from.etcd))
     }
 }
 
 /// Ends an unfinished upgrade, because a snapshot replaces what it has done.
-pub fn abandon(journal: &Journal, history: &History) -> Result<(), JournalError> {
+pub(crate) fn abandon(journal: &Journal, history: &History) -> Result<(), JournalError> {
     for record in history.pending() {
         if let Entry::Step { step, node, .. } = &record.entry
             && matches!(

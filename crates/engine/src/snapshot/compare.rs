@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 /// Result of comparing one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Compared {
-    pub node: NodeName,
-    pub verdict: Verdict,
-    pub message: String,
+    pub(crate) node: NodeName,
+    pub(crate) verdict: Verdict,
+    pub(crate) message: String,
 }
 
 /// The hash in `now` must be taken at the revision of `then`.
-pub fn compare(
+pub(crate) fn compare(
     then: &BTreeMap<NodeName, ObservedMember>,
     now: &BTreeMap<NodeName, Result<ObservedMember, String>>,
 ) -> Vec<Compared> {

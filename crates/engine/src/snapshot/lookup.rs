@@ -12,7 +12,7 @@ use ktcw_state::journal::Journal;
 use std::time::Duration;
 
 /// What a failed save left behind. The snapshot is complete if only resuming the VMs failed.
-pub fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
+pub(crate) fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
     match named(dir, name) {
         Ok(_) => format!("Snapshot {name} was saved"),
         Err(_) => "No snapshot was saved".to_owned(),
@@ -28,7 +28,10 @@ pub fn context<'a>(
     SnapshotContext { vms: &opened.vms, dir: &opened.session.dir, lock: &opened.lock, journal, on_progress }
 }
 
-/// The complete snapshot of that name, or an error that lists the existing ones or says why it cannot be read.
+/// The record of the complete snapshot of that name. Snapshots of etcd alone do not count.
+///
+/// # Errors
+/// `Reason::NotFound`, with the existing names, if it is missing or incomplete. `Kind::Failed` if its record cannot be read.
 pub fn named(dir: &ClusterDir, name: &Name) -> Result<Record, OpError> {
     let mut records = Vec::new();
     for (file, record) in dir.load_snapshots::<Record>()? {
@@ -45,19 +48,24 @@ pub fn named(dir: &ClusterDir, name: &Name) -> Result<Record, OpError> {
     chosen(&records, name).cloned().map_err(|message| OpError::usage(message).reason(Reason::NotFound).hint(hint))
 }
 
+/// Formats a time as in `2025-03-01 14:05:09 UTC`.
 pub fn shown_time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-pub fn seconds(millis: u64) -> f64 {
+pub(crate) fn seconds(millis: u64) -> f64 {
     f64::from(u32::try_from(millis).unwrap_or(u32::MAX)) / 1000.0
 }
 
+/// Whole milliseconds, rounded down and limited to `u64::MAX`.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Warning about snapshots that adding or removing a node makes useless. `renewed`: the golden snapshot is saved again afterwards.
+///
+/// # Errors
+/// `Kind::Failed` if the snapshots cannot be listed. Unreadable records are skipped.
 pub fn node_change_warning(dir: &ClusterDir, renewed: bool) -> Result<Option<String>, OpError> {
     let records: Vec<Record> = dir.load_snapshots()?.into_iter().filter_map(|(_, record)| record.ok()).collect();
     Ok(invalidation_warning(&records, renewed.then_some(golden_record::NAME)))

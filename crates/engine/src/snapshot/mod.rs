@@ -13,7 +13,8 @@ pub mod vms;
 
 pub use error::SnapshotError;
 pub use parts::{Parts, complete, parts};
-pub use vms::{SnapshotContext, remove, remove_incomplete, restore, save, unfinished};
+pub use vms::{SnapshotContext, remove, remove_incomplete};
+pub(crate) use vms::{restore, save, unfinished};
 
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,10 @@ impl FromIterator<(NodeName, BTreeSet<String>)> for Parts {
 }
 
 /// Lists the snapshots of all VMs.
+///
+/// # Errors
+/// [`SnapshotError::Host`] if the VMs cannot be listed. [`SnapshotError::Power`] if the snapshots of a VM cannot, for example because its
+/// host is unreachable.
 pub async fn parts(vms: &Vms) -> Result<Parts, SnapshotError> {
     let power = vms.power().await?;
     let (defined, absent): (Vec<_>, Vec<_>) = vms.nodes(None).into_iter().partition(|node| power.get(&node.name).is_some());
@@ -39,6 +43,9 @@ pub async fn parts(vms: &Vms) -> Result<Parts, SnapshotError> {
 }
 
 /// Refuses a snapshot that some VM does not have.
+///
+/// # Errors
+/// [`SnapshotError::MissingParts`] names the nodes of these VMs. Also those of [`parts()`].
 pub async fn complete(vms: &Vms, name: &Name) -> Result<(), SnapshotError> {
     let nodes = parts(vms).await?.missing(name);
     if nodes.is_empty() {

@@ -18,10 +18,11 @@ use std::time::Duration;
 
 /// State of clocks and etcd members after VMs resumed.
 pub struct PostResumeState {
-    pub clocks: Vec<(NodeName, Result<Shift, String>)>,
+    pub(crate) clocks: Vec<(NodeName, Result<Shift, String>)>,
+    /// How each recorded etcd member compares with its state at the save. Empty if nothing could be compared, which is not healthy.
     pub compared: Vec<Compared>,
     /// Why the clock sync could not be recorded in the journal.
-    pub journal_error: Option<String>,
+    pub(crate) journal_error: Option<String>,
 }
 
 /// Sets the clocks of all nodes, then polls the members until all answer or the deadline passes.
@@ -52,7 +53,7 @@ async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeM
 }
 
 /// Syncs clocks and compares members. The journal entry stays open until every clock is set, so that an interruption is noticed later.
-pub async fn sync_and_compare(
+pub(crate) async fn sync_and_compare(
     journal: &Journal,
     plan: &Plan,
     keyring: &Keyring,
@@ -73,6 +74,7 @@ pub fn clock_sync_hint(cluster: &ClusterName) -> String {
 }
 
 impl PostResumeState {
+    /// The report for the user: a line for each clock, for an error of the journal, and for each etcd member.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = clocks_lines(&self.clocks);
         lines.extend(self.journal_error.clone());
@@ -82,6 +84,7 @@ impl PostResumeState {
         lines.extend(self.compared.iter().map(|one| format!("  {}  etcd {}: {}", one.node, one.verdict, one.message)));
         lines
     }
+    /// The corrections of the clocks. Nodes where the correction failed are left out.
     pub fn shifts(&self) -> Vec<&Shift> {
         self.clocks.iter().filter_map(|(_, shift)| shift.as_ref().ok()).collect()
     }

@@ -30,23 +30,35 @@ use std::time::Duration;
 
 /// Result of a restore.
 pub struct Restored {
+    /// The cluster's plan with the snapshot's versions, and without the nodes of lost hosts.
     pub plan: Arc<Plan>,
+    /// The snapshot from which the VMs now continue.
     pub record: Record,
-    /// Between the first VM that was resumed and the last.
+    /// Upper bound for the real time between the first VM that was resumed and the last.
     pub window: Duration,
-    /// Time until all VMs ran again.
+    /// Real time until all VMs ran again.
     pub back: Duration,
+    /// Whether the clocks were corrected and the etcd members match the record.
     pub after: PostResumeState,
+    /// The last round of health checks, passed or not. `None`: verification was not requested.
     pub report: Option<ktcw_health::Report>,
+    /// Real time for the whole restore, including verification.
     pub took: Duration,
 }
 
-/// The record, or the reason why it cannot be restored. Changes nothing.
+/// Checks that a snapshot can be restored now, and returns its record. Changes nothing.
+///
+/// # Errors
+/// `Reason::NotFound` if there is no such complete snapshot. `Reason::Incompatible` if the cluster or QEMU has changed since, or a VM does
+/// not have it. `Reason::HostUnfit` if the host cannot start the VMs, for example for lack of memory.
 pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, OpError> {
     check_restore(&opened.session, &opened.vms, name).await
 }
 
 /// Like `may_restore`, for some of the cluster's VMs.
+///
+/// # Errors
+/// Those of [`may_restore`]. Only `vms` must have the snapshot and fit on their hosts.
 pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<Record, OpError> {
     let (plan, record, host) = (&session.plan, named(&session.dir, name)?, vms.host.clone());
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
@@ -81,6 +93,11 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 }
 
 /// Restores a record that `may_restore` returned.
+///
+/// # Errors
+/// `Reason::Incompatible` if a VM does not have the snapshot; then none is reverted. If libvirt or the journal fails, VMs may be paused at
+/// different snapshot states, and most commands are refused until the restore is repeated. `Kind::Interrupted` comes only after all VMs run
+/// again. Failed checks are no error: see [`Restored::is_healthy`].
 pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, host_time::now());
     let plan = Arc::new(record.restored_plan(&opened.session.plan));

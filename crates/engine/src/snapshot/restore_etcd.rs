@@ -38,11 +38,21 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
+///
+/// # Errors
+/// Before any data is deleted: `Kind::Busy` if the cluster is locked, the refusals of [`preconditions::allowed`], `Reason::Incompatible`
+/// for data of a newer minor version, `Reason::Damaged` for a wrong checksum, and `Kind::Failed` if the members lack disk space.
+///
+/// A later `Kind::Failed` may leave the API servers stopped and members without data; another call finishes the restore. Failed health
+/// checks are no error: the caller must read the report.
 pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
     restore_for(Command::RestoreEtcd, env, snapshot, verify).await
 }
 
 /// Like `restore`, in the cluster states that allow `command`.
+///
+/// # Errors
+/// Those of [`restore`].
 pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
@@ -226,6 +236,9 @@ async fn ensure_vms_run(env: &Env, context: &DrillContext, vms: &Vms, name: &Nam
 }
 
 /// Removes the files of interrupted saves.
+///
+/// # Errors
+/// `Kind::Failed` if the files cannot be listed or deleted. Another call deletes the rest.
 pub fn remove_incomplete(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
     for file in dir.remove_incomplete_etcd_snapshots(lock)? {
         env.status(&format!("removed {file}, left by an interrupted save"));

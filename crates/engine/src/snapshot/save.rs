@@ -25,22 +25,30 @@ use std::time::Duration;
 
 /// Result of a save.
 pub struct Saved {
+    /// The cluster's plan at the time of the save.
     pub plan: Arc<Plan>,
+    /// As it was stored, with the measured size and pause.
     pub record: Record,
+    /// The clocks and etcd members after the pause. The snapshot exists even if they are not healthy.
     pub after: PostResumeState,
+    /// Real time for the whole save, including the checks before and after it.
     pub took: Duration,
 }
 
 /// Options of a save.
 pub struct SaveRequest {
+    /// No snapshot of the VMs or of etcd may have this name yet.
     pub name: Name,
+    /// A free-text description to store in the record.
     pub note: Option<String>,
+    /// How healthy the cluster must be.
     pub checks: Checks,
 }
 
 /// What a save does about the checks of `verify`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Checks {
+    /// Wait for all checks to pass, and refuse the save if they do not.
     MustPass,
     /// Save even if checks fail; the record lists them.
     MayFail,
@@ -49,6 +57,11 @@ pub enum Checks {
 }
 
 /// Saves a locked cluster.
+///
+/// # Errors
+/// Before any VM is paused: the refusals of [`preconditions::allowed`], `Reason::AlreadyExists` for a name in use, `Kind::Host` without
+/// enough disk space, `Reason::Unhealthy` if the requested checks fail, and `Kind::Interrupted` on Ctrl-C. After a later failure, VMs may
+/// still be paused, and the error says whether the snapshot was saved.
 pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<Saved, OpError> {
     let env = &opened.session.env;
     let begin = host_time::now();
@@ -140,7 +153,10 @@ impl Saved {
     }
 }
 
-/// Facts about the host, or an error if it has no room for a snapshot.
+/// Checks that there is room for a snapshot of the memory that the VMs use now. Returns the facts about the host.
+///
+/// # Errors
+/// `Kind::Host` if there is too little disk space or, with `Reason::Unreachable`, if libvirt does not answer.
 pub async fn ensure_disk_space(vms: &Vms, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
     let resident = vms.resident_bytes(vms.nodes(None)).await?;
     let free_disk_mib = host.free_disk_mib();

@@ -22,10 +22,15 @@ use std::time::Duration;
 
 /// What saving, restoring and deleting need.
 pub struct SnapshotContext<'a> {
+    /// The VMs that are saved or reverted together.
     pub vms: &'a Vms,
+    /// Stores the snapshots' records, and the name of the current snapshot.
     pub dir: &'a ClusterDir,
+    /// Proves the right to write to `dir`.
     pub lock: &'a Lock,
+    /// Records each step first, so that [`remove_incomplete`] can clean up after a crash.
     pub journal: &'a Journal,
+    /// Receives lines for the user, such as `suspending all VMs`.
     pub on_progress: &'a (dyn Fn(&str) + Sync),
 }
 
@@ -78,7 +83,7 @@ impl SnapshotContext<'_> {
 
 /// Suspends all VMs, saves them and resumes them. All VMs must run. Returns `record` with the measured values filled in.
 /// A failed save resumes the VMs and deletes its parts; if only resuming fails, the snapshot is complete.
-pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Record, SnapshotError> {
+pub(crate) async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Record, SnapshotError> {
     let step = save_step(&record.name);
     let before = context.pool_bytes().await?;
     context.journal.begin_with(&step, None, json!({ "snapshot": record.name, "pool_bytes": before }))?;
@@ -161,7 +166,7 @@ async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
 
 /// Reverts all VMs, then resumes them together. None runs before the last is reverted, so that VMs at different snapshot states
 /// never talk to each other. Returns the time between the first resume and the last.
-pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<Duration, SnapshotError> {
+pub(crate) async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<Duration, SnapshotError> {
     let vms = context.vms;
     // Before the journal entry: an unfinished restore blocks most other commands.
     complete(vms, &record.name).await?;
@@ -208,6 +213,10 @@ async fn host_call<T: Send + 'static>(
 }
 
 /// Deletes a complete or partial snapshot. Its children get its parent.
+///
+/// # Errors
+/// [`SnapshotError::Power`] if a VM's part cannot be deleted; `Store` or `Journal` if the cluster's directory is unusable. The record is
+/// marked first, so a partly deleted snapshot cannot be restored, and [`remove_incomplete`] deletes the rest.
 pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), SnapshotError> {
     let step = NamedStep::RemoveSnapshot.of(name.as_str());
     let records = context.records()?;
@@ -231,6 +240,9 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
 }
 
 /// Deletes snapshots that an interrupted save or deletion left incomplete, and those without a record. Returns their names.
+///
+/// # Errors
+/// Those of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
 pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
     let listed = context.dir.load_snapshots::<Record>()?;
     let mut halves: BTreeSet<Name> = BTreeSet::new();
@@ -278,7 +290,7 @@ fn cleanup_step(record: &JournalRecord) -> Option<&StepId> {
 }
 
 /// Whether a save or a deletion was interrupted and not tidied up yet.
-pub fn unfinished(history: &History) -> bool {
+pub(crate) fn unfinished(history: &History) -> bool {
     history.pending().into_iter().any(|record| cleanup_step(record).is_some())
 }
 

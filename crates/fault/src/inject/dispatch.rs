@@ -18,6 +18,11 @@ use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
 /// Performs one act: a request to etcd, or else through the injector.
+///
+/// # Errors
+/// The act may be partly done, so its repair must still run. The cause is `Defect` if etcd does not recover in time during
+/// [`Act::AwaitHealthy`] or [`Act::Flap`], or if a pod can never be evicted. Most other failures are `Unhealthy` (etcd or a pod is not
+/// in the state that the act needs) or `Ours` (SSH, libvirt or the API has failed).
 pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), FaultError> {
     let failed = |error: FaultError| error.performing(act);
     match act {
@@ -76,7 +81,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
         Act::StartJoining { node } => vms.change(node, replace_member::start_joining()).await,
         Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
-        Act::ForceDeletePod { pod } => vms.api()?.delete_pod_now(&pod.namespace, &pod.name).await.map_err(FaultError::ours),
+        Act::ForceDeletePod { pod } => vms.force_delete_pod(pod).await,
         Act::KillPod { pod } => vms.change_containers(pod, kill_pod::KILL).await,
         Act::ResetBackOff { node } => vms.within(vms.deadline() * 3, node, kill_pod::reset_back_off()).await.map(drop),
         Act::PausePod { pod } => vms.change_containers(pod, &pause_pod::pause()).await,

@@ -19,11 +19,13 @@ const QUIET: Duration = Duration::from_millis(3500);
 const QUIET_POLLS: u32 = 7;
 const MAX_POLLS: u32 = QUIET_POLLS * 4;
 
+/// Why a [`repair`] is incomplete. It is safe to try again.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The fault stays in the journal.
     #[error("the fault could not be repaired: {0}")]
     NotRepaired(String),
+    /// The journal could not be read, so nothing was undone, or a repaired fault could not be cleared from it.
     #[error(transparent)]
     Log(#[from] FaultLogError),
 }
@@ -34,7 +36,11 @@ pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Sync);
 /// Undoes everything that drills have left behind, and returns descriptions of what was undone.
 ///
 /// First undoes leftovers that are not in the journal (a VM must be on before anything else can be undone in it), then runs
-/// the repair scripts from the journal, then undoes what is still found. The error names what is left.
+/// the repair scripts from the journal, then undoes what is still found.
+///
+/// # Errors
+/// [`RepairError::NotRepaired`] has the first failure. The other faults were still tried, and the timers on the nodes may still be
+/// armed. [`RepairError::Log`] if the journal cannot be read or written.
 pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &dyn FaultLog) -> Result<Vec<String>, RepairError> {
     let pending = log.pending()?;
     // Leave these to their scripts, which undo things in the right order.
@@ -102,6 +108,9 @@ async fn finish(injector: &dyn Injector, failed: Option<FaultError>) -> Result<(
 
 /// Removes the timers inside the targets after a successful repair. After a failed one they stay, because they may still undo the
 /// fault on a node that cannot be reached.
+///
+/// # Errors
+/// The error in `undone`, or else that of [`Injector::disarm`], after which some timers may still be armed.
 pub async fn disarm_if_repaired(
     injector: &dyn Injector,
     scope: &Scope,
@@ -126,6 +135,10 @@ async fn finish_one(
 }
 
 /// Performs `acts`, undoes the leftovers in `scope` except those that `tidy` undoes later, then retries the acts that failed.
+///
+/// # Errors
+/// An act has failed twice, or the last [`undo_leftovers`] has failed. Every act was tried, and `done` has the leftovers that were
+/// undone.
 pub async fn undo(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
@@ -142,7 +155,10 @@ pub async fn undo(
     undo_leftovers(etcd_cluster, injector, scope, tidy, done).await
 }
 
-/// Performs all acts in order, even after a failure. The error has the failed acts and the first error.
+/// Performs all acts in order, even after a failure.
+///
+/// # Errors
+/// The acts that have failed, for a retry, and the error of the first one. All other acts are done.
 pub async fn perform_each(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
@@ -160,6 +176,9 @@ pub async fn perform_each(
 }
 
 /// Lists what faults have left behind, except what `later` undoes.
+///
+/// # Errors
+/// That of [`Injector::leftovers`]: the nodes could not be inspected, so a fault may still be active.
 pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, FaultError> {
     let mut all = injector.leftovers(scope).await?;
     all.retain(|left| !later.contains(&left.undo));
@@ -167,6 +186,10 @@ pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) ->
 }
 
 /// Undoes leftovers in several rounds, even if some cannot be undone.
+///
+/// # Errors
+/// The leftovers cannot be listed, or one is still present after three rounds. In that case, the error is that of the last act that
+/// failed, or else it names the leftover. `done` has what was undone.
 pub async fn undo_leftovers(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Starts a timer for each act that this guest can undo without the host, after removing older timers. `None` if there are none.
-pub fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<String> {
+pub(crate) fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<String> {
     let scripts: Vec<String> = undo.iter().filter_map(|act| undo_in_guest(act, node)).collect();
     if scripts.is_empty() {
         return None;
@@ -28,20 +28,20 @@ pub fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<String> {
     Some(script)
 }
 
-pub fn disarm() -> String {
+pub(crate) fn disarm() -> String {
     "systemctl stop 'ktcw-drill-repair-*.timer'\n".to_owned()
 }
 
 /// Prints a cursor for the end of etcd's journal, which stays valid when the clock changes. Fails if the journal has no line of
 /// etcd.
-pub fn log_cursor() -> String {
+pub(crate) fn log_cursor() -> String {
     "journalctl --quiet --no-pager --output=cat --unit=etcd.service --lines=1 --show-cursor | sed -n 's/^-- cursor: //p' | grep .\n"
         .to_owned()
 }
 
 /// Prints up to 20 lines after the cursor that report panics or fatal errors, then the number of lines read. Fails if the journal
 /// cannot be read.
-pub fn alarming_logs(cursor: &str) -> String {
+pub(crate) fn alarming_logs(cursor: &str) -> String {
     // The count proves that the whole journal was read.
     let awk_filter = r#"/"level":"(panic|fatal)"|^panic: |^fatal error: / { if (n++ < 20) print substr($0, 1, 400) } END { print "read " NR }"#;
     format!(
@@ -52,7 +52,7 @@ pub fn alarming_logs(cursor: &str) -> String {
 }
 
 /// Identifies the current boot, and the current start of a unit.
-pub fn incarnation_of(unit: &str) -> String {
+pub(crate) fn incarnation_of(unit: &str) -> String {
     format!("cat /proc/sys/kernel/random/boot_id\nsystemctl show -P InvocationID {unit}.service\n")
 }
 

@@ -1,7 +1,7 @@
 //! `cut`: packets between etcd members, from etcd's clients, or between hosts are dropped.
 
 use super::{NEEDS_MEMBERS, ONE_HOST, only, only_members};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::{Act, Rule};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -21,7 +21,7 @@ pub(super) struct Cut {
     pub ports: Ports,
 }
 
-impl Kind for Cut {
+impl FaultKind for Cut {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         use FaultTarget::{AllMembers, LeaderAndFollower, TwoFollowers, TwoHosts};
         match (self.shape, self.ports) {

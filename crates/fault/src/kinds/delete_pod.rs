@@ -1,7 +1,7 @@
 //! `delete-pod`: pods are deleted, with their grace period or by force.
 
 use super::only_pods;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -14,16 +14,20 @@ use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::grace_period;
 use ktcw_model::wait::retry;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::time::Duration;
 
 pub(super) const PRESET: Preset = ("delete-pod", Fault::DeletePod { force: false });
 pub(super) const FORCED: Preset = ("force-delete-pod", Fault::DeletePod { force: true });
+
+/// How long a kubelet may need to begin the shutdown of a deleted pod.
+const KUBELET_REACTION: Duration = Duration::from_secs(5);
 
 pub(super) struct DeletePod {
     pub force: bool,
 }
 
-impl Kind for DeletePod {
+impl FaultKind for DeletePod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }
@@ -57,11 +61,47 @@ pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultErro
 impl Vms {
     /// Returns when the pod has ended.
     pub(crate) async fn delete_pod(&self, pod: &TargetPod) -> Result<(), FaultError> {
-        let object = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "namespace": pod.namespace, "name": pod.name } });
-        self.api()?.delete(&object).await.map_err(FaultError::ours)?;
-        let Some(terminating) = self.find_pod(pod).await? else { return Ok(()) };
+        let Some(terminating) = self.begin_deletion(pod).await? else { return Ok(()) };
         let is_gone = || async { self.find_pod(pod).await?.map_or(Ok(()), |_| Err(FaultError::unhealthy("it is terminating"))) };
         retry("the pod to end", grace_period(&terminating) + POD_TERMINATION, is_gone).await.map_err(FaultError::unhealthy)
+    }
+
+    /// Removes a pod from the API while it shuts down, so that its successor starts beside it. Returns when its processes have ended:
+    /// the API no longer shows them, so a drill could not wait for the damage that they do.
+    ///
+    /// The ordinary deletion comes first, because a forced one alone cuts the grace period to two seconds, in which few successors start.
+    pub(crate) async fn force_delete_pod(&self, pod: &TargetPod) -> Result<(), FaultError> {
+        let Some(terminating) = self.begin_deletion(pod).await? else { return Ok(()) };
+        let events =
+            format!("/api/v1/namespaces/{}/events?fieldSelector=reason=Killing,involvedObject.uid={}", pod.namespace, pod.uid);
+        let shuts_down = || async {
+            let events = self.api()?.list(&events).await.map_err(FaultError::ours)?;
+            // A failed liveness probe has the same reason.
+            let is_stop = |event: &Value| event["message"].as_str().is_some_and(|text| text.starts_with("Stopping container"));
+            if events.iter().any(is_stop) { Ok(()) } else { Err(FaultError::unhealthy("it has not reacted")) }
+        };
+        let has_begun = retry("the kubelet to stop the pod", KUBELET_REACTION, shuts_down).await.is_ok();
+        if let Err(error) = self.api()?.delete_pod_now(&terminating).await
+            && self.find_pod(pod).await?.is_some()
+        {
+            return Err(FaultError::ours(error));
+        }
+        // A kubelet that is cut off ends the pod only after its own repair.
+        if !has_begun {
+            return Ok(());
+        }
+        let has_ended = || async {
+            let containers = self.count_containers(pod, "true").await?;
+            if containers == 0 { Ok(()) } else { Err(FaultError::unhealthy("its containers are running")) }
+        };
+        retry("the pod to end", grace_period(&terminating) + POD_TERMINATION, has_ended).await.map_err(FaultError::unhealthy)
+    }
+
+    /// Returns the terminating pod, or `None` if it is already gone.
+    async fn begin_deletion(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
+        let object = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "namespace": pod.namespace, "name": pod.name } });
+        self.api()?.delete(&object).await.map_err(FaultError::ours)?;
+        self.find_pod(pod).await
     }
 
     async fn find_pod(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {

@@ -15,9 +15,6 @@ pub(super) const WITHOUT_FLUSH: &str = "--noflush --nolockfs";
 /// A node runs the scripts in this directory at each boot, before its kubelet. See `cloud-init/drill-settings.service`.
 pub(crate) const SETTINGS_DIR: &str = "/var/lib/ktcw/drill-settings";
 
-pub(super) const OLD_DISKS: &str = "an older version of ktcw-vm created this cluster, without the disks that this fault needs; \
-    to move it to this version: ktcw-vm snapshot export, then ktcw-vm snapshot import";
-
 /// A controller stands for its etcd member, unless it was chosen for its pods.
 fn target_disk(node: &NodeName, pods: &[TargetPod]) -> DataDisk {
     if node.role() == Role::Controller && pods.is_empty() { DataDisk::Etcd } else { DataDisk::Volumes }
@@ -32,14 +29,11 @@ impl Scene<'_> {
 /// Fails unless etcd or the application has data on one of the targets' disks.
 pub(super) fn check_has_data(chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
     let hits_etcd = chosen.nodes.iter().any(|node| target_disk(node, &chosen.pods) == DataDisk::Etcd);
-    if hits_etcd && !view.has_old_disks { Ok(()) } else { check_has_volumes(chosen, view) }
+    if hits_etcd { Ok(()) } else { check_has_volumes(chosen, view) }
 }
 
 /// Fails unless all targets have a volume disk, and the application uses one of them. Without an application, the disks are enough.
 pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-    if view.has_old_disks {
-        return Err(FaultError::not_applicable(OLD_DISKS));
-    }
     if let Some(node) = chosen.nodes.iter().find(|node| !view.kubelets().any(|kubelet| kubelet == *node)) {
         return Err(FaultError::not_applicable(format!("{node} runs no pods, so it has no volumes")));
     }
@@ -118,7 +112,6 @@ mod tests {
             check_has_data(&on(&worker), &with(&[])),
             check_has_data(&on(&worker), &with(&[Volume::Claim("longhorn".into()), Volume::HostPath("/data".into())])),
             check_has_volumes(&on(&controller), &with(&[])),
-            check_has_data(&on(&controller), &ClusterView { has_old_disks: true, ..with(&[]) }),
         ];
         insta::assert_snapshot!(refusals.map(|result| result.expect_err("not applicable").message).join("\n"));
     }

@@ -1,7 +1,7 @@
 //! `drain`: a node is cordoned, and its pods are evicted.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -14,7 +14,7 @@ use crate::model::view::ClusterView;
 use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::{full_name, is_serving};
-use ktcw_clients::kube::{self, Budgets, Pods, Refusal, Remaining};
+use ktcw_clients::kube::{self, Budgets, Pods, RefusedEviction, Remaining};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ pub(super) const PRESET: Preset = ("drain", Fault::Drain {});
 
 pub(super) struct Drain;
 
-impl Kind for Drain {
+impl FaultKind for Drain {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
@@ -102,7 +102,7 @@ impl Vms {
 }
 
 /// Decides whose fault a refused eviction is. A budget is right to wait for a replica that is not ready.
-fn explain(Refusal { pod, why, is_permanent }: &Refusal, Budgets { names, pods }: &Budgets) -> FaultError {
+fn explain(RefusedEviction { pod, why, is_permanent }: &RefusedEviction, Budgets { names, pods }: &Budgets) -> FaultError {
     let is_unschedulable = |pod: &&Pod| {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|condition| condition.reason.as_deref() == Some("Unschedulable"))
@@ -135,7 +135,7 @@ mod tests {
             let pod = json!({ "metadata": { "name": "db-0" }, "status": { "phase": "Running", "conditions": [condition] } });
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
             let budgets = Budgets { names: vec!["strict".to_owned()], pods: vec![pod.clone()] };
-            let error = explain(&Refusal { pod: Box::new(pod), why: String::new(), is_permanent }, &budgets);
+            let error = explain(&RefusedEviction { pod: Box::new(pod), why: String::new(), is_permanent }, &budgets);
             assert!(error.message.contains("db-0") && error.message.contains("strict"), "{error}");
             error.cause
         };

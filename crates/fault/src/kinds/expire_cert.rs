@@ -3,7 +3,7 @@
 //! Keys are sent through stdin, and their files on the node are private from the start.
 
 use super::{NEEDS_MEMBERS, only_members};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::{Act, RESTART_ELECTIONS};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -31,7 +31,7 @@ pub(super) struct ExpireCert {
     pub seconds: u32,
 }
 
-impl Kind for ExpireCert {
+impl FaultKind for ExpireCert {
     fn problems(&self) -> Vec<String> {
         let (seconds, why) = (self.seconds, "the run waits until the certificate has expired");
         let problem = format!("fault.seconds: {seconds} is too long, {why}; accepted: up to {MAX_CERT_SECONDS}");
@@ -65,7 +65,7 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultErro
     let (plan, stem) = vms.server_cert(node)?;
     let pem = vms.output(node, format!("cat {stem}.pem\n")).await?;
     let findings = vms.keyring.check_cert(plan, &pem, (vms.clock)());
-    let expired = findings.iter().find(|finding| matches!(finding.problem, ktcw_pki::check::Problem::Expired { .. }));
+    let expired = findings.iter().find(|finding| matches!(finding.problem, ktcw_pki::check::CertificateProblem::Expired { .. }));
     Ok(Proof { held: expired.is_some(), evidence: expired.map_or("the certificate is valid".to_owned(), ToString::to_string) })
 }
 

@@ -4,7 +4,7 @@
 use super::disk::{check_has_data, read_mapping, remap};
 use super::only_nodes;
 use super::power_off::{cut_power, power_on};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
@@ -23,7 +23,7 @@ pub(super) const PRESET: Preset = ("fail-disk", Fault::FailDisk {});
 
 pub(super) struct FailDisk;
 
-impl Kind for FailDisk {
+impl FaultKind for FailDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }

@@ -2,7 +2,7 @@
 
 use super::disk::{apply_setting, check_has_volumes, remove_setting};
 use super::only_nodes;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::FilledDisk;
@@ -36,7 +36,7 @@ pub(super) struct FillDisk {
     pub disk: FilledDisk,
 }
 
-impl Kind for FillDisk {
+impl FaultKind for FillDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }

@@ -2,7 +2,7 @@
 
 use super::only;
 use crate::etcd::{EtcdCluster, FILL_KEYS, await_healthy, has_alarm, link, list_alarms, recovery_timeout, statuses, until};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -26,7 +26,7 @@ pub(super) struct FillQuota {
     pub room_mib: u32,
 }
 
-impl Kind for FillQuota {
+impl FaultKind for FillQuota {
     fn problems(&self) -> Vec<String> {
         let why = match self.room_mib {
             0 => "leaves no space to fill",
@@ -60,6 +60,9 @@ impl Kind for FillQuota {
 
 /// Checks that `fill-quota` cannot fill the members' disks completely, because etcd could not be repaired after that. `bytes` is
 /// the current database size, `quota_mib` the normal quota, which depends on the size of the disk.
+///
+/// # Errors
+/// [`NoTarget::InsufficientSpace`], with the largest `room_mib` that would fit. Other faults always pass.
 pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -> Result<(), NoTarget> {
     let Fault::FillQuota { room_mib: room } = *fault else { return Ok(()) };
     let Fault::FillQuota { room_mib: raised } = fault.for_database_size(bytes) else { return Ok(()) };

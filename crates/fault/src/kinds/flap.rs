@@ -2,7 +2,7 @@
 
 use super::only;
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout, statuses, until, views};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -18,7 +18,7 @@ pub(super) struct Flap {
     pub times: u8,
 }
 
-impl Kind for Flap {
+impl FaultKind for Flap {
     fn problems(&self) -> Vec<String> {
         Vec::from_iter((self.times == 0).then(|| "fault.times: 0 does nothing; accepted: 1 to 255".to_owned()))
     }

@@ -1,7 +1,7 @@
 //! `freeze`: a VM is suspended, including its clock.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -13,7 +13,7 @@ use ktcw_model::spec::NodeName;
 
 pub(super) struct Freeze;
 
-impl Kind for Freeze {
+impl FaultKind for Freeze {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }

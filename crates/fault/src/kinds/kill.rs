@@ -1,7 +1,7 @@
 //! `kill` and `stop`: a process of the control plane, or a kubelet, ends and stays down until the repair.
 
 use super::only_nodes_of;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -18,7 +18,7 @@ pub(super) struct Kill {
     pub graceful: bool,
 }
 
-impl Kind for Kill {
+impl FaultKind for Kill {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes_of(self.process, target)
     }

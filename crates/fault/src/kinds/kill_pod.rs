@@ -1,7 +1,7 @@
 //! `kill-pod`: all processes of pods get SIGKILL. The kubelet restarts their containers.
 
 use super::only_pods;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -16,7 +16,7 @@ pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod {});
 
 pub(super) struct KillPod;
 
-impl Kind for KillPod {
+impl FaultKind for KillPod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }

@@ -1,6 +1,6 @@
 //! One file for each fault: which options and targets it accepts, its script, and how its acts are performed and proven.
 
-pub mod cut;
+pub(crate) mod cut;
 pub(crate) mod delete_pod;
 pub mod disk;
 pub(crate) mod drain;
@@ -70,31 +70,39 @@ pub const PRESETS: [Preset; 21] = [
 /// The name of the preset for power cuts.
 pub const POWER_OFF: &str = power_off::PRESET.0;
 
+/// Which pods a fault can delete or evict. Those that no controller recreates would be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
+    /// Only the pods that were chosen as targets.
     Targets,
+    /// Any pod on the target nodes.
     All,
     /// The kubelet stops reporting, so pods are evicted unless they tolerate that for as long as the fault lasts.
     Impatient,
 }
 
 /// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
-pub trait Kind {
+pub trait FaultKind {
     /// What is wrong with its options, one line each, with the accepted values.
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
 
+    /// Checks the rule for its targets, without looking at a cluster.
+    ///
     /// # Errors
     /// The fault cannot have this target on any cluster. The message lists the accepted ones.
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError>;
 
+    /// Checks the chosen targets against the observed cluster.
+    ///
     /// # Errors
     /// The fault would have no effect on these targets, and why.
     fn applies(&self, _chosen: &Chosen, _view: &ClusterView) -> Result<(), FaultError> {
         Ok(())
     }
 
+    /// The fewest etcd members with which the fault can work.
     fn min_members(&self) -> u8 {
         1
     }
@@ -104,6 +112,7 @@ pub trait Kind {
         false
     }
 
+    /// Whether every target must run a kubelet, which controllers do only on request.
     fn needs_kubelet(&self) -> bool {
         false
     }
@@ -126,11 +135,13 @@ pub trait Kind {
     /// `None`: sweeps and searches never use it, and no optional step shares a node with it.
     fn profile(&self) -> Option<Profile>;
 
+    /// The acts that inject and repair the fault on these targets, and the claims that prove it.
     fn script(&self, scene: &Scene) -> Script;
 }
 
 impl Fault {
-    pub fn kind(&self) -> Box<dyn Kind> {
+    /// The implementation of this fault, with its options.
+    pub fn kind(&self) -> Box<dyn FaultKind> {
         match *self {
             Fault::Kill { process } => Box::new(kill::Kill { process, graceful: false }),
             Fault::Stop { process } => Box::new(kill::Kill { process, graceful: true }),
@@ -186,13 +197,17 @@ impl Fault {
 
 /// The targets of a fault, and what else its script depends on.
 pub struct Scene<'a> {
+    /// The rule that has chosen `nodes` and `pods`.
     pub target: &'a FaultTarget,
+    /// The target nodes, or the nodes of the target pods.
     pub nodes: &'a [NodeName],
+    /// Empty unless the rule selects pods.
     pub pods: &'a [TargetPod],
     /// All etcd members.
     pub members: &'a [NodeName],
     /// All physical hosts. Empty if this computer runs all nodes.
     pub hosts: &'a [HostView],
+    /// The cluster's timers, for acts that wait.
     pub timing: &'a Timing,
     /// The path for a snapshot of etcd, if the fault needs one.
     pub snapshot: &'a str,
@@ -222,7 +237,7 @@ impl Scene<'_> {
     }
 }
 
-/// The script of a fault on single nodes of the control plane. For pods and hosts, use [`Kind::script`].
+/// The script of a fault on single nodes of the control plane. For pods and hosts, use [`FaultKind::script`].
 pub fn script(fault: &Fault, nodes: &[NodeName], members: &[NodeName], timing: &Timing, snapshot: &str) -> Script {
     fault.kind().script(&Scene { target: &FaultTarget::AllMembers, nodes, pods: &[], members, hosts: &[], timing, snapshot })
 }

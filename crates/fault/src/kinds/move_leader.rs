@@ -2,7 +2,7 @@
 
 use super::only;
 use crate::etcd::{EtcdCluster, index, link};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -13,7 +13,7 @@ use ktcw_model::spec::NodeName;
 
 pub(super) struct MoveLeader;
 
-impl Kind for MoveLeader {
+impl FaultKind for MoveLeader {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only(target, "only the leader can hand over its leadership", &[FaultTarget::Leader])
     }

@@ -1,7 +1,7 @@
 //! `partition`: a worker loses its peers, the API servers, or both. Probes and clients still reach it.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::{Act, Barrier};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -41,7 +41,7 @@ pub(super) struct Partition {
     pub together: bool,
 }
 
-impl Kind for Partition {
+impl FaultKind for Partition {
     fn problems(&self) -> Vec<String> {
         let problem = "fault: direction and together describe the peers; accepted with from = \"peers\" or \"peers-and-api\"";
         Vec::from_iter((self.from == Sides::Api && (self.direction.is_some() || self.together)).then(|| problem.to_owned()))

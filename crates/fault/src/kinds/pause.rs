@@ -1,7 +1,7 @@
 //! `pause`: a process gets SIGSTOP. Its connections stay open, but it does not respond.
 
 use super::only_nodes_of;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -17,7 +17,7 @@ pub(super) struct Pause {
     pub process: Process,
 }
 
-impl Kind for Pause {
+impl FaultKind for Pause {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes_of(self.process, target)
     }

@@ -4,7 +4,7 @@
 //! count a probe that cannot start as failed.
 
 use super::only_pods;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -19,7 +19,7 @@ pub(super) const PRESET: Preset = ("pause-pod", Fault::PausePod {});
 
 pub(super) struct PausePod;
 
-impl Kind for PausePod {
+impl FaultKind for PausePod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }

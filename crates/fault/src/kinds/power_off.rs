@@ -1,9 +1,8 @@
 //! `power-off`: VMs lose their power at one instant, optionally after their disks have stalled.
 //! With `--for-real`, the user's own commands switch off a whole host.
 
-use super::disk::OLD_DISKS;
 use super::{ONE_HOST, only, only_nodes};
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, Stall};
@@ -40,7 +39,7 @@ pub(super) struct PowerOff {
     pub stall_ms: u32,
 }
 
-impl Kind for PowerOff {
+impl FaultKind for PowerOff {
     fn problems(&self) -> Vec<String> {
         let problem = format!("fault.stall_ms: {} is too long; accepted: 0 to {MAX_STALL_MS}", self.stall_ms);
         Vec::from_iter((self.stall_ms > MAX_STALL_MS).then_some(problem))
@@ -48,13 +47,6 @@ impl Kind for PowerOff {
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         if target.is_host() { only(target, "only one host can lose power", &ONE_HOST) } else { only_nodes(target) }
-    }
-
-    fn applies(&self, _: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        match self.stall_ms > 0 && view.has_old_disks {
-            true => Err(FaultError::not_applicable(format!("{OLD_DISKS}; or cut the power without a stall: stall_ms = 0"))),
-            false => Ok(()),
-        }
     }
 
     fn stall(&self, chosen: &Chosen, view: &ClusterView) -> Option<Stall> {

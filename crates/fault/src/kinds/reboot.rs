@@ -2,7 +2,7 @@
 //! ends the pods gracefully, and reports them as ended. Their controllers must then replace them.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Removal, Scene};
+use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -25,7 +25,7 @@ pub(crate) const SHUTDOWN_MARKER: &str = "/run/ktcw-drill-shutdown";
 
 pub(super) struct Reboot;
 
-impl Kind for Reboot {
+impl FaultKind for Reboot {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         let is_controller = matches!(target, FaultTarget::Node(node) if node.role() == Role::Controller);
         if is_controller || target.is_members() || *target == FaultTarget::Everything {

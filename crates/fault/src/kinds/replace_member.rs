@@ -2,7 +2,7 @@
 
 use super::only;
 use crate::etcd::{EtcdCluster, index, link, recovery_timeout, until};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub(super) struct ReplaceMember;
 
-impl Kind for ReplaceMember {
+impl FaultKind for ReplaceMember {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         use FaultTarget::{ControllerManagerHolder, Follower, Leader, SchedulerHolder, VipHolder};
         let accepted = [Leader, Follower, ControllerManagerHolder, SchedulerHolder, VipHolder];

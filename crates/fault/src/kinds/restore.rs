@@ -6,7 +6,7 @@ use super::only;
 use crate::etcd::{EtcdCluster, link, recovery_timeout, statuses, views};
 use crate::kinds::kill::down;
 use crate::kinds::replace_member::wipe;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -36,7 +36,7 @@ pub(crate) const RESTORER: &str = "ktcw-drill-restore";
 
 pub(super) struct Restore;
 
-impl Kind for Restore {
+impl FaultKind for Restore {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         let why = "a snapshot must be restored on all members, otherwise there would be two clusters";
         only(target, why, &[FaultTarget::AllMembers])
@@ -66,6 +66,9 @@ impl Kind for Restore {
 
 /// Refuses a drill that deletes the database if the members' disks have no space to restore it. Without a known `room`, all sizes
 /// are accepted. Both sizes are in bytes.
+///
+/// # Errors
+/// [`NoTarget::NotRestorable`], with the size of the largest database that would fit.
 pub fn ensure_restorable(drill: &str, database: i64, room: Option<u64>) -> Result<(), NoTarget> {
     let database = u64::try_from(database).unwrap_or(0);
     let judged = room.map_or(Ok(()), |room| restorable(database, room));
@@ -157,7 +160,11 @@ pub fn partial(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Saves a snapshot of the leader to a file. Leaves no partial file on failure.
+/// Saves a snapshot of the leader to a file.
+///
+/// # Errors
+/// `Cause::Unhealthy` if etcd has no leader. `Cause::Ours` if the transfer fails or times out, or the file cannot be written. An
+/// existing file at `path` stays unchanged. The partial file is deleted, or the message says that it is still there.
 pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), FaultError> {
     let members = views(etcd_cluster, &statuses(etcd_cluster).await);
     let (leader, _) = leader_among(&members).ok_or_else(|| FaultError::unhealthy("etcd has no leader"))?;

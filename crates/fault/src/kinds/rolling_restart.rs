@@ -1,7 +1,7 @@
 //! `rolling-restart`: etcd members restart one after the other, each after the one before is healthy.
 
 use super::{NEEDS_MEMBERS, only_members};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -14,7 +14,7 @@ use ktcw_model::spec::NodeName;
 
 pub(super) struct RollingRestart;
 
-impl Kind for RollingRestart {
+impl FaultKind for RollingRestart {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_members(target, NEEDS_MEMBERS)
     }

@@ -1,7 +1,7 @@
 //! `skew-clock`: the wall clock of a node jumps.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::{CLOCK_TOLERANCE_SECONDS, Claim};
 use crate::model::error::FaultError;
@@ -32,7 +32,7 @@ pub(super) struct SkewClock {
     pub seconds: i32,
 }
 
-impl Kind for SkewClock {
+impl FaultKind for SkewClock {
     fn problems(&self) -> Vec<String> {
         let (seconds, least) = (self.seconds, CLOCK_TOLERANCE_SECONDS * 2 + 1);
         Vec::from_iter((seconds.unsigned_abs() < least).then(|| {

@@ -1,7 +1,7 @@
 //! `slow`: the packets that a node sends, or those between two hosts, are delayed or lost.
 
 use super::{only, only_nodes};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -26,7 +26,7 @@ pub(super) struct Slow {
     pub loss_percent: u8,
 }
 
-impl Kind for Slow {
+impl FaultKind for Slow {
     fn problems(&self) -> Vec<String> {
         let Slow { delay_ms, jitter_ms, loss_percent } = *self;
         let mut problems = Vec::new();

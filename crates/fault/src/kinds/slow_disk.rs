@@ -2,7 +2,7 @@
 
 use super::disk::{check_has_data, read_mapping, remap};
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
@@ -25,7 +25,7 @@ pub(super) struct SlowDisk {
     pub delay_ms: u32,
 }
 
-impl Kind for SlowDisk {
+impl FaultKind for SlowDisk {
     fn problems(&self) -> Vec<String> {
         let problem = format!("fault.delay_ms: {} is out of range; accepted: 1 to {MAX_DISK_DELAY_MS}", self.delay_ms);
         Vec::from_iter((!(1..=MAX_DISK_DELAY_MS).contains(&self.delay_ms)).then_some(problem))

@@ -2,7 +2,7 @@
 
 use super::disk::{WITHOUT_FLUSH, check_has_data};
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
@@ -20,7 +20,7 @@ pub(super) const PRESET: Preset = ("stall-disk", Fault::StallDisk {});
 
 pub(super) struct StallDisk;
 
-impl Kind for StallDisk {
+impl FaultKind for StallDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }

@@ -35,18 +35,22 @@ impl std::fmt::Display for ApiEndpoint {
 /// Cluster state according to the API, sampled about once a second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KubeSample {
+    /// When the answer or the error arrived.
     pub at: At,
     /// Leader-election leases by name.
     pub leases: BTreeMap<String, Lease>,
     /// `Ready` condition of each node: `True`, `False` or `Unknown`.
     pub nodes: BTreeMap<String, String>,
+    /// Why the API could not be read. `leases` and `nodes` are empty then.
     pub error: Option<String>,
 }
 
+/// A leader-election lease at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Lease {
     /// Identity of the holder.
     pub holder: String,
+    /// How often it has changed its holder: `spec.leaseTransitions`.
     pub transitions: u64,
     /// Renewal time as the API returns it.
     pub renewed: String,
@@ -55,12 +59,15 @@ pub struct Lease {
 /// The parts of a pod that invariant I11 checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ObservedPod {
+    /// Tells the pod from a replacement with the same name.
     pub uid: String,
+    /// `NAMESPACE/NAME`
     pub name: String,
+    /// Empty until the pod is scheduled.
     pub node: String,
+    /// The sum of the restart counts of its containers.
     pub restarts: u64,
     /// Not Ready or being deleted before the fault, so its later state says nothing about the fault.
-    #[serde(default)]
     pub ailing: bool,
 }
 
@@ -69,19 +76,23 @@ pub struct ObservedPod {
 pub struct KubeView {
     /// Controllers that run an API server, a controller manager and a scheduler.
     pub control_planes: Vec<NodeName>,
+    /// All workers of the plan, including those that are not Ready or not registered.
     pub workers: Vec<WorkerView>,
+    /// The node that holds each lease, by the name of the lease. Leases without a holder are left out.
     pub lease_holders: BTreeMap<String, NodeName>,
+    /// The controller with the API's virtual address. `None`: no holder was found.
     pub vip_holder: Option<NodeName>,
     /// Problems, one line each: API servers or nodes that are not ready, and leases without a holder.
     pub unready: Vec<String>,
+    /// Whether the controllers run kubelets too.
     pub controller_kubelets: bool,
-    /// As in [`ClusterView`].
-    pub has_old_disks: bool,
+    /// The volume claims whose data is not on a volume disk, as `NAMESPACE/NAME`.
     pub foreign_claims: BTreeSet<String>,
 }
 
 /// Access to Kubernetes from the host.
 pub trait Kube: Send + Sync {
+    /// Reads what is needed to choose targets. It also asks the controllers over SSH which of them has the virtual address.
     fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>>;
     /// Only [`KubeView::unready`]. Unlike `view`, it runs nothing on the nodes, so a drill can poll it while it measures.
     fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
@@ -93,6 +104,7 @@ pub trait Kube: Send + Sync {
     fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {
         Box::pin(async { Err(FaultError::ours("watches are not supported")) })
     }
+    /// Reads the leases and the nodes once. The caller sets the time of the sample.
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>>;
     /// Pods that are meant to run permanently.
     fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>>;
@@ -103,25 +115,8 @@ pub trait Kube: Send + Sync {
 impl KubeView {
     /// Puts what Kubernetes has shown into a view of the whole cluster.
     pub fn complete(self, view: ClusterView) -> ClusterView {
-        let KubeView {
-            control_planes,
-            workers,
-            lease_holders,
-            vip_holder,
-            controller_kubelets,
-            has_old_disks,
-            foreign_claims,
-            unready: _,
-        } = self;
-        ClusterView {
-            control_planes,
-            workers,
-            lease_holders,
-            vip_holder,
-            controller_kubelets,
-            has_old_disks,
-            foreign_claims,
-            ..view
-        }
+        let KubeView { control_planes, workers, lease_holders, vip_holder, controller_kubelets, foreign_claims, unready: _ } =
+            self;
+        ClusterView { control_planes, workers, lease_holders, vip_holder, controller_kubelets, foreign_claims, ..view }
     }
 }

@@ -28,13 +28,16 @@ fn probe_name(endpoint: &ApiEndpoint) -> String {
     }
 }
 
+/// The implementation of [`Kube`] for a cluster of VMs.
 #[derive(Clone)]
 pub struct ApiProbes {
+    /// Provides the addresses of the API servers, and the timers from which timeouts derive.
     pub plan: Arc<Plan>,
     /// Reuses connections.
     pub kept: Api,
     /// Opens a new connection for every request.
     pub fresh: Api,
+    /// SSH to the controllers, to find the holder of the virtual address.
     pub guest: Arc<dyn Guest>,
     /// Clock of the host.
     pub clock: fn() -> Timestamp,
@@ -46,6 +49,9 @@ pub struct ApiProbes {
 
 impl ApiProbes {
     /// Creates a service of type LoadBalancer and watches its address too. `forget` deletes the service. Does nothing without the add-on.
+    ///
+    /// # Errors
+    /// `Cause::Unhealthy` if the service cannot be created, or does not answer within two probe deadlines. It may exist all the same.
     pub async fn with_load_balancer(&self) -> Result<ApiProbes, FaultError> {
         let installed = self.plan.addons.iter().any(|addon| addon.name == "load-balancer");
         let load_balancer = if installed { Some(load_balancer::create(&self.plan, &self.fresh).await?) } else { None };
@@ -114,6 +120,8 @@ impl ApiProbes {
         unready(&servers, &kubelets, nodes, leases)
     }
 
+    /// Asks the control planes over SSH which of them has the API's virtual address. During a partition, this is the first of several.
+    /// `None`: none of those that answer has it.
     pub async fn vip_holder(&self) -> Option<NodeName> {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
@@ -148,7 +156,6 @@ impl Kube for ApiProbes {
                 lease_holders: leases.into_iter().filter_map(holder).collect(),
                 vip_holder: self.vip_holder().await,
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
-                has_old_disks: self.plan.spec.vms.volume_disk_gib.is_none(),
                 foreign_claims: super::claims::foreign_claims(&self.kept).await.map_err(FaultError::unhealthy)?,
                 unready,
             })

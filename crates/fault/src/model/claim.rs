@@ -11,117 +11,170 @@ use std::fmt;
 
 /// Tolerance in seconds when checking a changed clock. Clock changes must be more than twice as large, so that an unchanged clock
 /// cannot be mistaken for a changed one.
-pub const CLOCK_TOLERANCE_SECONDS: u32 = 3;
+pub(crate) const CLOCK_TOLERANCE_SECONDS: u32 = 3;
 
 /// An effect that must be observed to prove the fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "claim", rename_all = "kebab-case")]
 pub enum Claim {
     // The injector checks these during the run.
+    /// The unit is inactive or has failed, and has no process left.
     Down {
+        /// Where the unit is inspected.
         node: NodeName,
+        /// Names the systemd unit.
         process: Process,
     },
+    /// The unit has processes, and a signal has stopped all of them.
     Paused {
+        /// Where the unit is inspected.
         node: NodeName,
+        /// Names the systemd unit.
         process: Process,
     },
     /// The rules exist and have dropped packets.
     Dropping {
+        /// Where the counters of the nftables rules are read.
         node: NodeName,
     },
     /// Packets are delayed and lost as configured.
     Slowed {
+        /// The sender. At least one of its packets must have passed through netem.
         node: NodeName,
+        /// The delay that `tc` must report, in milliseconds of cluster time.
         delay_ms: u32,
-        // Missing in reports of old versions.
-        #[serde(default)]
+        /// The variation of the delay that `tc` must report.
         jitter_ms: u32,
+        /// The share of dropped packets that `tc` must report, 0 to 50.
         loss_percent: u8,
     },
+    /// The kernel reports the device as suspended.
     DiskStalled {
+        /// The VM that has the disk.
         node: NodeName,
+        /// The device below its mount point is inspected.
         disk: DataDisk,
     },
+    /// The device's mapping has the delay, and a flush takes about that long or longer.
     DiskSlowed {
+        /// The VM that has the disk.
         node: NodeName,
+        /// The device that is flushed.
         disk: DataDisk,
+        /// In milliseconds of cluster time.
         delay_ms: u32,
     },
+    /// A direct write meets an I/O error, or a file system that has become read-only.
     DiskFailing {
+        /// The VM that has the disk.
         node: NodeName,
+        /// Where the write is tried.
         disk: DataDisk,
     },
+    /// libvirt reports the VM as paused.
     Suspended {
+        /// The claim does not hold if its VM is missing in libvirt.
         node: NodeName,
     },
+    /// libvirt reports the VM as shut off.
     PoweredOff {
+        /// The claim does not hold if its VM is missing in libvirt.
         node: NodeName,
     },
     /// The host does not answer.
     HostDown {
+        /// A physical host of the cluster's placement.
         host: HostName,
+        /// The VMs on it. The proof does not ask them.
         nodes: Vec<NodeName>,
     },
+    /// A node's wall clock differs from the host's as planned, within 3 s plus the uncertainty of the measurement.
     ClockOff {
+        /// Whose clock is read.
         node: NodeName,
+        /// How far ahead of the host's clock. Negative: behind it.
         seconds: i32,
     },
+    /// etcd's server certificate has expired, by the host's clock.
     CertExpired {
+        /// The controller from which the certificate file is read.
         node: NodeName,
     },
     /// The process is running, so the fault did not just stop it.
     Running {
+        /// Where the unit is inspected.
         node: NodeName,
+        /// Names the systemd unit.
         process: Process,
     },
+    /// etcd's data directory does not exist.
     Wiped {
+        /// The controller that runs the etcd member.
         node: NodeName,
     },
+    /// The API no longer has the pod.
     PodDeleted {
+        /// It is recognised by its UID, so a successor with the same name does not count.
         pod: TargetPod,
     },
+    /// None of the pod's containers has a process left.
     PodKilled {
+        /// Only the listed containers count, not those that the kubelet has started since.
         pod: TargetPod,
     },
+    /// Each of the pod's containers has a process that a signal has stopped.
     PodPaused {
+        /// Only the listed containers count, not those that the kubelet has started since.
         pod: TargetPod,
     },
+    /// No pod from before the cordon is left, apart from those of DaemonSets.
     Drained {
+        /// The cordoned node.
         node: NodeName,
     },
+    /// The rules have dropped packets. The proof tries to connect first, because the application may send nothing.
     Partitioned(Barrier),
+    /// Allocating another MiB fails for lack of space.
     DiskFull {
+        /// The VM that has the disk.
         node: NodeName,
+        /// Where the allocation is tried.
         disk: FilledDisk,
     },
     // The judge checks these after the run, in the status samples.
     /// The member does not respond.
     Silent {
+        /// The controller that runs the etcd member.
         node: NodeName,
     },
     /// Another member leads.
     LeaderMoved {
+        /// The leader before the fault.
         from: NodeName,
     },
     /// The alarm was raised.
     Alarm {
+        /// As etcd spells it, such as `NOSPACE`.
         name: String,
     },
     /// The member has a new ID.
     NewIdentity {
+        /// The controller that runs the etcd member.
         node: NodeName,
     },
     /// The VM was rebooted.
     Booted {
+        /// Its boot IDs before and after the run must differ.
         node: NodeName,
     },
     /// The process of every target was restarted.
     Restarted {
+        /// The controllers whose etcd must be a new process after the run. An empty list proves nothing.
         nodes: Vec<NodeName>,
     },
     /// There were at least this many elections.
     Elections {
+        /// Counts the Raft terms whose leader appeared between the injection and the repair.
         times: u8,
     },
 }

@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// A moment of a run, in microseconds since its start.
+/// A moment of a run, in microseconds of cluster time since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct At(pub u64);
 
 impl At {
+    /// The start of the run.
     pub const ZERO: At = At(0);
     /// The moment `duration` after the start of the run.
     pub fn after(duration: Duration) -> At {
@@ -26,9 +27,11 @@ impl At {
     pub fn since(self, earlier: At) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
+    /// The moment `duration` later. Saturates instead of overflowing.
     pub fn plus(self, duration: Duration) -> At {
         At(self.0.saturating_add(At::after(duration).0))
     }
+    /// The moment `duration` earlier, but not before the start of the run.
     pub fn minus(self, duration: Duration) -> At {
         At(self.0.saturating_sub(At::after(duration).0))
     }
@@ -50,9 +53,11 @@ pub fn micros(duration: Duration) -> u64 {
 pub struct Clock(Instant);
 
 impl Clock {
+    /// A clock for which the present moment is [`At::ZERO`].
     pub fn start() -> Clock {
         Clock(Instant::now())
     }
+    /// The cluster time that has passed since the start.
     pub fn now(&self) -> At {
         At::after(self.0.elapsed())
     }
@@ -65,6 +70,9 @@ pub fn human(duration: Duration) -> String {
         format!("{:.0} ms", seconds * 1e3)
     } else if seconds < 60.0 {
         format!("{seconds:.2} s")
+    } else if seconds >= 7200.0 {
+        let minutes = duration.as_secs() / 60;
+        format!("{} h {:02} min", minutes / 60, minutes % 60)
     } else {
         let seconds = duration.as_secs();
         format!("{} min {:02} s", seconds / 60, seconds % 60)
@@ -74,11 +82,14 @@ pub fn human(duration: Duration) -> String {
 /// A period without acknowledgements, responses, or CPU time for ktcw-vm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gap {
+    /// When the period began.
     pub from: At,
+    /// When the period ended.
     pub to: At,
 }
 
 impl Gap {
+    /// In cluster time. Zero if `to` is before `from`.
     pub fn length(self) -> Duration {
         self.to.since(self.from)
     }

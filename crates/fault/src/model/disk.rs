@@ -12,7 +12,9 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataDisk {
+    /// A controller's disk for etcd, at `/var/lib/etcd`.
     Etcd,
+    /// The disk for the volumes of pods, at `/var/lib/volumes`.
     Volumes,
 }
 
@@ -58,12 +60,14 @@ impl fmt::Display for FilledDisk {
 /// The disks that stop before a power cut, so that everything written meanwhile is still in memory when the power fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stall {
+    /// Each disk with the node that has it.
     pub disks: Vec<(NodeName, DataDisk)>,
-    /// From when the last disk has stopped.
+    /// Milliseconds of cluster time, counted from when the last disk has stopped.
     pub ms: u32,
 }
 
 impl Stall {
+    /// The cluster time from the stop of the last disk to the power cut.
     pub fn length(&self) -> Duration {
         Duration::from_millis(self.ms.into())
     }
@@ -74,6 +78,7 @@ impl Stall {
 pub enum Volume {
     /// With the name of the claim.
     Claim(String),
+    /// With its absolute path on the node.
     HostPath(String),
     /// Such as `emptyDir cache`.
     Other(String),

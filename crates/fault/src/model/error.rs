@@ -24,7 +24,9 @@ pub enum Cause {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct FaultError {
+    /// Whose fault it is. Callers decide by this, not by the message.
     pub cause: Cause,
+    /// For the user, such as "failed to kill pod db-0: its containers have already ended".
     pub message: String,
 }
 
@@ -35,7 +37,7 @@ impl FaultError {
     }
 
     /// See [`Cause::User`].
-    pub fn user(message: impl Display) -> FaultError {
+    pub(crate) fn user(message: impl Display) -> FaultError {
         FaultError { cause: Cause::User, message: message.to_string() }
     }
 

@@ -11,11 +11,20 @@ use std::fmt;
 #[serde(tag = "type", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
     /// Kills the process with SIGKILL. It stays down until the repair.
-    Kill { process: Process },
+    Kill {
+        /// It must run on every target.
+        process: Process,
+    },
     /// Stops the process gracefully. It stays down until the repair.
-    Stop { process: Process },
+    Stop {
+        /// It must run on every target.
+        process: Process,
+    },
     /// Pauses the process (SIGSTOP): its connections stay open, but it does not respond.
-    Pause { process: Process },
+    Pause {
+        /// It must run on every target.
+        process: Process,
+    },
     /// Suspends the VM, including its clock.
     Freeze {},
     /// Switches the VM off without a shutdown. The repair switches it on.
@@ -35,21 +44,29 @@ pub enum Fault {
     /// Replaces the versions of etcd and Kubernetes. Only in reports of `ktcw-vm upgrade`.
     Upgrade {},
     /// Kills and restarts the current leader, `times` times.
-    Flap { times: u8 },
+    Flap {
+        /// 1 to 255. The cluster must recover after each kill.
+        times: u8,
+    },
     /// Drops packets between members, or from clients.
     Cut {
+        /// Which links are cut, and in which direction.
         shape: Shape,
+        /// Which traffic on these links is dropped. Default: `peer`.
         #[serde(default)]
         ports: Ports,
     },
     /// Delays or drops packets that the target sends: by up to 5 s, and up to half of them. ktcw-vm needs the same link for the
     /// repair.
     Slow {
+        /// Added to each packet: 0 to 5000 ms of cluster time. This or `loss_percent` must be above 0.
         #[schemars(range(max = MAX_DELAY_MS))]
         #[serde(default)]
         delay_ms: u32,
+        /// By how much the delay varies in either direction. At most `delay_ms`.
         #[serde(default)]
         jitter_ms: u32,
+        /// The share of packets to drop, 0 to 50.
         #[serde(default)]
         #[schemars(range(max = MAX_LOSS_PERCENT))]
         loss_percent: u8,
@@ -58,6 +75,7 @@ pub enum Fault {
     StallDisk {},
     /// Delays each write and each flush of the same disk as `stall-disk`, by 1 to 5000 ms.
     SlowDisk {
+        /// In cluster time. One `fsync` needs several writes and flushes in a row.
         #[schemars(range(min = 1, max = MAX_DISK_DELAY_MS))]
         delay_ms: u32,
     },
@@ -65,6 +83,7 @@ pub enum Fault {
     FailDisk {},
     /// Fills a disk, by default the one for volumes.
     FillDisk {
+        /// `volumes` or `system`.
         #[serde(default)]
         disk: FilledDisk,
     },
@@ -82,6 +101,7 @@ pub enum Fault {
     Drain {},
     /// Cuts a worker off. Probes and the client still reach it.
     Partition {
+        /// What the worker can no longer reach.
         from: Sides,
         /// Blocks only the connections that peers open to the worker (`in`), or that it opens to them (`out`). Default: both.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,6 +113,7 @@ pub enum Fault {
     /// Sets a quota `room_mib` above the size of the database and fills it. At most 256 MiB, or less if the members' disks are
     /// small.
     FillQuota {
+        /// How much can be written before etcd raises its alarm: 1 to 256 MiB.
         #[schemars(range(min = 1, max = MAX_ROOM_MIB))]
         room_mib: u32,
     },
@@ -101,9 +122,13 @@ pub enum Fault {
     /// Deletes all data and restores it from a snapshot taken just before. Needs `load.keys = "append"`.
     Restore {},
     /// Changes the clock of the target by this number of seconds.
-    SkewClock { seconds: i32 },
+    SkewClock {
+        /// Negative values set the clock back. At least 7 in either direction, because a smaller change cannot be proven.
+        seconds: i32,
+    },
     /// Replaces the target's etcd server certificate by one that expires after this number of seconds, at most 600.
     ExpireCert {
+        /// In real time. The run waits until the certificate has expired.
         #[schemars(range(max = MAX_CERT_SECONDS))]
         seconds: u32,
     },
@@ -111,7 +136,7 @@ pub enum Fault {
 
 impl Fault {
     /// A partition in both directions, which also separates its targets from each other.
-    pub const fn partition(from: Sides) -> Fault {
+    pub(crate) const fn partition(from: Sides) -> Fault {
         Fault::Partition { from, direction: None, together: false }
     }
 
@@ -143,7 +168,7 @@ impl Fault {
     }
 
     /// The process that the fault stops or pauses, if it is a single one.
-    pub fn process(&self) -> Option<Process> {
+    pub(crate) fn process(&self) -> Option<Process> {
         match self {
             Fault::Kill { process } | Fault::Stop { process } | Fault::Pause { process } => Some(*process),
             _ => None,
@@ -151,23 +176,29 @@ impl Fault {
     }
 }
 
+/// A systemd service on a node that a fault can kill, stop or pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Process {
+    /// Stores the cluster's state. It runs on every controller.
     Etcd,
+    /// Serves the Kubernetes API. It is active on all control plane nodes at once.
     KubeApiserver,
+    /// Runs Kubernetes' built-in controllers. Only the holder of its lease is active.
     KubeControllerManager,
+    /// Assigns pods to nodes. Only the holder of its lease is active.
     KubeScheduler,
+    /// Manages the pods of its node. Their containers keep running without it.
     Kubelet,
 }
 
 impl Process {
     /// Whether it runs only on control plane nodes. Not every etcd member is one.
-    pub fn of_control_plane(self) -> bool {
+    pub(crate) fn of_control_plane(self) -> bool {
         matches!(self, Process::KubeApiserver | Process::KubeControllerManager | Process::KubeScheduler)
     }
 
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Process::Etcd => "etcd",
             Process::KubeApiserver => "kube-apiserver",
@@ -200,6 +231,7 @@ pub enum Shape {
     SplitAll,
 }
 
+/// Which traffic a `cut` drops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ports {
@@ -212,10 +244,13 @@ pub enum Ports {
     All,
 }
 
+/// Which way packets or connections go, as seen from the affected node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
+    /// From others to the node.
     In,
+    /// From the node to others.
     Out,
 }
 
@@ -232,7 +267,7 @@ pub enum Sides {
 }
 
 impl Sides {
-    pub fn each(self) -> &'static [Side] {
+    pub(crate) fn each(self) -> &'static [Side] {
         match self {
             Sides::Peers => &[Side::Peers],
             Sides::Api => &[Side::Api],
@@ -245,35 +280,37 @@ impl Sides {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Side {
+    /// The other workers, and the pods on all other nodes.
     Peers,
+    /// Port 6443 of the API servers and of their virtual address.
     Api,
 }
 
 impl Side {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         if self == Side::Peers { "peers" } else { "API" }
     }
 }
 
 /// Maximum delay and loss of `slow` faults. ktcw-vm controls the node over the same link, and each command needs several packets.
-pub const MAX_DELAY_MS: u32 = 5000;
+pub(crate) const MAX_DELAY_MS: u32 = 5000;
 
-pub const MAX_LOSS_PERCENT: u8 = 50;
+pub(crate) const MAX_LOSS_PERCENT: u8 = 50;
 
 /// The stall before a power cut. A client writes at least once a second, so several of its writes fall into this time.
 pub const DEFAULT_STALL_MS: u32 = 2000;
 
 /// The stall does not count as an outage, so a longer one should be a `stall-disk` of its own.
-pub const MAX_STALL_MS: u32 = 30_000;
+pub(crate) const MAX_STALL_MS: u32 = 30_000;
 
 /// Maximum delay of `slow-disk`. Its proof waits for a flush, which takes a few times as long.
-pub const MAX_DISK_DELAY_MS: u32 = 5000;
+pub(crate) const MAX_DISK_DELAY_MS: u32 = 5000;
 
 /// Maximum of `room_mib`: enough to see the alarm, and quick to fill.
-pub const MAX_ROOM_MIB: u32 = 256;
+pub(crate) const MAX_ROOM_MIB: u32 = 256;
 
 /// Maximum lifetime of the certificate in an `expire-cert` fault, in seconds. The run waits until it has expired.
-pub const MAX_CERT_SECONDS: u32 = 600;
+pub(crate) const MAX_CERT_SECONDS: u32 = 600;
 
 /// The message of a TOML error, with its line. Corrects serde's "there are no fields" for faults without options, which still
 /// have a `type`.

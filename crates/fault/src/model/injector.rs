@@ -20,6 +20,7 @@ use std::time::Duration;
 /// Evidence for or against a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Proof {
+    /// Whether the claim was true when it was checked.
     pub held: bool,
     /// What was observed.
     pub evidence: String,
@@ -28,9 +29,11 @@ pub struct Proof {
 /// An observed effect of a fault that is still present, and the act that undoes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leftover {
+    /// Where the effect was found.
     pub node: NodeName,
     /// Description for the user.
     pub what: String,
+    /// A repair performs it, even if the journal does not know the fault.
     pub undo: Act,
 }
 
@@ -43,7 +46,9 @@ impl fmt::Display for Leftover {
 /// A process that must not restart during a drill, with its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ObservedProcess {
+    /// Where the process runs.
     pub node: NodeName,
+    /// `kubelet` on a worker, or `kube-apiserver` on a controller.
     pub name: String,
     /// Changes with every restart. For processes on VMs, the first word is the boot ID.
     pub incarnation: String,
@@ -52,7 +57,9 @@ pub struct ObservedProcess {
 /// The nodes on which a repair runs its scripts. If they run on all nodes at once, they can stall etcd for longer than a drill's limits allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
+    /// The whole cluster, for when any node may have been changed.
     AllNodes,
+    /// These nodes. The set is empty if no fault needs a repair.
     Only(BTreeSet<NodeName>),
 }
 
@@ -69,6 +76,7 @@ impl Scope {
         Scope::Only(nodes)
     }
 
+    /// Whether a repair may run scripts on this node.
     pub fn includes(&self, node: &NodeName) -> bool {
         match self {
             Scope::AllNodes => true,
@@ -119,23 +127,38 @@ pub trait Injector: Send + Sync {
 /// Records a fault before it is injected and removes it after the repair.
 pub trait FaultLog: Send + Sync {
     /// Durable on return. Replaces an earlier record of the same run, because the targets may change before the injection.
+    ///
+    /// # Errors
+    /// The record may not be durable, so the caller must not inject the fault.
     fn record(&self, fault: &Pending) -> Result<(), FaultLogError>;
+    /// Removes the record of a run whose fault is repaired.
+    ///
+    /// # Errors
+    /// The log cannot be written, so the fault may stay pending until the next repair.
     fn clear(&self, run: &str) -> Result<(), FaultLogError>;
     /// Faults that are recorded and not removed, from this process or one that died.
+    ///
+    /// # Errors
+    /// The log cannot be read, or has a record that cannot be parsed. Whether a fault is active is then unknown.
     fn pending(&self) -> Result<Vec<Pending>, FaultLogError>;
 }
 
+/// A [`FaultLog`] could not be read or written, for example because the disk is full.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot access the fault log {path}: {reason}")]
 pub struct FaultLogError {
+    /// The journal's file.
     pub path: String,
+    /// The error and its causes, separated by colons.
     pub reason: String,
 }
 
 /// A fault that may be active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
+    /// The name of the run, which is the key in the fault log.
     pub run: String,
+    /// The name of the drill, for messages.
     pub drill: String,
     /// Undoes the fault, even if its injection was interrupted.
     pub repair: Vec<Act>,
@@ -165,16 +188,19 @@ impl fmt::Display for Pending {
 /// The cluster and the host, for the report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Environment {
+    /// The name of the cluster.
     pub cluster: String,
     /// `processes`, `kvm` or `tcg`.
     pub acceleration: String,
     /// All durations in the report are cluster time. On the host, they took this many times as long.
-    #[serde(default)]
     pub time_dilation: Dilation,
+    /// Its version, with a leading `v`.
     pub kubernetes: String,
+    /// The timers to which the drill's limits refer.
     pub timing: Timing,
     /// One-minute load average of the host at the start.
     pub host_load: f64,
+    /// The number of the host's processors, against which to read `host_load`.
     pub host_cpus: usize,
 }
 

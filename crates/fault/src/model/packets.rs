@@ -13,6 +13,9 @@ pub const TABLE: &str = "inet ktcw_drill";
 
 /// A ruleset that replaces the table. It drops packets by port in both directions of a connection, because the rules are
 /// stateless.
+///
+/// # Errors
+/// `Cause::Ours` if `address` does not know a peer, or if a rule has [`Ports::All`], which needs MAC addresses.
 pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, FaultError> {
     let mut chains = [String::new(), String::new()];
     for rule in rules {
@@ -49,7 +52,7 @@ pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) 
 
 /// A ruleset that drops all IP packets from and to these nodes, including those that are forwarded for pods. Incoming packets are
 /// recognised by their MAC address, because they may also come from a virtual address.
-pub fn ruleset_for_all_ports(peers: &[&NodePlan]) -> String {
+pub(crate) fn ruleset_for_all_ports(peers: &[&NodePlan]) -> String {
     let macs: Vec<&str> = peers.iter().map(|peer| peer.mac.as_str()).collect();
     let networks: Vec<String> = peers.iter().flat_map(|peer| networks_of(peer)).collect();
     format!(
@@ -62,7 +65,7 @@ pub fn ruleset_for_all_ports(peers: &[&NodePlan]) -> String {
 }
 
 /// A node's address and the network of its pods.
-pub fn networks_of(node: &NodePlan) -> impl Iterator<Item = String> {
+pub(crate) fn networks_of(node: &NodePlan) -> impl Iterator<Item = String> {
     std::iter::once(format!("{}/32", node.ip)).chain(node.pod_subnet.map(|subnet| subnet.to_string()))
 }
 

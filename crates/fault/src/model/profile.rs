@@ -8,9 +8,11 @@ pub type Preset = (&'static str, Fault);
 /// No field has a default, so that the author of a new fault must decide each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Profile {
+    /// What an active fault on the same node must tolerate for this one to begin.
     pub effect: Effect,
     /// The faults that can begin on its node while it is active, without spoiling its proof or its repair.
     pub tolerates: &'static [Effect],
+    /// Restricts which other steps a random schedule may have with it.
     pub position: Position,
     /// How often random schedules have it, from 1 to 6. Crashes and pauses find the most bugs for their time.
     pub weight: u32,
@@ -25,13 +27,19 @@ pub struct Profile {
 /// What a fault does to its target, as far as other faults on the same node are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
+    /// The processes of a pod end at once, and restart on the same node.
     Kill,
+    /// The processes of a pod stop responding.
     Pause,
     /// Pods end gracefully, and may move.
     Eviction,
+    /// Packets are dropped or delayed.
     Network,
+    /// A disk stalls, is slow, fails writes or is full.
     Disk,
+    /// The wall clock jumps.
     Clock,
+    /// The VM goes off without a shutdown.
     Power,
 }
 
@@ -45,6 +53,7 @@ impl Effect {
 /// Where a random schedule may have a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
+    /// As any step, also together with an action of the user.
     Anywhere,
     /// As its first step, and without an action of the user.
     First,

@@ -15,13 +15,20 @@ const MIB: u64 = 1 << 20;
     "restoring an etcd database of {database} MiB needs {needed} MiB of disk space, but a member has only {available} MiB; accepted: up to {max_database} MiB"
 )]
 pub struct InsufficientSpace {
+    /// The current size of the database, rounded up.
     pub database: u64,
+    /// For the snapshot, the restored database and a new write-ahead log, rounded up.
     pub needed: u64,
+    /// The space that the restore can use, rounded down.
     pub available: u64,
+    /// The largest database that would fit.
     pub max_database: u64,
 }
 
 /// Checks whether a database of `database` bytes can be restored on a disk with `available` free bytes.
+///
+/// # Errors
+/// [`InsufficientSpace`] if `available` is less than twice the database plus 192 MiB.
 pub fn restorable(database: u64, available: u64) -> Result<(), InsufficientSpace> {
     let needed = database.saturating_mul(2).saturating_add(EXTRA_BYTES);
     if needed <= available {
@@ -37,7 +44,7 @@ pub fn restorable(database: u64, available: u64) -> Result<(), InsufficientSpace
 }
 
 /// Timeout for an operation that transfers `bytes`, if it may take `base` for a few bytes.
-pub fn restore_timeout(base: Duration, bytes: u64) -> Duration {
+pub(crate) fn restore_timeout(base: Duration, bytes: u64) -> Duration {
     base + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 pub struct Script {
     /// Prepares the cluster for the fault, before the baseline.
     pub prepare: Vec<Act>,
+    /// Causes the fault, after the baseline.
     pub inject: Vec<Act>,
     /// Must be true after the injection and still before the repair.
     pub claims: Vec<Claim>,
@@ -23,16 +24,15 @@ pub struct Script {
     /// Undoes `prepare`, after the checks.
     pub tidy: Vec<Act>,
     /// Each act of `inject` must wait for the one before. Otherwise they all begin at once.
-    #[serde(default)]
     pub is_sequence: bool,
 }
 
 impl Script {
-    pub fn new(inject: Vec<Act>, claims: Vec<Claim>, repair: Vec<Act>) -> Script {
+    pub(crate) fn new(inject: Vec<Act>, claims: Vec<Claim>, repair: Vec<Act>) -> Script {
         Script { inject, claims, repair, ..Script::default() }
     }
 
-    pub fn in_sequence(self) -> Script {
+    pub(crate) fn in_sequence(self) -> Script {
         Script { is_sequence: true, ..self }
     }
 
@@ -48,7 +48,8 @@ impl Script {
     }
 
     /// Whether timers on the nodes cannot undo everything.
-    pub fn needs_the_host(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn needs_the_host(&self) -> bool {
         self.repair.iter().chain(&self.tidy).any(Act::needs_the_host)
     }
 }

@@ -13,18 +13,18 @@ pub fn check(selector: &str) -> Result<(), FaultError> {
         return Ok(());
     }
     let from_yaml = selector.trim_start_matches("-l ").replace(':', "=").replace(['{', '}', '"', '\'', ' '], "");
-    let form = match is_selector(&from_yaml) && from_yaml.contains('=') {
+    let hint = match is_selector(&from_yaml) && from_yaml.contains('=') {
         true => format!("write {from_yaml:?}"),
         false => "accepted: terms such as app=web, tier!=cache, app in (web, api) and !canary, separated by commas".to_owned(),
     };
-    Err(FaultError::user(format!("{selector:?} is not a label selector; {form}")))
+    Err(FaultError::user(format!("{selector:?} is not a label selector; {hint}")))
 }
 
 /// Accepts `NAME` and `NAME.NAMESPACE`.
 pub(crate) fn check_pod_name(name: &str) -> Result<(), FaultError> {
-    let form =
+    let hint =
         if name.contains('=') { "for a selector, use pods or one-pod" } else { "accepted: NAME or NAME.NAMESPACE, such as db-0" };
-    is_dns_name(name).then_some(()).ok_or_else(|| FaultError::user(format!("{name:?} is not the name of a pod; {form}")))
+    is_dns_name(name).then_some(()).ok_or_else(|| FaultError::user(format!("{name:?} is not the name of a pod; {hint}")))
 }
 
 /// Whether it consists of lower-case letters, digits and inner hyphens, with dots between its parts.

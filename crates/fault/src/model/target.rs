@@ -7,22 +7,25 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The load balancer's address has one holder at a time, so it is recorded and judged as a lease with this name.
-pub const LOAD_BALANCER: &str = "load-balancer";
+pub(crate) const LOAD_BALANCER: &str = "load-balancer";
 
 /// What the fault affects. The nodes are chosen when the drill starts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum FaultTarget {
+    /// The controller whose etcd member is the leader.
     Leader,
     /// A random follower.
     Follower,
     /// The leader and a random follower.
     LeaderAndFollower,
+    /// Two random followers.
     TwoFollowers,
     /// As many random members as can fail without losing the quorum. May include the leader.
     Minority,
     /// Just enough random members to lose the quorum.
     Majority,
+    /// Every controller, because each runs an etcd member.
     AllMembers,
     /// The node with the active kube-controller-manager.
     ControllerManagerHolder,
@@ -56,17 +59,20 @@ pub enum FaultTarget {
     NodeOf(String),
     /// Some of the pods that match a label selector, or their nodes if the fault affects nodes.
     Replicas {
+        /// The label selector, such as `app=db`.
         of: String,
         /// The matching pods are numbered from 0 in the order of their names, whether they run or not.
         numbers: Vec<usize>,
     },
+    /// The node with this name, such as `worker-1`.
     Node(NodeName),
+    /// Every worker, whether it is Ready or not.
     AllWorkers,
 }
 
 impl FaultTarget {
     /// The rules that choose among the etcd members.
-    pub const MEMBERS: [FaultTarget; 10] = {
+    pub(crate) const MEMBERS: [FaultTarget; 10] = {
         use FaultTarget::*;
         [
             Leader,
@@ -82,12 +88,13 @@ impl FaultTarget {
         ]
     };
 
+    /// Whether the rule always chooses among the etcd members. False for a named node, even if it is a controller.
     pub fn is_members(&self) -> bool {
         FaultTarget::MEMBERS.contains(self)
     }
 
     /// Whether the rule can only mean pods, and never their nodes.
-    pub fn is_pods(&self) -> bool {
+    pub(crate) fn is_pods(&self) -> bool {
         matches!(self, FaultTarget::Pods(_) | FaultTarget::OnePod(_) | FaultTarget::Pod(_))
     }
 
@@ -96,6 +103,7 @@ impl FaultTarget {
         self.is_pods() || self.selector().is_some()
     }
 
+    /// The label selector of the rule, such as `app=db`. `None`: it does not select by labels.
     pub fn selector(&self) -> Option<&str> {
         match self {
             FaultTarget::Pods(selector) | FaultTarget::OnePod(selector) | FaultTarget::NodeOf(selector) => Some(selector),
@@ -104,6 +112,7 @@ impl FaultTarget {
         }
     }
 
+    /// Its keyword in drill files, without any value: `leader` or `node-of`.
     pub fn as_str(&self) -> &'static str {
         match self {
             FaultTarget::Leader => "leader",
@@ -134,10 +143,12 @@ impl FaultTarget {
         }
     }
 
+    /// Whether the rule chooses physical hosts, with all their VMs.
     pub fn is_host(&self) -> bool {
         matches!(self, FaultTarget::Host | FaultTarget::HostOfLeader | FaultTarget::HostOfVip | FaultTarget::TwoHosts)
     }
 
+    /// Whether the rule chooses one among the workers. False for `all-workers` and for a named node.
     pub fn is_worker(&self) -> bool {
         matches!(self, FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder)
     }
@@ -164,9 +175,13 @@ impl std::str::FromStr for FaultTarget {
 /// A pod at the moment of a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetPod {
+    /// One of the application's namespaces.
     pub namespace: String,
+    /// Without its namespace, such as `db-0`.
     pub name: String,
+    /// Tells the pod from a successor with the same name.
     pub uid: String,
+    /// Where its containers run.
     pub node: NodeName,
     /// containerd's IDs of its running containers.
     pub containers: Vec<String>,
@@ -175,10 +190,12 @@ pub struct TargetPod {
 /// The chosen targets, and why they were chosen.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Chosen {
+    /// The target nodes, or the nodes of the target pods.
     pub nodes: Vec<NodeName>,
     /// The pods that the rule has selected, also if the fault hits their nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<TargetPod>,
+    /// For the report, such as "a follower, chosen with seed 7".
     pub why: String,
 }
 
@@ -189,30 +206,89 @@ impl Chosen {
     }
 }
 
+/// Why a fault cannot be aimed at this cluster. It has not been injected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum NoTarget {
+    /// The cluster has too few etcd members.
     #[error("{drill} needs {needs} etcd members, the cluster has {has}")]
-    Members { drill: String, needs: u8, has: usize },
+    Members {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// The minimum of the drill or of its fault, whichever is higher.
+        needs: u8,
+        /// All members, whether they respond or not.
+        has: usize,
+    },
+    /// Too few controllers run an API server.
     #[error("{drill} needs {needs} control planes, the cluster has {has}: no other one could take over")]
-    ControlPlanes { drill: String, needs: u8, has: usize },
+    ControlPlanes {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// Its `min_control_planes`.
+        needs: u8,
+        /// The number in the cluster.
+        has: usize,
+    },
+    /// The cluster has too few workers.
     #[error("{drill} needs {needs} worker{}, the cluster has {has}", if *needs == 1 { "" } else { "s" })]
-    Workers { drill: String, needs: u8, has: usize },
+    Workers {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// Its `min_workers`.
+        needs: u8,
+        /// All workers, whether they are Ready or not.
+        has: usize,
+    },
+    /// Nothing in the cluster fits the rule at this moment.
     #[error("{drill} needs {wanted}, but {seen}")]
-    NoMatch { drill: String, wanted: &'static str, seen: String },
+    NoMatch {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// What the rule looks for, such as "the etcd leader".
+        wanted: &'static str,
+        /// A clause that says why there is none, such as "etcd has no leader".
+        seen: String,
+    },
+    /// The fault affects a process of the control plane, but a target is not a control plane node.
     #[error("{drill} targets {process} on {node}, but it does not run there; it runs on {available_on}")]
-    ProcessNotOnNode { drill: String, process: Process, node: NodeName, available_on: String },
+    ProcessNotOnNode {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// What the fault would kill, stop or pause.
+        process: Process,
+        /// The first target that does not run it.
+        node: NodeName,
+        /// The nodes that do, separated by commas, or "no node of this cluster".
+        available_on: String,
+    },
+    /// `fill-quota` could fill the members' disks completely, and etcd cannot recover from that.
     #[error("{drill} adds {room} MiB to an etcd database of {held} MiB, which is too much for the members' disks; {}", accepted(*max_addable))]
     InsufficientSpace {
+        /// The name of the drill or the lab.
         drill: String,
+        /// What the fault would add, in MiB.
         room: u32,
+        /// The current size of the database, in MiB.
         held: u32,
-        /// Maximum that could be added now.
+        /// Maximum that could be added now, in MiB.
         max_addable: u32,
     },
+    /// `restore` would delete a database that the members' disks have no space to restore.
     #[error("{drill}: {why}")]
-    NotRestorable { drill: String, why: InsufficientSpace },
+    NotRestorable {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// The needed and the available space.
+        why: InsufficientSpace,
+    },
+    /// The rule is about physical hosts, and the placement of the nodes does not allow it.
     #[error("{drill}: {why}")]
-    NoHost { drill: String, why: NoHost },
+    NoHost {
+        /// The name of the drill or the lab.
+        drill: String,
+        /// What is wrong with the placement.
+        why: NoHost,
+    },
 }
 
 fn accepted(max_addable: u32) -> String {
@@ -222,8 +298,17 @@ fn accepted(max_addable: u32) -> String {
 /// Why no host can be chosen.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum NoHost {
+    /// All nodes run on one host, or `two-hosts` finds no second host with an etcd member.
     #[error("it needs a cluster on several hosts (up --hosts)")]
     TooFew,
+    /// etcd cannot keep its quorum without the chosen host.
     #[error("{host} holds {held} of {members} etcd members, so its failure would cost the quorum")]
-    HasQuorum { host: HostName, held: usize, members: usize },
+    HasQuorum {
+        /// The host that the rule has chosen.
+        host: HostName,
+        /// The number of etcd members on it.
+        held: usize,
+        /// The number of etcd members on all hosts.
+        members: usize,
+    },
 }

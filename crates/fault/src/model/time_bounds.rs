@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The timers of a cluster, and its write latency before the fault.
+/// The timers of a cluster, and its write latency before the fault. All are in cluster time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Timing {
     /// etcd's heartbeat interval, ms.
@@ -42,6 +42,7 @@ impl Timing {
             latency_ms: 10,
         }
     }
+    /// etcd's election timeout, in cluster time.
     pub fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
     }
@@ -99,9 +100,10 @@ const UNITS: [(&str, Unit); 13] = [
 /// A duration as a sum of multiples of timers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Bound(Vec<(f64, Unit)>);
+pub struct DurationExpr(Vec<(f64, Unit)>);
 
-impl Bound {
+impl DurationExpr {
+    /// Its value with these timers, in cluster time.
     pub fn of(&self, timing: &Timing) -> Duration {
         let ms: f64 = self.0.iter().map(|(n, unit)| n * timing.unit(*unit)).sum();
         Duration::from_secs_f64(ms.clamp(0.0, 1e12) / 1e3)
@@ -111,16 +113,17 @@ impl Bound {
         self.0.iter().all(|(_, unit)| matches!(unit, Unit::Hour | Unit::Minute | Unit::Second | Unit::Millisecond))
     }
 
-    pub fn seconds(seconds: f64) -> Bound {
-        Bound(vec![(seconds, Unit::Second)])
+    /// A fixed duration of cluster time, which depends on no timer.
+    pub fn seconds(seconds: f64) -> DurationExpr {
+        DurationExpr(vec![(seconds, Unit::Second)])
     }
 }
 
-impl FromStr for Bound {
+impl FromStr for DurationExpr {
     type Err = FaultError;
-    fn from_str(text: &str) -> Result<Bound, FaultError> {
+    fn from_str(text: &str) -> Result<DurationExpr, FaultError> {
         let terms: Result<Vec<_>, FaultError> = text.split('+').flat_map(split_after_units).map(term).collect();
-        terms.map(Bound)
+        terms.map(DurationExpr)
     }
 }
 
@@ -156,7 +159,7 @@ fn term(text: &str) -> Result<(f64, Unit), FaultError> {
     Ok((number, *unit))
 }
 
-impl fmt::Display for Bound {
+impl fmt::Display for DurationExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (number, unit)) in self.0.iter().enumerate() {
             let name = UNITS.iter().find(|(_, u)| u == unit).map_or("?", |(name, _)| name);
@@ -167,22 +170,22 @@ impl fmt::Display for Bound {
     }
 }
 
-impl TryFrom<String> for Bound {
+impl TryFrom<String> for DurationExpr {
     type Error = FaultError;
-    fn try_from(text: String) -> Result<Bound, FaultError> {
+    fn try_from(text: String) -> Result<DurationExpr, FaultError> {
         text.parse()
     }
 }
 
-impl From<Bound> for String {
-    fn from(bound: Bound) -> String {
+impl From<DurationExpr> for String {
+    fn from(bound: DurationExpr) -> String {
         bound.to_string()
     }
 }
 
-impl JsonSchema for Bound {
+impl JsonSchema for DurationExpr {
     fn schema_name() -> std::borrow::Cow<'static, str> {
-        "Bound".into()
+        "DurationExpr".into()
     }
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
@@ -200,7 +203,7 @@ mod tests {
 
     #[test]
     fn limits_depend_on_the_timers() {
-        let bound: Bound = "3 election + 10 latency".parse().expect("parses");
+        let bound: DurationExpr = "3 election + 10 latency".parse().expect("parses");
         let native = Timing::native();
         let slow = Timing { election_ms: 5000, latency_ms: 1700, ..native.clone() };
         assert_eq!(bound.of(&native), Duration::from_millis(3100));
@@ -209,18 +212,18 @@ mod tests {
 
     #[test]
     fn durations_may_be_written_as_in_kubernetes() {
-        let seconds = |text: &str| text.parse::<Bound>().expect(text).of(&Timing::native()).as_secs_f64();
+        let seconds = |text: &str| text.parse::<DurationExpr>().expect(text).of(&Timing::native()).as_secs_f64();
         assert_eq!(["1m30s", "1 min 30 s", "1h0m1s500ms", "1m30s + 1 election"].map(seconds), [90.0, 90.0, 3601.5, 91.0]);
     }
 
     #[test]
     fn valid_and_invalid_durations() {
         for good in ["200ms", "0.2 s", "1m", "election", "2×lease", "1.5*election+ 3 retry"] {
-            let bound: Bound = good.parse().expect(good);
-            let again: Bound = bound.to_string().parse().expect("round trip");
+            let bound: DurationExpr = good.parse().expect(good);
+            let again: DurationExpr = bound.to_string().parse().expect("round trip");
             assert_eq!(bound, again, "{good}");
         }
         let bad = ["", "3", "three s", "3 fortnights", "1 s +", "-1 s", "1..2 s", "1m30"];
-        insta::assert_snapshot!(bad.map(|bad| bad.parse::<Bound>().expect_err(bad).message).join("\n"));
+        insta::assert_snapshot!(bad.map(|bad| bad.parse::<DurationExpr>().expect_err(bad).message).join("\n"));
     }
 }

@@ -11,24 +11,22 @@ use std::collections::{BTreeMap, BTreeSet};
 /// State of a cluster before the fault.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterView {
+    /// All etcd members, including those that have not answered.
     pub members: Vec<MemberView>,
     /// Controllers with an API server. Empty if there is no Kubernetes.
-    #[serde(default)]
     pub control_planes: Vec<NodeName>,
+    /// All workers, including those that are not Ready.
     pub workers: Vec<WorkerView>,
     /// Node that holds each leader-election lease, by the name of the lease.
     #[schemars(with = "BTreeMap<String, String>")]
     pub lease_holders: BTreeMap<String, NodeName>,
+    /// The controller with the API's virtual address. `None`: no holder was found.
     pub vip_holder: Option<NodeName>,
     /// Empty if this computer runs all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostView>,
     /// Whether the controllers run kubelets too.
-    #[serde(default)]
     pub controller_kubelets: bool,
-    /// An older version created the cluster, without volume disks and without the device mapper.
-    #[serde(default)]
-    pub has_old_disks: bool,
     /// The claims whose data is not on a volume disk, such as those of Longhorn or NFS, as `NAMESPACE/NAME`.
     #[serde(skip)]
     pub foreign_claims: BTreeSet<String>,
@@ -44,7 +42,7 @@ impl ClusterView {
     }
 
     /// Whether this volume of a pod is on the volume disk of the pod's node.
-    pub fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
+    pub(crate) fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
         match volume {
             Volume::Claim(name) => !self.foreign_claims.contains(&format!("{}/{name}", pod.namespace)),
             Volume::HostPath(path) => is_on_volume_disk(path),
@@ -58,15 +56,20 @@ impl ClusterView {
     }
 }
 
+/// What an etcd member says about itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberView {
+    /// The controller that runs the member.
     pub node: NodeName,
+    /// etcd's ID of the member. 0: unknown.
     pub id: Id,
+    /// Whether it claims to lead. A deposed leader may still do so, with an older term.
     pub leader: bool,
+    /// Its Raft term. 0: unknown.
     pub term: u64,
+    /// Whether it has answered the request for its status.
     pub reachable: bool,
     /// Size of its database on disk, in bytes. The quota limits this size.
-    #[serde(default)]
     pub db_bytes: i64,
 }
 
@@ -83,16 +86,21 @@ pub fn leader_among(members: &[MemberView]) -> Option<(usize, &MemberView)> {
     current_leader(claims.map(|claim| (claim, claim.1.term)))
 }
 
+/// A worker, as the Kubernetes API reports it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerView {
+    /// The name of both its VM and its Node object.
     pub node: NodeName,
+    /// Whether it is registered, and its condition `Ready` is `True`.
     pub ready: bool,
+    /// How many pods on it are meant to run permanently, in all namespaces.
     pub pods: u32,
 }
 
 /// A running pod in one of the application's namespaces.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodView {
+    /// What a fault needs to find the pod and its containers.
     pub pod: TargetPod,
     /// Such as `StatefulSet/db`. `None`: it belongs to a Job.
     pub owner: Option<String>,
@@ -100,13 +108,16 @@ pub struct PodView {
     pub is_match: bool,
     /// Its number in the target `replicas`. `None`: it does not match, or belongs to a Job.
     pub replica: Option<usize>,
+    /// Where it keeps data, which decides whether a disk fault can affect it.
     pub volumes: Vec<Volume>,
 }
 
 /// A physical host that runs nodes of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HostView {
+    /// As in the cluster's placement.
     pub name: HostName,
+    /// The controllers and workers on it. Not empty.
     pub nodes: Vec<NodeName>,
     /// Whether a power cut uses the user's command. Otherwise it switches off only the host's VMs.
     pub real_power: bool,
@@ -126,10 +137,13 @@ impl HostView {
 /// Why etcd is not healthy enough for a drill.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EtcdProblem {
+    /// These members have not answered.
     #[error("etcd does not respond on {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Silent(Vec<NodeName>),
+    /// All members answer, but none claims to lead.
     #[error("etcd has no leader")]
     NoLeader,
+    /// This many members claim to lead, as when a deposed leader has not noticed the election yet.
     #[error("{0} etcd members claim to be the leader")]
     SeveralLeaders(usize),
 }

@@ -1,6 +1,6 @@
 //! Runs a command in a container like `kubectl exec`: over a WebSocket to the API server, which forwards it to the kubelet.
 
-use crate::https::{Endpoint, MAX_BYTES, message};
+use crate::https::{HttpsEndpoint, MAX_BYTES, message};
 use futures::StreamExt as _;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use ktcw_model::cluster_time::timeout;
@@ -15,22 +15,23 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 /// `k8s.io/apiserver/pkg/util/wsstream` and `k8s.io/apimachinery/pkg/util/remotecommand`.
 const PROTOCOL: &str = "v4.channel.k8s.io";
 
+/// A request to a pod's `exec` subresource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exec {
-    pub endpoint: Endpoint,
+    pub(crate) endpoint: HttpsEndpoint,
     /// Includes the query with container, streams and command.
     pub path: String,
     /// For the whole request, including the command.
-    pub deadline: Duration,
+    pub(crate) deadline: Duration,
 }
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecResult {
     /// Standard output and standard error, interleaved.
-    pub output: String,
+    pub(crate) output: String,
     /// The exit status, or why there is none.
-    pub exit: Result<u32, String>,
+    pub(crate) exit: Result<u32, String>,
 }
 
 #[derive(Deserialize)]

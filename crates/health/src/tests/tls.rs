@@ -1,7 +1,8 @@
 //! HTTPS requests and `exec` through a tunnel to a TLS server with the cluster's certificates, including timeouts, truncated and
 //! oversized responses, and wrong certificates.
 
-use crate::{BatchReply, Endpoint, Exec, ExecResult, NodeHttp, Request, RequestBatch, Timeouts, Tunnels};
+use crate::https::{HttpsEndpoint, HttpsRequest, Timeouts};
+use crate::{BatchReply, Exec, ExecResult, NodeHttp, RequestBatch, Tunnels};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, SinkExt as _};
 use ktcw_clients::ssh::systemd::Units;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use tokio_tungstenite::tungstenite::handshake::server::{Request as Upgrade, Response};
+use tokio_tungstenite::tungstenite::handshake::server::{Request, Response};
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 /// Serves a connection after the TLS handshake.
@@ -80,13 +81,13 @@ fn acceptor(keyring: &Keyring) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-fn endpoint() -> Endpoint {
+fn endpoint() -> HttpsEndpoint {
     let timeouts = Timeouts { connect: Duration::from_secs(10), answer: Duration::from_secs(12) };
-    Endpoint { to: (Ipv4Addr::LOCALHOST, 6443).into(), ca: Ca::Kubernetes, timeouts }
+    HttpsEndpoint { to: (Ipv4Addr::LOCALHOST, 6443).into(), ca: Ca::Kubernetes, timeouts }
 }
 
 fn batch(names: &[&str]) -> RequestBatch {
-    let requests = names.iter().map(|name| Request::get(*name, format!("/{name}"))).collect();
+    let requests = names.iter().map(|name| HttpsRequest::get(*name, format!("/{name}"))).collect();
     RequestBatch { about: "api", endpoint: endpoint(), requests }
 }
 
@@ -193,7 +194,7 @@ async fn connection_errors_are_distinguished_from_local_errors() {
 /// Sends the frames of an `exec` session and closes it. Without frames, it hangs.
 async fn kubelet(stream: TlsStream<DuplexStream>, frames: &[&'static [u8]]) {
     #[expect(clippy::result_large_err, reason = "the library's own signature")]
-    let agree = |asked: &Upgrade, mut response: Response| {
+    let agree = |asked: &Request, mut response: Response| {
         let protocol = asked.headers().get("sec-websocket-protocol").expect("a protocol").clone();
         assert_eq!((asked.uri().path(), protocol.as_bytes()), ("/exec", &b"v4.channel.k8s.io"[..]));
         response.headers_mut().insert("sec-websocket-protocol", protocol);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const MEMORY_MIB: u32 = 1024;
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum BootOutcome {
     /// The VM reached user space.
     Reached { after: Duration },
     /// The VM does not boot with this CPU model. Another one may work.
@@ -27,7 +27,7 @@ pub enum Outcome {
     Forbidden { why: String },
 }
 
-pub struct Attempt<'a> {
+pub(crate) struct BootAttempt<'a> {
     pub emulator: &'a Path,
     pub kernel: &'a Path,
     pub initrd: &'a Path,
@@ -54,12 +54,12 @@ enum Line {
     Emulator(String),
 }
 
-impl Attempt<'_> {
-    pub fn run(&self, cpu: CpuModel) -> Outcome {
+impl BootAttempt<'_> {
+    pub(crate) fn run(&self, cpu: CpuModel) -> BootOutcome {
         let start = host_time::now();
         let mut emulator = match self.command(cpu).spawn() {
             Ok(child) => Emulator(child),
-            Err(error) => return Outcome::NoKvm { why: format!("failed to run {}: {error}", self.emulator.display()) },
+            Err(error) => return BootOutcome::NoKvm { why: format!("failed to run {}: {error}", self.emulator.display()) },
         };
         let (sender, lines) = channel();
         if let Some(stdout) = emulator.0.stdout.take() {
@@ -123,14 +123,14 @@ fn read_lines(from: impl Read + Send + 'static, to: Sender<Line>, wrap: fn(Strin
     });
 }
 
-fn watch(lines: &Receiver<Line>, start: Instant, deadline: Duration) -> Outcome {
+fn watch(lines: &Receiver<Line>, start: Instant, deadline: Duration) -> BootOutcome {
     let mut last_console = None;
     let mut last_emulator = None;
     loop {
         let left = deadline.saturating_sub(start.elapsed());
         match lines.recv_timeout(left) {
-            Ok(Line::Console(line)) if line.contains(READY_LINE) => return Outcome::Reached { after: start.elapsed() },
-            Ok(Line::Console(line)) if line.contains("Kernel panic") => return Outcome::Failed { why: shortened(&line) },
+            Ok(Line::Console(line)) if line.contains(READY_LINE) => return BootOutcome::Reached { after: start.elapsed() },
+            Ok(Line::Console(line)) if line.contains("Kernel panic") => return BootOutcome::Failed { why: shortened(&line) },
             Ok(Line::Console(line)) => last_console = Some(line).filter(|line| !line.is_empty()).or(last_console),
             Ok(Line::Emulator(line)) => {
                 if let Some(outcome) = parse_kvm_error(&line) {
@@ -142,30 +142,30 @@ fn watch(lines: &Receiver<Line>, start: Instant, deadline: Duration) -> Outcome 
             }
             Err(RecvTimeoutError::Disconnected) => {
                 let output = last_emulator.or(last_console).unwrap_or_else(|| "no output".to_owned());
-                return Outcome::Failed { why: format!("QEMU exited: {}", shortened(&output)) };
+                return BootOutcome::Failed { why: format!("QEMU exited: {}", shortened(&output)) };
             }
             Err(RecvTimeoutError::Timeout) => {
                 let console =
                     last_console.map_or("no console output".to_owned(), |line| format!("last line: {}", shortened(&line)));
-                return Outcome::Failed { why: format!("no boot within {} s; {console}", deadline.as_secs()) };
+                return BootOutcome::Failed { why: format!("no boot within {} s; {console}", deadline.as_secs()) };
             }
         }
     }
 }
 
 /// The outcome, if this line of QEMU's error output decides it.
-fn parse_kvm_error(line: &str) -> Option<Outcome> {
+fn parse_kvm_error(line: &str) -> Option<BootOutcome> {
     if line.contains("Could not access KVM kernel module") || line.contains("failed to initialize kvm") {
         let why = shortened(line);
         if line.contains("Permission denied") {
-            return Some(Outcome::Forbidden {
+            return Some(BootOutcome::Forbidden {
                 why: format!("no permission to open /dev/kvm ({why}); add your user to the group kvm"),
             });
         }
-        return Some(Outcome::NoKvm { why });
+        return Some(BootOutcome::NoKvm { why });
     }
     // After this error QEMU does not exit, but pauses the VM for a debugger.
-    line.contains("KVM internal error").then(|| Outcome::Failed { why: shortened(line) })
+    line.contains("KVM internal error").then(|| BootOutcome::Failed { why: shortened(line) })
 }
 
 fn shortened(line: &str) -> String {
@@ -176,7 +176,7 @@ fn shortened(line: &str) -> String {
 mod tests {
     use super::*;
 
-    fn outcome(lines: Vec<Line>, keep_open: bool) -> Outcome {
+    fn outcome(lines: Vec<Line>, keep_open: bool) -> BootOutcome {
         let (sender, receiver) = channel();
         for line in lines {
             sender.send(line).expect("open");
@@ -196,10 +196,10 @@ mod tests {
     #[test]
     fn a_boot_succeeds_only_if_init_prints_its_line() {
         let reached = outcome(vec![console("[    0.1] fail to initialize ptp_kvm"), console("\u{1b}[?7lktcw-init-ok")], true);
-        assert!(matches!(reached, Outcome::Reached { .. }), "{reached:?}");
+        assert!(matches!(reached, BootOutcome::Reached { .. }), "{reached:?}");
         let hung = outcome(vec![console("[    3.2] Loading modules")], true);
         let silent = outcome(vec![emulator("qemu: warning: host doesn't support")], true);
-        let (Outcome::Failed { why: hung }, Outcome::Failed { why: silent }) = (&hung, &silent) else {
+        let (BootOutcome::Failed { why: hung }, BootOutcome::Failed { why: silent }) = (&hung, &silent) else {
             panic!("{hung:?} {silent:?}")
         };
         assert!(hung.contains("Loading modules"), "{hung}");
@@ -209,27 +209,27 @@ mod tests {
     #[test]
     fn qemu_errors_and_kernel_panics_are_recognized() {
         let crashed = outcome(vec![emulator("KVM internal error. Suberror: 1")], true);
-        assert!(matches!(&crashed, Outcome::Failed { why } if why.contains("KVM internal error")), "{crashed:?}");
+        assert!(matches!(&crashed, BootOutcome::Failed { why } if why.contains("KVM internal error")), "{crashed:?}");
         let aborted = outcome(
             vec![emulator("error: failed to set MSR 0x10a to 0x0"), emulator("kvm_buf_set_msrs: Assertion failed.")],
             false,
         );
-        assert!(matches!(&aborted, Outcome::Failed { why } if why.contains("Assertion failed")), "{aborted:?}");
+        assert!(matches!(&aborted, BootOutcome::Failed { why } if why.contains("Assertion failed")), "{aborted:?}");
         let denied = outcome(vec![emulator("Could not access KVM kernel module: Permission denied")], false);
-        let Outcome::Forbidden { why } = &denied else { panic!("{denied:?}") };
+        let BootOutcome::Forbidden { why } = &denied else { panic!("{denied:?}") };
         insta::assert_snapshot!(why);
         let none = outcome(vec![emulator("Could not access KVM kernel module: No such file or directory")], false);
-        assert!(matches!(none, Outcome::NoKvm { .. }), "{none:?}");
+        assert!(matches!(none, BootOutcome::NoKvm { .. }), "{none:?}");
         let panicked = outcome(vec![console("[ 1.0] Kernel panic - not syncing: VFS: Unable to mount root fs")], true);
-        assert!(matches!(&panicked, Outcome::Failed { why } if why.contains("Unable to mount root")), "{panicked:?}");
+        assert!(matches!(&panicked, BootOutcome::Failed { why } if why.contains("Unable to mount root")), "{panicked:?}");
     }
 
     #[test]
     fn a_missing_emulator_is_reported_and_a_hanging_one_is_killed() {
         let here = Path::new("/dev/null");
-        let attempt = |emulator, deadline| Attempt { emulator, kernel: here, initrd: here, args: "", deadline, remote: None };
+        let attempt = |emulator, deadline| BootAttempt { emulator, kernel: here, initrd: here, args: "", deadline, remote: None };
         let gone = attempt(Path::new("/nonexistent/qemu"), Duration::from_secs(1)).run(CpuModel::Nehalem);
-        assert!(matches!(gone, Outcome::NoKvm { .. }), "{gone:?}");
+        assert!(matches!(gone, BootOutcome::NoKvm { .. }), "{gone:?}");
         // A program that accepts any argument and hangs without output. It must be killed after the deadline.
         let dir = tempfile::tempdir().expect("dir");
         let script = format!("#!/bin/sh\necho $$ > {}/pid\nexec sleep 300\n", dir.path().display());
@@ -237,7 +237,7 @@ mod tests {
         // On a busy host it may be killed before it has written its pid. It then gets more time.
         let pid = [200, 2000, 20_000, 60_000].into_iter().find_map(|ms| {
             let stuck = attempt(&script, Duration::from_millis(ms)).run(CpuModel::HostPassthrough);
-            assert!(matches!(&stuck, Outcome::Failed { why } if why.contains("no boot within")), "{stuck:?}");
+            assert!(matches!(&stuck, BootOutcome::Failed { why } if why.contains("no boot within")), "{stuck:?}");
             std::fs::read_to_string(dir.path().join("pid")).ok().filter(|pid| pid.ends_with('\n'))
         });
         let pid = pid.expect("it ran");

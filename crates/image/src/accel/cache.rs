@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 const PROBE_VERSION: &str = "2";
 
 /// Hash of everything that a verdict depends on; `None` if verdicts cannot be cached.
-pub struct Key(Option<String>);
+pub(crate) struct Key(Option<String>);
 
 impl Key {
     /// Without a boot id nothing is cached, because a reboot could not be detected.
-    pub fn new(facts: &HostFacts, boot: &Boot) -> Result<Key, HostError> {
+    pub(crate) fn new(facts: &HostFacts, boot: &Boot) -> Result<Key, HostError> {
         let Ok(boot_id) = std::fs::read_to_string("/proc/sys/kernel/random/boot_id") else { return Ok(Key(None)) };
         Key::with_boot_id(facts, &boot_id, boot)
     }
 
-    pub fn of_member(member: &MemberFacts, boot: &Boot) -> Result<Key, HostError> {
+    pub(crate) fn of_member(member: &MemberFacts, boot: &Boot) -> Result<Key, HostError> {
         Key::with_boot_id(&member.libvirt, &format!("{} {}", member.libvirt.uri, member.system.boot_id), boot)
     }
 
@@ -33,7 +33,7 @@ impl Key {
         Ok(Key(Some(hex(&Sha256::digest(parts.join("\n"))))))
     }
 
-    pub fn load(&self, cache_dir: &Path) -> Option<Verdict> {
+    pub(crate) fn load(&self, cache_dir: &Path) -> Option<Verdict> {
         let path = self.path(cache_dir)?;
         let verdict = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
         Some(match verdict {
@@ -45,7 +45,7 @@ impl Key {
     }
 
     /// Writes the verdict atomically.
-    pub fn store(&self, cache_dir: &Path, verdict: &Verdict) -> Result<(), HostError> {
+    pub(crate) fn store(&self, cache_dir: &Path, verdict: &Verdict) -> Result<(), HostError> {
         let Some(path) = self.path(cache_dir) else { return Ok(()) };
         let dir = path.parent().unwrap_or(cache_dir);
         let failed = |source| HostError::File { path: path.display().to_string(), source };
@@ -57,7 +57,7 @@ impl Key {
         Ok(())
     }
 
-    pub fn forget(&self, cache_dir: &Path) {
+    pub(crate) fn forget(&self, cache_dir: &Path) {
         self.path(cache_dir).into_iter().for_each(|path| drop(std::fs::remove_file(path)));
     }
 

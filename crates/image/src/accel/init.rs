@@ -7,10 +7,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// Printed on the console when the VM has reached user space.
-pub const READY_LINE: &str = "ktcw-init-ok";
+pub(crate) const READY_LINE: &str = "ktcw-init-ok";
 
 /// Writes an initrd with our `/init` to `dir` and returns its path. Starts with the content of `initrd`, if there is one.
-pub fn write(dir: &Path, initrd: Option<&Path>) -> Result<PathBuf, HostError> {
+pub(crate) fn write(dir: &Path, initrd: Option<&Path>) -> Result<PathBuf, HostError> {
     let path = dir.join("initrd");
     let mut bytes = match initrd {
         Some(initrd) => std::fs::read(initrd).map_err(|source| HostError::File { path: initrd.display().to_string(), source })?,

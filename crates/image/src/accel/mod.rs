@@ -7,9 +7,9 @@ mod init;
 mod qemu;
 mod remote;
 
-pub use qemu::{Refusal, check_qemu};
+pub use qemu::{UnsupportedQemu, check_qemu};
 
-use attempt::{Attempt, Outcome};
+use attempt::{BootAttempt, BootOutcome};
 use ktcw_clients::libvirt::HostFacts;
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_model::host::HostError;
@@ -43,16 +43,22 @@ pub enum Verdict {
 /// The kernel that the cluster's VMs boot.
 #[derive(Debug, Clone, Copy)]
 pub struct Boot<'a> {
+    /// A file on this computer. It is uploaded for tests on other hosts.
     pub kernel: &'a Path,
+    /// The initrd to which the test adds its own init program. `None`: the test VM gets only that program.
     pub initrd: Option<&'a Path>,
     /// Additional kernel command line arguments.
     pub args: &'a str,
 }
 
-/// Boots a test VM with KVM and one CPU model after the other, until one works. Blocks for up to [`DEADLINE`] per CPU model.
+/// Boots a test VM with KVM and one CPU model after the other, until one works. Blocks for up to 45 s of real time per CPU model.
 /// `status` gets progress messages.
 ///
 /// The verdict is cached in `cache_dir` until the host reboots or QEMU, the kernel, the initrd or the arguments change.
+///
+/// # Errors
+/// [`HostError::File`] if the kernel or initrd is missing, or a temporary file or the verdict cannot be written. With several hosts,
+/// also the error of a command over SSH. A VM that does not boot is not an error, but [`Verdict::Unusable`].
 pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
     if let Some(verdict) = verdict_without_boot(facts) {
         return Ok(verdict);
@@ -66,7 +72,7 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
     }
     let scratch = tempfile::tempdir().map_err(|source| HostError::File { path: "temporary directory".to_owned(), source })?;
     let initrd = init::write(scratch.path(), boot.initrd)?;
-    let attempt = Attempt {
+    let attempt = BootAttempt {
         emulator: Path::new(&facts.emulator),
         kernel: boot.kernel,
         initrd: &initrd,
@@ -78,23 +84,23 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
 }
 
 /// Boots the test VM with one CPU model after the other, and caches the verdict.
-fn try_models(attempt: &Attempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
     let mut failures = Vec::new();
     let mut found = None;
     for cpu in MODELS {
         let name = cpu.as_str();
         status(&format!("booting a test VM with KVM and CPU {name}"));
         match attempt.run(cpu) {
-            Outcome::Reached { .. } => {
+            BootOutcome::Reached { .. } => {
                 found = Some(Verdict::Boots(cpu));
                 break;
             }
-            Outcome::Forbidden { why } => return Ok(Verdict::Forbidden(why)),
-            Outcome::NoKvm { why } => {
+            BootOutcome::Forbidden { why } => return Ok(Verdict::Forbidden(why)),
+            BootOutcome::NoKvm { why } => {
                 failures.push(("any", why));
                 break;
             }
-            Outcome::Failed { why } => {
+            BootOutcome::Failed { why } => {
                 status(&format!("the test VM failed with CPU {name}: {why}"));
                 failures.push((name, why));
             }

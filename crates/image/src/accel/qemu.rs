@@ -9,20 +9,18 @@ const SAFE_UNDER_TCG: (u32, u32) = (8, 2);
 /// The QEMU version has the bug, and VMs would run without KVM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("QEMU {version} has an x86 emulation bug that crashes VMs within seconds after booting (fixed in 8.2)")]
-pub struct Refusal {
+pub struct UnsupportedQemu {
+    /// The refused version, such as `7.2.0`.
     pub version: String,
 }
 
-impl Refusal {
-    pub fn hint(&self) -> &'static str {
-        "use a newer QEMU (on Debian 12: `apt-get install -t bookworm-backports qemu-system-x86 qemu-utils`), or a host with working KVM"
-    }
-}
-
-/// Fails if VMs would be emulated (TCG) by a version with the bug. KVM is not affected. Accepts versions that cannot be parsed.
-pub fn check_qemu(version: &str, accel: &Accel) -> Result<(), Refusal> {
+/// Checks that this version of QEMU can run the VMs. Accepts versions that cannot be parsed.
+///
+/// # Errors
+/// [`UnsupportedQemu`] if a version before 8.2 would emulate the VMs (TCG). KVM is not affected.
+pub fn check_qemu(version: &str, accel: &Accel) -> Result<(), UnsupportedQemu> {
     match (accel, parse(version)) {
-        (Accel::Tcg, Some(found)) if found < SAFE_UNDER_TCG => Err(Refusal { version: version.to_owned() }),
+        (Accel::Tcg, Some(found)) if found < SAFE_UNDER_TCG => Err(UnsupportedQemu { version: version.to_owned() }),
         _ => Ok(()),
     }
 }
@@ -51,7 +49,7 @@ mod tests {
     fn old_versions_are_refused_only_without_kvm() {
         for bad in ["7.2.22", "6.2.0", "8.1.5", "8.0"] {
             let refusal = check_qemu(bad, &Accel::Tcg).expect_err(bad);
-            assert!(refusal.to_string().contains(bad) && refusal.hint().contains("bookworm-backports"), "{refusal}");
+            assert!(refusal.to_string().contains(bad), "{refusal}");
             assert_eq!(check_qemu(bad, &Accel::Kvm { cpu: CpuModel::HostPassthrough }), Ok(()));
         }
         for good in ["8.2.0", "10.0.2", "11.1.0", "unknown"] {

@@ -1,6 +1,6 @@
 //! Tests KVM on the hosts of a fleet, over SSH. All VMs of a cluster run in the same way, so the weakest host decides.
 
-use super::attempt::Attempt;
+use super::attempt::BootAttempt;
 use super::cache::Key;
 use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
 use ktcw_clients::libvirt::{HostFacts, MemberFacts};
@@ -9,17 +9,17 @@ use ktcw_model::host::HostError;
 use ktcw_model::spec::HostName;
 use std::path::{Path, PathBuf};
 
-pub fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
+pub(crate) fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
     let (name, _) = facts.members.iter().find(|(_, member)| !member.libvirt.kvm_listed)?;
     Some(Verdict::Unusable(format!("libvirt on {name} reports no KVM support; is virtualization disabled in its firmware?")))
 }
 
-pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
+pub(crate) fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
     let cached = |(name, member)| Some((name, Key::of_member(member, boot).ok()?.load(cache_dir)?));
     facts.members.iter().map(cached).collect::<Option<Vec<_>>>().map(weakest)
 }
 
-pub fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
     if let Some(verdict) = cached_verdict(facts, boot, cache_dir) {
         return Ok(verdict);
     }
@@ -44,7 +44,7 @@ fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<Verdict,
     let boot_there = || {
         let (kernel, initrd) = (upload(boot.kernel, "kernel")?, upload(&init::write(scratch.path(), boot.initrd)?, "initrd")?);
         let (emulator, remote) = (Path::new(&member.libvirt.emulator), Some(shell));
-        let attempt = Attempt { emulator, kernel: &kernel, initrd: &initrd, args: boot.args, deadline: DEADLINE, remote };
+        let attempt = BootAttempt { emulator, kernel: &kernel, initrd: &initrd, args: boot.args, deadline: DEADLINE, remote };
         try_models(&attempt, &key, cache_dir, &|_| ())
     };
     let verdict = boot_there();

@@ -29,7 +29,7 @@ fn emulator(dir: &Path, script: &str) -> std::path::PathBuf {
 
 /// Creates an executable file with this content. Another process writes it: if this process had it open for writing while another
 /// thread forks, running it could fail with "text file busy".
-pub fn executable(dir: &Path, bytes: &[u8]) -> std::path::PathBuf {
+pub(crate) fn executable(dir: &Path, bytes: &[u8]) -> std::path::PathBuf {
     let (source, path) = (dir.join("program.source"), dir.join("program"));
     std::fs::write(&source, bytes).expect("write");
     let status = std::process::Command::new("install").args(["-m", "0700"]).args([&source, &path]).status();

@@ -10,7 +10,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// How long a server may send nothing.
-pub const MAX_SILENCE: Duration = Duration::from_secs(30);
+pub(crate) const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -22,7 +22,7 @@ const HTTP_ERROR: &str = "curl: (22)";
 
 /// Downloads `url` into the cache `root`, and checks its digest. Returns the file, which is named after the digest, so a download
 /// resumes only with the same content.
-pub fn fetch(
+pub(crate) fn fetch(
     root: &Path,
     url: &str,
     sha256: Option<&str>,
@@ -60,7 +60,7 @@ pub fn fetch(
     Ok(file)
 }
 
-pub fn check_digest(file: &Path, expected: &str) -> Result<(), ImageError> {
+pub(crate) fn check_digest(file: &Path, expected: &str) -> Result<(), ImageError> {
     let actual = cache::digest(file)?;
     if actual == expected { Ok(()) } else { Err(BundleError::WrongDigest { expected: expected.into(), actual }.into()) }
 }

@@ -35,22 +35,36 @@ struct Manifest {
 /// Why a bundle was not imported.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
+    /// The file is not a gzip-compressed tar archive that starts with a valid manifest.
     #[error("it is not a file of `ktcw-vm image export`")]
     NotABundle,
+    /// The content is incomplete or does not match its checksums or its description. Holds the first defect found.
     #[error("it is truncated or damaged: {}", one_line(.0))]
     Damaged(String),
+    /// Holds a path that does not belong in the cache, or whose entry the manifest does not list with this type and size.
     #[error("it contains an unexpected entry: {0:?}")]
     UnexpectedEntry(String),
+    /// The exporting program had another version or other image sources. Holds its version.
     #[error("it was built for ktcw-vm {}, from other sources than this ktcw-vm {PROGRAM_VERSION}", one_line(.0))]
     OtherProgram(String),
+    /// Holds the CPU architecture that the manifest names.
     #[error("it was built for {}, not for {ARCHITECTURE}", one_line(.0))]
     OtherArchitecture(String),
+    /// The SHA-256 of the whole file is not the expected one.
     #[error("its SHA-256 digest is {actual}, expected {expected}")]
-    WrongDigest { expected: String, actual: String },
+    WrongDigest {
+        /// The digest from the caller or from `SHA256SUMS`, in hex.
+        expected: String,
+        /// The digest of the file, in hex.
+        actual: String,
+    },
+    /// The caller gave no digest, and the server offers no `SHA256SUMS` that lists the bundle. Holds the reason.
     #[error("no digest was found in SHA256SUMS next to it: {}", one_line(.0))]
     NoDigest(String),
+    /// The bundle or its `SHA256SUMS` could not be fetched. Holds the reason.
     #[error("the download failed: {}", one_line(.0))]
     Download(String),
+    /// The download does not fit on the file system of this path.
     #[error("the disk of {} is full", .0.display())]
     DiskFull(std::path::PathBuf),
 }

@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 /// The add-ons that are not in the node image. Each is built when a cluster first asks for it, and workers load it.
 pub const ON_DEMAND: [&str; 4] = ["metrics", "network-policies", "load-balancer", "ingress"];
 
+/// A Go program of an add-on. Each becomes a container image of its own.
 pub struct Program {
     /// Name of the add-on, and of its directory below `images/`.
     pub module: &'static str,
     /// The upstream module, whose version the container image gets as its tag.
-    pub source: &'static str,
-    pub package: &'static str,
+    pub(crate) source: &'static str,
+    pub(crate) package: &'static str,
     /// Name of the binary and of the container image.
     pub binary: &'static str,
 }
 
+/// The programs of all add-ons, whether they are in the node image or built on demand.
 pub const PROGRAMS: [Program; 6] = [
     Program {
         module: "storage",
@@ -55,7 +57,7 @@ pub const PROGRAMS: [Program; 6] = [
     },
 ];
 
-/// The source of [`DEFINITIONS`]: a Go module that the add-on pins, and text in the names of the wanted files in its `config/crd/standard`.
+/// The source of `DEFINITIONS`: a Go module that the add-on pins, and text in the names of the wanted files in its `config/crd/standard`.
 pub(crate) fn definitions(addon: &str) -> Option<(&'static str, &'static str)> {
     match addon {
         "ingress" => Some(("sigs.k8s.io/gateway-api", "gateway")),

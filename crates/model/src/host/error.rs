@@ -6,47 +6,153 @@ use crate::spec::HostName;
 use serde::Serialize;
 use std::io;
 
+/// A failure of a host or its libvirt. [`HostError::hint`] says what the user can do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
+    /// The connection to libvirt failed.
     #[error("libvirt at {uri} cannot be reached: {reason}")]
-    Unreachable { uri: String, reason: String },
+    Unreachable {
+        /// The address of libvirt, such as `qemu:///system`.
+        uri: String,
+        /// The underlying message, from which the hint is chosen.
+        reason: String,
+    },
     /// The daemon accepts connections, but hangs.
     #[error("libvirt at {uri} cannot be reached: {call} timed out after {seconds} s")]
-    TimedOut { uri: String, call: &'static str, seconds: u64 },
+    TimedOut {
+        /// The address of libvirt, such as `qemu:///system`.
+        uri: String,
+        /// The call that did not return. It may still take effect.
+        call: &'static str,
+        /// Its timeout, in real time.
+        seconds: u64,
+    },
+    /// An upload stalled for so long that another upload of the same volume replaced it.
     #[error("another upload of volume {volume} took over while this one was stalled")]
-    UploadTakenOver { volume: String },
+    UploadTakenOver {
+        /// The name of the volume.
+        volume: String,
+    },
+    /// The libvirt URI is malformed or not supported.
     #[error("invalid libvirt URI {uri}: {reason}")]
-    Address { uri: String, reason: String },
+    Address {
+        /// The URI that was rejected.
+        uri: String,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// A resource of that name exists without this cluster's ownership mark.
     #[error("{kind} {name} already exists and does not belong to this cluster ({whose})")]
-    NotOurs { kind: &'static str, name: String, whose: String },
+    NotOurs {
+        /// The type of the resource, such as `network` or `volume`.
+        kind: &'static str,
+        /// Its name in libvirt.
+        name: String,
+        /// Describes its actual owner.
+        whose: String,
+    },
+    /// A resource that the call needs does not exist.
     #[error("{kind} {name} does not exist")]
-    Missing { kind: &'static str, name: String },
+    Missing {
+        /// The type of the resource, such as `network` or `volume`.
+        kind: &'static str,
+        /// The name that was looked up.
+        name: String,
+    },
     /// It belongs to the cluster but does not match the plan. It is not recreated because that would lose data.
     #[error("{kind} {name} exists but differs from the plan: {what}")]
-    Differs { kind: &'static str, name: String, what: String },
+    Differs {
+        /// The type of the resource, such as `network` or `volume`.
+        kind: &'static str,
+        /// Its name in libvirt.
+        name: String,
+        /// Describes the difference.
+        what: String,
+    },
+    /// A call to libvirt failed, and no other variant describes the cause.
     #[error("libvirt could not {action} {kind} {name}: {reason}")]
-    Libvirt { action: &'static str, kind: &'static str, name: String, reason: String },
+    Libvirt {
+        /// A verb that completes "could not", such as `upload`.
+        action: &'static str,
+        /// The type of the resource, such as `network` or `volume`.
+        kind: &'static str,
+        /// Its name in libvirt.
+        name: String,
+        /// Usually libvirt's own message, from which the hint is chosen.
+        reason: String,
+    },
     /// The file's digest does not match the volume's name. The uploaded volume was deleted.
     #[error("{path} is damaged: its SHA-256 digest does not match the volume name {volume}")]
-    Damaged { path: String, volume: String },
+    Damaged {
+        /// The file that was uploaded.
+        path: String,
+        /// The volume's name, which contains the start of the expected digest.
+        volume: String,
+    },
+    /// A file on this computer could not be read or written.
     #[error("{path}: {source}")]
-    File { path: String, source: io::Error },
+    File {
+        /// Its path, or a description such as `temporary directory`.
+        path: String,
+        /// Why the access failed.
+        source: io::Error,
+    },
     /// An upload failed, and the incomplete volume could not be deleted.
     #[error("{cause}; the incomplete volume {volume} in pool {pool} could not be deleted: {cleanup_error}")]
-    PartialUpload { cause: Box<HostError>, pool: String, volume: String, cleanup_error: String },
+    PartialUpload {
+        /// Why the upload failed.
+        cause: Box<HostError>,
+        /// The pool that still has the volume.
+        pool: String,
+        /// The name of the volume that the user must delete.
+        volume: String,
+        /// Why the deletion failed.
+        cleanup_error: String,
+    },
     /// A host of a fleet does not answer. Its VMs may still be running.
     #[error("host {host} is unreachable: {detail}")]
-    HostUnreachable { host: HostName, cause: Cause, detail: String },
+    HostUnreachable {
+        /// Its name, as given to `host add`.
+        host: HostName,
+        /// The kind of failure, from which the hint is chosen.
+        cause: Cause,
+        /// One line for the user, such as the error of `ssh`.
+        detail: String,
+    },
+    /// A call failed on one host of a fleet. See [`HostError::on_host`].
     #[error("host {host}: {error}")]
-    OnHost { host: HostName, error: Box<HostError> },
+    OnHost {
+        /// Its name, as given to `host add`.
+        host: HostName,
+        /// The error of the call on that host.
+        error: Box<HostError>,
+    },
     /// A shell script failed on a host or on this computer.
     #[error("{place}: could not {action}: {reason}")]
-    Script { place: String, action: &'static str, reason: String },
+    Script {
+        /// Names the computer on which the script ran.
+        place: String,
+        /// Completes "could not", such as `reach the hosts`.
+        action: &'static str,
+        /// The script's error output, or a description of the failure.
+        reason: String,
+    },
+    /// Not even small packets get through the tunnel between two computers.
     #[error("no packets of the cluster's network get through between {between}")]
-    LinkBlocked { between: String, port: u16 },
+    LinkBlocked {
+        /// Both ends, as `A and B`.
+        between: String,
+        /// The tunnel's UDP port, which a firewall may block.
+        port: u16,
+    },
+    /// The tunnel between two computers carries small packets, but drops those of full size.
     #[error("packets of {mtu} bytes do not get through between {between}, although small ones do")]
-    PacketsTooLarge { between: String, mtu: u16 },
+    PacketsTooLarge {
+        /// Both ends, as `A and B`.
+        between: String,
+        /// The size of the dropped IP packets, in bytes.
+        mtu: u16,
+    },
 }
 
 impl HostError {
@@ -157,15 +263,19 @@ fn libvirt_hint(reason: &str) -> Option<&'static str> {
 /// Why a host does not answer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Outage {
+    /// The kind of failure, from which the hint is chosen.
     pub cause: Cause,
+    /// One line for the user, such as the error of `ssh`.
     pub detail: String,
 }
 
 impl Outage {
+    /// The [`HostError::HostUnreachable`] that reports this outage of `host`.
     pub fn error(&self, host: &HostName) -> HostError {
         HostError::HostUnreachable { host: host.clone(), cause: self.cause, detail: self.detail.clone() }
     }
 
+    /// The outage of a host that the user has declared lost.
     pub fn lost() -> Outage {
         Outage { cause: Cause::Lost, detail: "it was declared lost".to_owned() }
     }
@@ -175,11 +285,13 @@ impl Outage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
+    /// The connection could not be opened, timed out or was closed. The host may be off.
     NoAnswer,
     /// It is on, but its SSH server is not running.
     Refused,
     /// Its key is not the pinned one.
     HostKey,
+    /// Its SSH server rejects the user's credentials.
     Login,
     /// SSH works, but libvirt does not.
     Libvirt,
@@ -210,7 +322,7 @@ impl Cause {
     }
 
     /// What the user can do about it.
-    pub fn hint(self, host: &HostName) -> String {
+    pub(crate) fn hint(self, host: &HostName) -> String {
         match self {
             Cause::NoAnswer => {
                 format!("switch {host} on, or check its cable; if it is gone for good: ktcw-vm host remove {host} --lost")

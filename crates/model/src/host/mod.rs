@@ -14,12 +14,17 @@ use uuid::Uuid;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DomainState {
+    /// QEMU runs the guest, which may still be booting.
     Running,
+    /// Its CPUs are stopped, and it keeps its memory.
     Paused,
     /// Paused by QEMU after a write error on the host, usually a full disk.
     PausedIoError,
+    /// It is being shut down, but is not off yet.
     ShuttingDown,
+    /// It is defined, but has no QEMU process.
     ShutOff,
+    /// libvirt reports that the guest has crashed.
     Crashed,
     /// Its host is unreachable. It may still be running.
     Unknown,
@@ -28,11 +33,15 @@ pub enum DomainState {
 /// A domain as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedDomain {
+    /// `<cluster>-<node>` for the VM of a node.
     pub name: String,
+    /// Its unique identifier in libvirt.
     pub uuid: Uuid,
+    /// Its state at the time of the observation.
     pub state: DomainState,
-    /// Memory in MiB and virtual CPUs; of a running VM, those that it has now.
+    /// The guest's memory. For a running VM, the amount that it has now.
     pub memory_mib: u64,
+    /// Number of virtual CPUs. For a running VM, the number that it has now.
     pub cpus: u32,
     /// `None`: not created by ktcw-vm.
     pub owner: Option<Owner>,
@@ -40,48 +49,66 @@ pub struct ObservedDomain {
     pub node: Option<NodeName>,
 }
 
+/// A virtual network as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedNetwork {
+    /// `ktcw-<cluster>` for a cluster's network.
     pub name: String,
+    /// Its unique identifier in libvirt.
     pub uuid: Uuid,
+    /// Whether it is started, and not only defined.
     pub active: bool,
+    /// The name of its Linux bridge. `None`: its definition names none.
     pub bridge: Option<String>,
     /// Its own subnets and the destinations of its static routes.
     pub subnets: Vec<ipnet::Ipv4Net>,
+    /// `None`: not created by ktcw-vm.
     pub owner: Option<Owner>,
 }
 
+/// A storage pool as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedPool {
+    /// `ktcw-<cluster>` for a cluster's own pool.
     pub name: String,
+    /// Its unique identifier in libvirt.
     pub uuid: Uuid,
+    /// Whether it is started, and not only defined.
     pub active: bool,
     /// Listed only for active pools of ktcw-vm (of any cluster, and the image pool).
     pub volumes: Vec<ObservedVolume>,
     /// Free bytes on its file system at the pool's last refresh. `None`: the pool is not active.
     pub available: Option<u64>,
+    /// `None`: it has no cluster's ownership mark.
     pub owner: Option<Owner>,
 }
 
+/// A volume of a storage pool as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedVolume {
+    /// Unique within its pool, such as `worker-0-root.qcow2`.
     pub name: String,
     /// Size for the guest, in bytes.
     pub capacity: u64,
     /// Space used on the host, in bytes.
     pub allocation: u64,
+    /// The path of its file on the host.
     pub path: String,
 }
 
 /// All domains, networks and pools that libvirt knows, including those that ktcw-vm did not create.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedHost {
+    /// The VMs, including those that are shut off.
     pub domains: Vec<ObservedDomain>,
+    /// The virtual networks, including inactive ones.
     pub networks: Vec<ObservedNetwork>,
+    /// The storage pools, including inactive ones.
     pub pools: Vec<ObservedPool>,
     /// Only for a fleet: what each reachable host has. The lists above combine them.
     #[serde(skip)]
     pub members: BTreeMap<HostName, ObservedHost>,
+    /// Only for a fleet: the hosts that did not answer, each with the reason.
     #[serde(skip)]
     pub unreachable: BTreeMap<HostName, Outage>,
 }
@@ -106,6 +133,7 @@ impl ObservedHost {
 /// Bytes that a snapshot takes in a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SnapshotSize {
+    /// The blocks of the disk's content that the snapshot refers to.
     pub disk: u64,
     /// The VM's memory without its empty pages: what it uses after a restore.
     pub memory: u64,
@@ -114,14 +142,19 @@ pub struct SnapshotSize {
 /// Whether an idempotent call changed anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
+    /// The resource was already in the wanted state.
     Unchanged,
+    /// The call created, changed or deleted something.
     Changed,
 }
 
+/// How a volume's file stores its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeFormat {
+    /// QEMU's copy-on-write format, which supports backing files and snapshots.
     Qcow2,
+    /// The plain bytes, as for a kernel or an ISO image.
     Raw,
 }
 
@@ -129,6 +162,7 @@ pub enum VolumeFormat {
 /// directory name of pools, and checked before every change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
+    /// The cluster's name, which alone does not prove ownership.
     pub cluster: ClusterName,
     /// Random, generated when the cluster is created. Distinguishes clusters of the same name.
     pub instance: Uuid,

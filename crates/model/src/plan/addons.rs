@@ -1,7 +1,7 @@
 //! Fills in the manifests of a cluster's add-ons.
 
 use super::{AddressPlan, Versions};
-use crate::addons::{ADDONS, Addon, Kind};
+use crate::addons::{ADDONS, Addon, WorkloadKind};
 use crate::spec::ClusterSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -9,17 +9,22 @@ use std::collections::BTreeSet;
 /// An add-on of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddonPlan {
+    /// The name of its [`Addon`], such as `storage`.
     pub name: String,
     /// YAML documents, in the order in which they are applied.
     pub manifest: String,
+    /// The add-on works once all of these are ready.
     pub workloads: Vec<Workload>,
 }
 
 /// A workload that must be ready for the add-on to work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
-    pub kind: Kind,
+    /// Determines the resource type in [`Workload::path`].
+    pub kind: WorkloadKind,
+    /// Its `metadata.namespace` in the manifest.
     pub namespace: String,
+    /// Its `metadata.name` in the manifest.
     pub name: String,
 }
 
@@ -27,8 +32,8 @@ impl Workload {
     /// Its path in the API.
     pub fn path(&self) -> String {
         let kind = match self.kind {
-            Kind::Deployment => "deployments",
-            Kind::DaemonSet => "daemonsets",
+            WorkloadKind::Deployment => "deployments",
+            WorkloadKind::DaemonSet => "daemonsets",
         };
         format!("/apis/apps/v1/namespaces/{}/{kind}/{}", self.namespace, self.name)
     }
@@ -62,7 +67,7 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
         .replace("{{ public_service_type }}", if spec.settings.has_addon("load-balancer") { "LoadBalancer" } else { "NodePort" })
         .replace("{{ dns_service }}", &addresses.dns_service().to_string())
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
-        .replace("{{ volume_disk_gib }}", &spec.vms.volume_capacity_gib().to_string())
+        .replace("{{ volume_disk_gib }}", &spec.vms.volume_disk_gib.to_string())
         .replace("{{ image coredns }}", &format!("localhost/ktcw/coredns:{}", versions.coredns))
         .replace("{{ image pause }}", &format!("localhost/ktcw/pause:{}", versions.pause));
     for (program, version) in &versions.addons {

@@ -14,6 +14,7 @@ pub struct AddressPlan {
 }
 
 impl AddressPlan {
+    /// `subnet` is the /24 that was chosen for the VMs. `spec` provides only the ranges for pods and services.
     pub fn new(subnet: Ipv4Net, spec: &NetworkSpec) -> Self {
         Self { subnet, pod_cidr: spec.pod_cidr, service_cidr: spec.service_cidr }
     }
@@ -21,31 +22,31 @@ impl AddressPlan {
         let [a, b, c, _] = self.subnet.network().octets();
         Ipv4Addr::new(a, b, c, last)
     }
-    pub fn subnet(&self) -> Ipv4Net {
+    pub(crate) fn subnet(&self) -> Ipv4Net {
         self.subnet
     }
-    pub fn gateway(&self) -> Ipv4Addr {
+    pub(crate) fn gateway(&self) -> Ipv4Addr {
         self.host(1)
     }
     /// The address of the host with this slot, which is below `MAX_HOSTS`.
-    pub fn host_gateway(&self, slot: u8) -> Ipv4Addr {
+    pub(crate) fn host_gateway(&self, slot: u8) -> Ipv4Addr {
         self.host(slot.saturating_add(2))
     }
-    pub fn vip(&self) -> Ipv4Addr {
+    pub(crate) fn vip(&self) -> Ipv4Addr {
         self.host(10)
     }
-    pub fn node(&self, node: &NodeName) -> Ipv4Addr {
+    pub(crate) fn node(&self, node: &NodeName) -> Ipv4Addr {
         match node.role() {
             Role::Controller => self.host(11 + node.index()),
             Role::Worker => self.host(101 + node.index()),
         }
     }
     /// First and last address for services of type LoadBalancer.
-    pub fn load_balancer(&self) -> (Ipv4Addr, Ipv4Addr) {
+    pub(crate) fn load_balancer(&self) -> (Ipv4Addr, Ipv4Addr) {
         (self.host(201), self.host(250))
     }
     /// A node's pod network, such as `10.244.101.0/24`. Its third number equals the last number of the node's address.
-    pub fn pods(&self, node: &NodeName) -> Ipv4Net {
+    pub(crate) fn pods(&self, node: &NodeName) -> Ipv4Net {
         let [a, b, ..] = self.pod_cidr.network().octets();
         Ipv4Net::new_assert(Ipv4Addr::new(a, b, self.node(node).octets()[3], 0), 24)
     }
@@ -55,10 +56,10 @@ impl AddressPlan {
         nodes.map(|node| (self.pods(&node), self.node(&node))).collect()
     }
     /// ClusterIP of the `kubernetes` service. The API server always uses the first address of the range.
-    pub fn kubernetes_service(&self) -> Ipv4Addr {
+    pub(crate) fn kubernetes_service(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.service_cidr.network()) + 1)
     }
-    pub fn dns_service(&self) -> Ipv4Addr {
+    pub(crate) fn dns_service(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.service_cidr.network()) + 10)
     }
 }

@@ -13,12 +13,16 @@ const TABLE: &str = include_str!("../../../../certs/certificates.toml");
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ca {
+    /// Signs the certificates of etcd's members and clients. It is separate so that a Kubernetes certificate gives no access to etcd.
     Etcd,
+    /// Signs the certificates of the Kubernetes components and their users.
     Kubernetes,
+    /// Signs the client certificate with which the API server calls extension API servers, such as metrics-server.
     FrontProxy,
 }
 
 impl Ca {
+    /// Every cluster has all of these.
     pub const ALL: [Ca; 3] = [Ca::Etcd, Ca::Kubernetes, Ca::FrontProxy];
     /// Common name, and file name without extension in the key store. Same as in the table.
     pub fn common_name(self) -> &'static str {
@@ -40,7 +44,9 @@ impl fmt::Display for Ca {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Usage {
+    /// `serverAuth`: the certificate may identify a TLS server.
     Server,
+    /// `clientAuth`: the certificate may identify a TLS client.
     Client,
 }
 
@@ -49,11 +55,17 @@ pub enum Usage {
 pub struct CertPlan {
     /// `<row>@<node>`, or `<row>` if it stays on the host. Unique. Also the file name without extension in the key store.
     pub id: String,
+    /// The authority that signs it.
     pub ca: Ca,
+    /// The subject's CN. Kubernetes takes it as a client's user name.
     pub common_name: String,
+    /// The subject's O entries. Kubernetes takes them as a client's groups.
     pub organizations: Vec<String>,
+    /// Whether it may identify a server, a client or both.
     pub usages: Vec<Usage>,
+    /// The DNS names among its subject alternative names. Empty if only a client uses it.
     pub dns_names: Vec<String>,
+    /// The addresses among its subject alternative names. Empty if only a client uses it.
     pub ips: Vec<Ipv4Addr>,
     /// The node that it is for. `None`: it stays on the host.
     pub node: Option<NodeName>,
@@ -70,9 +82,11 @@ pub struct KubeconfigPlan {
     pub server: String,
     /// Name of the cluster and of the context in the file.
     pub cluster: String,
+    /// Name of the user in the file: the certificate's common name.
     pub user: String,
     /// Id of the embedded `CertPlan`.
     pub cert: String,
+    /// The node that it is for. `None`: it is for the host.
     pub node: Option<NodeName>,
     /// Path on the node. `None`: it stays on the host.
     pub at: Option<String>,

@@ -7,9 +7,11 @@ use std::fmt;
 /// A file on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilePlan {
+    /// Absolute path on the node.
     pub path: String,
     /// Permission bits, for example `0o600`.
     pub mode: u32,
+    /// Its text, or the item of the key store that provides it.
     pub content: Content,
 }
 
@@ -17,11 +19,14 @@ pub struct FilePlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum Content {
+    /// Content that is known at planning time and is not secret.
     Text {
+        /// The whole file.
         text: String,
     },
     /// Filled in when the node is created.
     Pki {
+        /// What to read from the key store.
         item: PkiItem,
     },
 }
@@ -32,26 +37,33 @@ pub enum Content {
 pub enum PkiItem {
     /// Certificate of a CA. Its key never leaves the host.
     CaCert {
+        /// The authority that the certificate identifies.
         ca: Ca,
     },
     /// Certificate of the `CertPlan` with this id.
     Cert {
+        /// See [`CertPlan::id`](super::CertPlan::id).
         id: String,
     },
+    /// Private key of the `CertPlan` with this id.
     Key {
+        /// See [`CertPlan::id`](super::CertPlan::id).
         id: String,
     },
     /// Kubeconfig of the `KubeconfigPlan` with this id.
     Kubeconfig {
+        /// See [`KubeconfigPlan::id`](super::KubeconfigPlan::id).
         id: String,
     },
+    /// The private key that signs the tokens of service accounts.
     ServiceAccountKey,
+    /// The public key with which the API server verifies the tokens of service accounts.
     ServiceAccountPublicKey,
     /// The API server's `EncryptionConfiguration`, which encrypts Secrets in etcd.
     EncryptionConfig,
     /// A file from the user's settings, which may contain secrets.
     UserFile {
-        /// Of its content, in hex.
+        /// SHA-256 of its content, hex.
         sha256: String,
     },
 }

@@ -39,9 +39,12 @@ use uuid::Uuid;
 pub struct Resolved {
     /// The VM network. It overlaps neither the host's routes nor other libvirt networks.
     pub subnet: ipnet::Ipv4Net,
+    /// Whether the VMs use KVM or are emulated.
     pub accel: Accel,
+    /// How much slower the clocks of the VMs run. [`Dilation::NONE`] with KVM.
     #[serde(default, skip_serializing_if = "Dilation::is_none")]
     pub dilation: Dilation,
+    /// The image on which the root disks of all nodes are based.
     pub image: ImageRef,
     /// Set by `--kernel`.
     pub kernel: Option<KernelRef>,
@@ -54,7 +57,12 @@ pub struct Resolved {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Accel {
-    Kvm { cpu: CpuModel },
+    /// Hardware virtualization.
+    Kvm {
+        /// The model with which the test guest booted.
+        cpu: CpuModel,
+    },
+    /// Emulation by QEMU's Tiny Code Generator. It needs no hardware support, but is much slower.
     Tcg,
 }
 
@@ -62,6 +70,7 @@ pub enum Accel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CpuModel {
+    /// The guest sees the host's own CPU model and features.
     HostPassthrough,
     /// host-passthrough without `arch-capabilities`, with which QEMU fails on some hosts.
     HostPassthroughNoArchCapabilities,
@@ -87,8 +96,11 @@ pub struct ImageRef {
     pub key: String,
     /// SHA-256 of the disk, hex.
     pub disk_sha256: String,
+    /// SHA-256 of the image's own kernel, hex.
     pub kernel_sha256: String,
+    /// SHA-256 of that kernel's initial ramdisk, hex.
     pub initrd_sha256: String,
+    /// The software that the image contains.
     pub versions: Versions,
 }
 
@@ -104,42 +116,56 @@ impl ImageRef {
 /// Software versions in the image. Container tags are derived from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// `v1.36.3`
+    /// For example `v1.36.3`.
     pub kubernetes: String,
-    /// `v3.6.16`
+    /// For example `v3.6.16`.
     pub etcd: String,
+    /// For example `v2.4.2`.
     pub containerd: String,
+    /// For example `v1.14.7`.
     pub coredns: String,
     /// Versions of the add-ons' programs, which are also the tags of their container images.
-    #[serde(default)]
     pub addons: BTreeMap<String, String>,
+    /// Tag of the container image that holds a pod's namespaces, for example `1.0`.
     pub pause: String,
+    /// The point release, for example `13.8`.
     pub debian: String,
 }
 
 /// A kernel chosen by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelRef {
+    /// SHA-256 of the kernel's file, hex.
     pub sha256: String,
+    /// SHA-256 of the initial ramdisk, hex. `None`: the kernel boots without one.
     pub initrd_sha256: Option<String>,
+    /// Appended to the kernel command line.
     pub args: Option<String>,
 }
 
 /// The complete plan of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
+    /// The same as `spec.name`. The names of the cluster's libvirt resources are derived from it.
     pub cluster: ClusterName,
+    /// What the user asked for: the first input of [`plan()`].
     pub spec: ClusterSpec,
+    /// What was decided for this host: the second input of [`plan()`].
     pub resolved: Resolved,
+    /// The values in effect, including those that the user's arguments change.
     pub timers: Timers,
+    /// The libvirt network and the addresses that belong to no single node.
     pub network: NetworkPlan,
+    /// The pools and the shared volumes. A node's own disks are in its [`DomainPlan`].
     pub storage: StoragePlan,
+    /// Controllers, then workers, each sorted by index. Does not include `leaving`.
     pub nodes: Vec<NodePlan>,
     /// The node being removed. Its files and units are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<NodePlan>,
     /// Every leaf certificate, in the order of the table in `certs/certificates.toml`.
     pub certs: Vec<CertPlan>,
+    /// Every kubeconfig for the nodes and the host, in the order of the same table.
     pub kubeconfigs: Vec<KubeconfigPlan>,
     /// Installed once the API server is ready.
     pub addons: Vec<AddonPlan>,
@@ -148,29 +174,32 @@ pub struct Plan {
 /// Timeouts and intervals, in cluster time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timers {
+    /// etcd's `--heartbeat-interval`: how often the leader contacts its followers.
     pub etcd_heartbeat_ms: u32,
+    /// etcd's `--election-timeout`: the least time that a follower waits for the leader before it starts an election.
     pub etcd_election_ms: u32,
+    /// `--leader-elect-lease-duration`: how long candidates wait before they take over a lease that is not renewed.
+    /// This and the next two are the larger of the controller manager's and the scheduler's values.
     pub lease_duration_s: u32,
+    /// `--leader-elect-renew-deadline`: how long a leader tries to renew its lease before it gives up.
     pub renew_deadline_s: u32,
+    /// `--leader-elect-retry-period`: the time between attempts to acquire or renew a lease.
     pub retry_period_s: u32,
     /// API server: `/livez` and `/readyz` fail if etcd does not answer within this many seconds. Kubernetes' default is 2.
-    pub etcd_check_s: u32,
+    pub(crate) etcd_check_s: u32,
     /// keepalived: seconds between VRRP advertisements. After three missing ones another node takes the VIP.
     pub vip_interval_s: u32,
     /// keepalived: seconds between checks of the node's own API server. After two failures the node gives up the VIP.
-    pub vip_check_s: u32,
+    pub(crate) vip_check_s: u32,
     /// keepalived: timeout of such a check, in seconds. A stopped server refuses the connection immediately.
     pub vip_timeout_s: u32,
-    /// The next four are `up`'s timeouts, in seconds.
+    /// How long `up` waits from power-on until SSH answers.
     pub boot_deadline_s: u32,
-    pub etcd_deadline_s: u32,
-    pub apiserver_deadline_s: u32,
-    pub node_ready_deadline_s: u32,
+    pub(crate) etcd_deadline_s: u32,
+    pub(crate) apiserver_deadline_s: u32,
+    pub(crate) node_ready_deadline_s: u32,
     /// Timeout of one probe by `verify`, in seconds.
     pub probe_deadline_s: u32,
-    /// Fields that only older versions use. They are kept because snapshots record a digest of the stored plan.
-    #[serde(flatten)]
-    retired: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Timers {
@@ -183,12 +212,15 @@ impl Timers {
     pub fn boot_deadline(&self) -> Duration {
         seconds(self.boot_deadline_s)
     }
+    /// How long to wait for an etcd member to join or become healthy.
     pub fn etcd_deadline(&self) -> Duration {
         seconds(self.etcd_deadline_s)
     }
+    /// How long to wait for an API server to become ready, or for the control plane to elect its leaders.
     pub fn apiserver_deadline(&self) -> Duration {
         seconds(self.apiserver_deadline_s)
     }
+    /// How long to wait for a Node to register, become Ready or be drained.
     pub fn node_ready_deadline(&self) -> Duration {
         seconds(self.node_ready_deadline_s)
     }
@@ -202,43 +234,56 @@ fn seconds(seconds: u32) -> Duration {
     Duration::from_secs(seconds.into())
 }
 
+/// The libvirt network of a cluster, and its address ranges.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkPlan {
     /// libvirt network name: `ktcw-<cluster>`.
     pub name: String,
+    /// Derived from the cluster's name by [`identity::uuid`].
     pub uuid: Uuid,
     /// Linux bridge name, at most 15 characters.
     pub bridge: String,
+    /// The VM network, a /24. [`AddressPlan`] describes how it is divided.
     pub subnet: ipnet::Ipv4Net,
     /// This computer's address in the network. It is the gateway of the VMs that this computer runs.
     pub gateway: Ipv4Addr,
     /// Virtual IP address (VIP) of the API, managed by keepalived.
     pub vip: Ipv4Addr,
+    /// Whether the network has no NAT, so that the VMs cannot reach other networks.
     pub isolated: bool,
     /// For forks: the host reaches the VMs only through a network namespace with the same name as the network.
-    #[serde(default)]
     pub namespace: bool,
+    /// Pod addresses, a /16. Each node with a kubelet gets a /24 of it.
     pub pod_cidr: ipnet::Ipv4Net,
+    /// Service (ClusterIP) addresses, /12 to /24.
     pub service_cidr: ipnet::Ipv4Net,
     /// ClusterIP of the `kubernetes` service.
     pub kubernetes_service: Ipv4Addr,
+    /// ClusterIP of CoreDNS: the start of `service_cidr` plus 10.
     pub dns_service: Ipv4Addr,
     /// Set if other hosts run the VMs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlayPlan>,
 }
 
+/// One node: its addresses, its VM, and the files and units inside it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePlan {
+    /// Also its host name, and the name of its Node if it has a kubelet.
     pub name: NodeName,
+    /// The same as `name.role()`.
     pub role: Role,
     /// Whether it runs the API server, controller manager and scheduler.
     pub control_plane: bool,
+    /// The same as `domain.uuid`.
     pub uuid: Uuid,
+    /// The address of its `eth0`, from [`identity::mac`].
     pub mac: String,
+    /// Its static address in the VM network.
     pub ip: Ipv4Addr,
     /// Addresses of its pods, a /24. `None` without a kubelet.
     pub pod_subnet: Option<ipnet::Ipv4Net>,
+    /// The VM that runs it.
     pub domain: DomainPlan,
     /// Files that cloud-init writes, in order.
     pub files: Vec<FilePlan>,
@@ -258,18 +303,26 @@ impl NodePlan {
 pub struct DomainPlan {
     /// `<cluster>-<node>`
     pub name: String,
+    /// Derived from the names of the cluster and the node by [`identity::uuid`].
     pub uuid: Uuid,
+    /// The guest's memory, without what QEMU itself needs.
     pub memory_mib: u32,
+    /// Number of virtual CPUs, 1–16.
     pub cpus: u8,
+    /// The same for all VMs of a cluster: [`Resolved::accel`].
     pub accel: Accel,
+    /// The same for all VMs of a cluster: [`Resolved::dilation`].
     #[serde(default, skip_serializing_if = "Dilation::is_none")]
     pub dilation: Dilation,
     /// Size of QEMU's cache of translated code (`tb-size`) under TCG, MiB. `None` under KVM.
-    #[serde(default)]
     pub translations_mib: Option<u32>,
+    /// The kernel command line.
     pub cmdline: String,
+    /// In this order: root, seed, etcd (only on a controller), volumes.
     pub disks: Vec<DiskPlan>,
+    /// The address of its network interface, from [`identity::mac`].
     pub mac: String,
+    /// The name of the libvirt network that it is connected to.
     pub network: String,
     /// `None`: this computer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -283,26 +336,38 @@ impl DomainPlan {
     }
 }
 
+/// A volume that is attached to a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskPlan {
     /// Device name in the guest: `vda`, `vdb`, ….
     pub target: String,
     /// Name of the volume in the cluster's pool.
     pub volume: String,
+    /// Its purpose and size.
     pub kind: DiskKind,
 }
 
+/// What a disk is for, which determines its format and its initial content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum DiskKind {
     /// qcow2 overlay on the base volume.
-    Root { size_gib: u16 },
+    Root {
+        /// The size that the guest sees, 10–512.
+        size_gib: u16,
+    },
     /// The cloud-init ISO, raw, read-only.
     Seed,
     /// Empty qcow2 for etcd's data. Must never use `cache=unsafe`, because etcd relies on flushes.
-    Etcd { size_gib: u16 },
+    Etcd {
+        /// The size that the guest sees, 1–64.
+        size_gib: u16,
+    },
     /// Empty qcow2 for the volumes of pods. A node formats it and mounts it at [`VOLUMES_DIR`] before it starts a kubelet.
-    Volumes { size_gib: u16 },
+    Volumes {
+        /// The size that the guest sees, 1–512.
+        size_gib: u16,
+    },
 }
 
 /// The mount point of the volume disk. The add-on `storage` creates a directory there for each claim.
@@ -328,6 +393,7 @@ impl Plan {
     pub fn releases(&self) -> Releases {
         self.spec.versions.cluster.unwrap_or_else(|| self.resolved.image.releases())
     }
+    /// A node's versions. They differ from [`Plan::releases`] only during an upgrade.
     pub fn releases_of(&self, node: &NodeName) -> Releases {
         self.spec.versions.of(node, self.resolved.image.releases())
     }
@@ -339,15 +405,19 @@ impl Plan {
         }
         plan(&ClusterSpec { versions, ..self.spec.clone() }, &self.resolved)
     }
+    /// `None` if the cluster has no such node, or if the node is being removed.
     pub fn node(&self, name: &NodeName) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| &node.name == name)
     }
+    /// The nodes that run etcd, sorted by index.
     pub fn controllers(&self) -> impl Iterator<Item = &NodePlan> {
         self.nodes.iter().filter(|node| node.role == Role::Controller)
     }
+    /// The controllers that also run the API server, controller manager and scheduler.
     pub fn control_planes(&self) -> impl Iterator<Item = &NodePlan> {
         self.nodes.iter().filter(|node| node.control_plane)
     }
+    /// The nodes with the role of worker, sorted by index. For all nodes that can run pods, use [`Plan::kubelets`].
     pub fn workers(&self) -> impl Iterator<Item = &NodePlan> {
         self.nodes.iter().filter(|node| node.role == Role::Worker)
     }
@@ -447,11 +517,11 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         });
     }
     // Controllers get one too, because `--controller-kubelet` does not restart their VMs. Until then it stays blank.
-    disks.extend(spec.vms.volume_disk_gib.map(|size_gib| DiskPlan {
+    disks.push(DiskPlan {
         target: if role == Role::Controller { "vdd" } else { "vdc" }.to_owned(),
         volume: format!("{name}-volumes.qcow2"),
-        kind: DiskKind::Volumes { size_gib },
-    }));
+        kind: DiskKind::Volumes { size_gib: spec.vms.volume_disk_gib },
+    });
     let uuid = identity::uuid(cluster, &name.to_string());
     let mac = identity::mac(&spec.name, &name);
     NodePlan {

@@ -13,13 +13,15 @@ pub const WIREGUARD_OVERHEAD: u16 = 80;
 /// VMs never get a larger MTU, because their packets also leave through NAT.
 pub const ETHERNET_MTU: u16 = 1500;
 
+/// The settings of the VXLAN network that connects the hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlayPlan {
-    /// Of bridges, VMs and pods, in bytes.
+    /// The largest IP packet for bridges, VMs and pods, in bytes.
     pub mtu: u16,
+    /// Whether WireGuard encrypts the packets between hosts.
     pub encrypt: bool,
     /// Each host's address in the cluster's network: the gateway and DNS server of its own VMs.
-    pub gateways: BTreeMap<HostName, Ipv4Addr>,
+    pub(crate) gateways: BTreeMap<HostName, Ipv4Addr>,
 }
 
 impl OverlayPlan {
@@ -36,7 +38,7 @@ pub fn overlay_mtu(path_mtu: u16, encrypt: bool) -> u16 {
 
 impl NetworkPlan {
     /// The gateway and DNS server of a VM.
-    pub fn gateway_of(&self, domain: &DomainPlan) -> Ipv4Addr {
+    pub(crate) fn gateway_of(&self, domain: &DomainPlan) -> Ipv4Addr {
         domain.host.as_ref().map_or(self.gateway, |host| self.on_host(host).gateway)
     }
 

@@ -7,6 +7,7 @@ use crate::addons;
 use crate::dilation::Dilation;
 use crate::spec::{ClusterSpec, HostName, Placement, RawSpec, validate};
 
+/// An image with made-up digests and fixed versions.
 pub fn image() -> ImageRef {
     let digest = |c: char| c.to_string().repeat(64);
     ImageRef {
@@ -26,6 +27,7 @@ pub fn image() -> ImageRef {
     }
 }
 
+/// The subnet `192.168.77.0/24` and the sample image, without dilation.
 pub fn resolved(accel: Accel) -> Resolved {
     let subnet = "192.168.77.0/24".parse().expect("net");
     Resolved { subnet, accel, dilation: Dilation::NONE, image: image(), kernel: None, fork_of: None }
@@ -37,7 +39,7 @@ pub fn with_four_addons(mut spec: ClusterSpec) -> ClusterSpec {
     spec
 }
 
-/// A plan with all add-ons, and otherwise with defaults except for the name, the number of nodes and the accelerator.
+/// A plan with all add-ons but `ingress`, and otherwise with defaults except for the name, the number of nodes and the accelerator.
 pub fn plan(cluster: &str, etcd: u64, workers: u64, accel: Accel) -> Plan {
     let raw = RawSpec { cluster: Some(cluster.into()), etcd: Some(etcd), workers: Some(workers), ..RawSpec::default() };
     super::plan(&with_four_addons(validate(&raw).expect("valid")), &resolved(accel))
@@ -48,6 +50,7 @@ pub fn kvm() -> Accel {
     Accel::Kvm { cpu: CpuModel::HostPassthrough }
 }
 
+/// Parses a host's name, and panics if it is invalid.
 pub fn host(name: &str) -> HostName {
     HostName::parse(name).expect("a name")
 }

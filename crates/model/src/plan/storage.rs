@@ -33,13 +33,17 @@ pub fn is_disk(volume: &str) -> bool {
 pub struct StoragePlan {
     /// Pool for this cluster's volumes: `ktcw-<cluster>`.
     pub pool: String,
+    /// Derived from the cluster's name.
     pub pool_uuid: Uuid,
     /// Pool shared by all clusters: `ktcw.images`.
     pub image_pool: String,
+    /// The same for all clusters.
     pub image_pool_uuid: Uuid,
-    /// Volume in the image pool, as are the next two.
+    /// `base-<digest>.qcow2` in the image pool: the backing file of the root disks.
     pub base_volume: String,
+    /// `kernel-<digest>` in the image pool: the user's kernel, or else the image's.
     pub kernel_volume: String,
+    /// `initrd-<digest>` in the image pool. `None`: the user's kernel boots without an initial ramdisk.
     pub initrd_volume: Option<String>,
     /// The host that has each node's volumes. Empty: this computer has all of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

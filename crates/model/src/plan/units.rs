@@ -12,7 +12,7 @@ pub fn lease_holder(identity: &str) -> &str {
 }
 
 /// Units of a node in start order.
-pub fn of_node(spec: &ClusterSpec, node: &NodeName) -> Vec<String> {
+pub(crate) fn of_node(spec: &ClusterSpec, node: &NodeName) -> Vec<String> {
     let runs = |component| spec.runs(node, component);
     let groups: [(bool, &[&str]); 6] = [
         (runs(Component::Etcd), &["etcd"]),
@@ -34,7 +34,7 @@ pub fn of_node(spec: &ClusterSpec, node: &NodeName) -> Vec<String> {
 }
 
 /// The timers that result from the user's arguments. Of the two components with leases, the slower one counts.
-pub fn effective_timers(settings: &Settings) -> Timers {
+pub(crate) fn effective_timers(settings: &Settings) -> Timers {
     let etcd = |name, default| settings.arg(Component::Etcd, name).and_then(|value| value.parse().ok()).unwrap_or(default);
     let lease = |name, default: u32| {
         let seconds = |component| settings.arg(component, name)?.parse::<jiff::SignedDuration>().ok()?.as_secs().try_into().ok();
@@ -52,7 +52,7 @@ pub fn effective_timers(settings: &Settings) -> Timers {
 }
 
 /// Mostly the defaults of etcd and Kubernetes.
-pub fn timers() -> Timers {
+pub(crate) fn timers() -> Timers {
     Timers {
         etcd_heartbeat_ms: 100,
         etcd_election_ms: 1000,
@@ -68,6 +68,5 @@ pub fn timers() -> Timers {
         apiserver_deadline_s: 300,
         node_ready_deadline_s: 300,
         probe_deadline_s: 30,
-        retired: serde_json::Map::new(),
     }
 }

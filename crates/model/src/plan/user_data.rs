@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 
 /// The SSH keys of a node: the client key allowed to log in, and the host key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SshKeys {
+pub struct SeedKeys {
     /// Public key of the client, one line in OpenSSH format.
     pub authorized: String,
     /// In OpenSSH format.
@@ -30,28 +30,50 @@ pub struct SshKeys {
 pub struct Seed {
     /// Digest of user-data and network-config, hex. cloud-init runs again only if it changes.
     pub instance_id: String,
+    /// YAML with the instance id, the host name and the VM's UUID.
     pub meta_data: String,
     /// Contains the node's private keys.
     pub user_data: Secret,
+    /// YAML in netplan's format, with the node's address, routes and DNS server.
     pub network_config: String,
 }
 
+/// Why the cloud-init documents of a node could not be created.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SeedError {
+    /// A planned file needs an item that the key store does not have.
     #[error("{node}: {path} needs the {item}, which is missing from the key store")]
-    Missing { node: NodeName, path: String, item: PkiItem },
+    Missing {
+        /// The node that needs the file.
+        node: NodeName,
+        /// The file's path on the node.
+        path: String,
+        /// What was looked up in the key store.
+        item: PkiItem,
+    },
+    /// A document could not be serialized.
     #[error("{node}: failed to write {document} as YAML: {reason}")]
-    Yaml { node: NodeName, document: &'static str, reason: String },
+    Yaml {
+        /// The node that the document is for.
+        node: NodeName,
+        /// `user-data`, `network-config` or `meta-data`.
+        document: &'static str,
+        /// The serializer's message.
+        reason: String,
+    },
 }
 
 /// Creates the documents of a node. `routes` are pod networks with their next hops; the node's own network is skipped. `secrets`
 /// looks up an item in the key store.
+///
+/// # Errors
+/// [`SeedError::Missing`] for the first item that `secrets` does not find, or [`SeedError::Yaml`] if a document cannot be serialized.
 pub fn seed(
     node: &NodePlan,
     network: &NetworkPlan,
     routes: &[(Ipv4Net, Ipv4Addr)],
     secrets: &dyn Fn(&PkiItem) -> Option<Secret>,
-    ssh: &SshKeys,
+    ssh: &SeedKeys,
 ) -> Result<Seed, SeedError> {
     let file = |plan: &FilePlan| match &plan.content {
         Content::Text { text } => Ok(WriteFile::text(plan, text)),
@@ -65,12 +87,15 @@ pub fn seed(
 }
 
 /// The same documents with placeholders such as `<private key …>` instead of keys and certificates.
+///
+/// # Errors
+/// Only [`SeedError::Yaml`], if a document cannot be serialized. A preview needs no key store.
 pub fn preview(node: &NodePlan, network: &NetworkPlan, routes: &[(Ipv4Net, Ipv4Addr)]) -> Result<Seed, SeedError> {
     let file = |plan: &FilePlan| match &plan.content {
         Content::Text { text } => WriteFile::text(plan, text),
         Content::Pki { item } => WriteFile::text(plan, &format!("<{item}>\n")),
     };
-    let ssh = SshKeys {
+    let ssh = SeedKeys {
         authorized: "<public key of the client>".to_owned(),
         host_private: Secret::new("<private host key>"),
         host_public: "<public host key>".to_owned(),
@@ -83,7 +108,7 @@ fn documents(
     network: &NetworkPlan,
     routes: &[(Ipv4Net, Ipv4Addr)],
     files: Vec<WriteFile>,
-    ssh: &SshKeys,
+    ssh: &SeedKeys,
 ) -> Result<Seed, SeedError> {
     let user_data = yaml(node, "user-data", &UserData::new(node, files, ssh))?;
     let user_data = Secret::new(format!("#cloud-config\n{user_data}"));
@@ -155,7 +180,7 @@ struct Growpart {
 }
 
 impl<'a> UserData<'a> {
-    fn new(node: &NodePlan, write_files: Vec<WriteFile>, ssh: &'a SshKeys) -> Self {
+    fn new(node: &NodePlan, write_files: Vec<WriteFile>, ssh: &'a SeedKeys) -> Self {
         Self {
             hostname: node.name.to_string(),
             fqdn: node.name.to_string(),

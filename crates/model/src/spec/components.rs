@@ -7,15 +7,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Component {
+    /// Serves the Kubernetes API on each control plane node.
     Apiserver,
+    /// Runs the built-in controllers. One elected instance is active.
     ControllerManager,
+    /// Assigns pods to Nodes. One elected instance is active.
     Scheduler,
+    /// Runs the pods of a worker, and with `--controller-kubelet` those of a control plane node.
     Kubelet,
+    /// Forwards the addresses of Services on workers and control plane nodes.
     KubeProxy,
+    /// Stores the cluster's data on each controller.
     Etcd,
 }
 
 impl Component {
+    /// Every component, in the order in which their tables are validated.
     pub const ALL: [Component; 6] = [
         Component::Apiserver,
         Component::ControllerManager,
@@ -49,6 +56,7 @@ impl Component {
         }
     }
 
+    /// The product that it is released with, which determines its version.
     pub fn product(self) -> Product {
         if self == Component::Etcd { Product::Etcd } else { Product::Kubernetes }
     }

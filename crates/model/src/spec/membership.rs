@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Membership {
     /// Names of removed nodes that are lower than the highest one in use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub gaps: Vec<NodeName>,
+    pub(crate) gaps: Vec<NodeName>,
     /// Controllers that joined a running etcd cluster. The others bootstrapped it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub joined: Vec<NodeName>,
@@ -25,29 +25,33 @@ pub struct Membership {
 /// A node being removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaving {
+    /// Its VM and disks may still exist.
     pub node: NodeName,
     /// Whether it runs the control plane.
-    #[serde(default)]
     pub control_plane: bool,
     /// Continue even if its pods cannot be evicted in time.
-    #[serde(default)]
     pub force: bool,
 }
 
 /// Why a node cannot be removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalError {
+    /// The cluster has no such node, or the node is already being removed.
     #[error("{0} does not exist")]
     NoSuchNode(NodeName),
+    /// The addition or removal of another node must finish first.
     #[error("another node is being added or removed")]
     ChangeInProgress,
+    /// The cluster would lose all its data.
     #[error("{0} is the only etcd member and holds all of the cluster's data")]
     OnlyEtcdMember(NodeName),
+    /// The cluster would have no API server.
     #[error("{0} runs the only control plane")]
     OnlyControlPlane(NodeName),
 }
 
 impl Membership {
+    /// Whether there is nothing to record, as in a new cluster.
     pub fn is_empty(&self) -> bool {
         *self == Membership::default()
     }
@@ -77,6 +81,7 @@ impl ClusterSpec {
         (0..slots(role)).map(|index| NodeName::new(role, index)).filter(exists).take(count.into()).collect()
     }
 
+    /// The nodes that run etcd, in order. Includes one that is joining, but not one that is being removed.
     pub fn controllers(&self) -> Vec<NodeName> {
         self.nodes_of(Role::Controller)
     }
@@ -120,6 +125,9 @@ impl ClusterSpec {
     }
 
     /// Adds a node with this role.
+    ///
+    /// # Errors
+    /// A message for the user if the cluster has the maximum number of such nodes, or no free name for another one.
     pub fn with_one_more(&self, role: Role) -> Result<ClusterSpec, String> {
         let current = self.nodes_of(role).len();
         let full = || format!("a cluster has at most {} {role}s", slots(role));
@@ -128,6 +136,10 @@ impl ClusterSpec {
     }
 
     /// Starts the removal of a node, which may still be joining.
+    ///
+    /// # Errors
+    /// A [`RemovalError`] if the node does not exist, is the only etcd member or runs the only control plane, or if another node is
+    /// being added or removed. `force` overrides none of these; see [`Leaving::force`].
     pub fn without(&self, node: &NodeName, force: bool) -> Result<ClusterSpec, RemovalError> {
         let role = node.role();
         let nodes = self.nodes_of(role);

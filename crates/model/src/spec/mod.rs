@@ -6,7 +6,9 @@ mod membership;
 mod names;
 mod nodes;
 mod placement;
+mod problem;
 mod quorum;
+mod ranges;
 mod raw;
 mod schema;
 pub mod settings;
@@ -18,11 +20,13 @@ pub use membership::{Leaving, Membership, RemovalError};
 pub use names::{ClusterName, HostName, NodeName, Role};
 pub use nodes::{CONTROL_PLANE_ROLE, NodeSettings, Taint};
 pub use placement::{EvacuationError, HostState, MAX_HOSTS, Move, PlacedHost, Placement, Strategy, Unallocated, UnsafeZone};
+pub use problem::Problem;
 pub use quorum::{failure_tolerance, quorum};
+pub use ranges::accepted;
 pub use raw::{ConfigError, RawSpec, line_of, parse_config};
 pub use schema::schema;
 pub use settings::{Settings, UserFile};
-pub use validate::{Problem, accepted, validate, validate_existing};
+pub use validate::{validate, validate_existing};
 
 use crate::dilation::Dilation;
 use ipnet::Ipv4Net;
@@ -40,6 +44,7 @@ pub const BASE_DISK_GIB: u64 = 10;
 /// A validated cluster specification. Every field is within its range, so later code does not check again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
+    /// Set by `--cluster`. The default is `ktcw`.
     pub name: ClusterName,
     /// Number of etcd members, 1–7. Each runs on its own controller. Even numbers result only from adding or removing a node.
     pub etcd: u8,
@@ -47,9 +52,12 @@ pub struct ClusterSpec {
     pub control_planes: u8,
     /// Number of workers, 0–50.
     pub workers: u8,
+    /// Address ranges, isolation and the plugin for the pod network.
     pub network: NetworkSpec,
+    /// Memory, CPUs and disk sizes.
     #[serde(rename = "machines")] // existing snapshots record a digest of the stored form
     pub vms: VmSpec,
+    /// What the user asked for. The plan records which accelerator was chosen.
     pub accel: AccelChoice,
     /// For emulated VMs. `None`: choose one that suits the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,6 +89,7 @@ pub struct NetworkSpec {
     pub pod_cidr: Ipv4Net,
     /// Service (ClusterIP) addresses, /12 to /24.
     pub service_cidr: Ipv4Net,
+    /// Whether ktcw-vm or the user sets up the pod network.
     #[serde(default, skip_serializing_if = "Cni::is_built_in")]
     pub cni: Cni,
 }
@@ -89,8 +98,10 @@ pub struct NetworkSpec {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Cni {
+    /// A bridge on each node, with static routes between the nodes.
     #[default]
     Bridge,
+    /// No plugin; Nodes become Ready after you install one.
     None,
 }
 
@@ -104,25 +115,19 @@ impl Cni {
 /// Size of the VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSpec {
-    pub controller_mem_mib: u32,
-    pub worker_mem_mib: u32,
+    pub(crate) controller_mem_mib: u32,
+    pub(crate) worker_mem_mib: u32,
     /// Virtual CPUs of every VM, 1–16. `None`: the plan chooses.
-    pub cpus: Option<u8>,
-    /// Virtual size of the etcd data disk.
+    pub(crate) cpus: Option<u8>,
+    /// Virtual size of the etcd data disk, 1–64.
     pub etcd_disk_gib: u16,
-    /// Virtual size of the root disk. It is an overlay: only written blocks use space on the host.
+    /// Virtual size of the root disk, 10–512. It is an overlay: only written blocks use space on the host.
     pub root_disk_gib: u16,
-    /// Virtual size of the disk for the volumes of pods. `None`: an older version created the cluster, with volumes on the root disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume_disk_gib: Option<u16>,
+    /// Virtual size of the disk for the volumes of pods, 1–512.
+    pub volume_disk_gib: u16,
 }
 
 impl VmSpec {
-    /// The size of the disk that has a node's volumes, in GiB.
-    pub fn volume_capacity_gib(&self) -> u16 {
-        self.volume_disk_gib.unwrap_or(self.root_disk_gib)
-    }
-
     /// Memory of a VM with this role, in MiB.
     pub fn memory_mib(&self, role: Role) -> u32 {
         match role {
@@ -138,14 +143,18 @@ impl VmSpec {
 pub enum AccelChoice {
     /// KVM if a test guest boots with it, otherwise TCG.
     Auto,
+    /// Hardware virtualization.
     Kvm,
+    /// Emulation, which works without KVM but is much slower.
     Tcg,
 }
 
 /// A guest kernel chosen by the user. Its digest is computed when the plan is made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelSpec {
+    /// An ELF vmlinux or a bzImage on this computer.
     pub path: PathBuf,
+    /// Its initial ramdisk. `None`: it boots without one.
     pub initrd: Option<PathBuf>,
     /// Appended to the kernel command line.
     pub args: Option<String>,

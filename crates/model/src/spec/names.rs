@@ -27,11 +27,15 @@ fn label(text: &str, what: &str, example: &str) -> Result<String, String> {
 pub struct ClusterName(String);
 
 impl ClusterName {
-    /// The error describes valid names.
+    /// Accepts the text as it is, without trimming it or changing its case.
+    ///
+    /// # Errors
+    /// If `text` does not match the pattern of [`ClusterName`], a message for the user that describes valid names.
     pub fn parse(text: &str) -> Result<Self, String> {
         label(text, "cluster name", "lab-2").map(Self)
     }
 
+    /// The name as text, which needs no escaping in XML, a shell or a path.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -64,11 +68,15 @@ impl fmt::Display for ClusterName {
 pub struct HostName(String);
 
 impl HostName {
-    /// The error describes valid names.
+    /// Accepts the text as it is, without trimming it or changing its case.
+    ///
+    /// # Errors
+    /// If `text` does not match the pattern of [`ClusterName`], a message for the user that describes valid names.
     pub fn parse(text: &str) -> Result<Self, String> {
         label(text, "valid name", "nuc1").map(Self)
     }
 
+    /// The name as text, which needs no escaping in XML, a shell or a path.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -93,11 +101,12 @@ impl fmt::Display for HostName {
 pub enum Role {
     /// Runs an etcd member. The first `control_planes` controllers also run the control plane.
     Controller,
+    /// Runs pods, but neither etcd nor the control plane.
     Worker,
 }
 
 impl Role {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Role::Controller => "controller",
             Role::Worker => "worker",
@@ -122,22 +131,30 @@ pub struct NodeName {
 }
 
 impl NodeName {
-    pub fn new(role: Role, index: u8) -> Self {
+    pub(crate) fn new(role: Role, index: u8) -> Self {
         Self { role, index }
     }
+    /// The name `controller-<index>`. No such node has to exist.
     pub fn controller(index: u8) -> Self {
         Self::new(Role::Controller, index)
     }
+    /// The name `worker-<index>`. No such node has to exist.
     pub fn worker(index: u8) -> Self {
         Self::new(Role::Worker, index)
     }
+    /// The part before the dash.
     pub fn role(&self) -> Role {
         self.role
     }
+    /// The number after the dash. Each role counts from 0, and removed nodes can leave gaps.
     pub fn index(&self) -> u8 {
         self.index
     }
-    /// Accepts names such as `controller-0` and `worker-12`. Leading zeros are an error.
+    /// Accepts names such as `controller-0` and `worker-12`.
+    ///
+    /// # Errors
+    /// A message for the user if the role is unknown, or if the index is missing, above 255 or has leading zeros.
+    /// For a likely typo, it suggests a name.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || {
             let shown: String = text.chars().take(40).collect();

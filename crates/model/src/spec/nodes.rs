@@ -15,24 +15,26 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSettings {
     /// Added to the labels of the node's group.
-    pub labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// Each is `KEY[=VALUE]:EFFECT`. They replace the taints of the node's group.
     #[schemars(with = "Vec<String>")]
-    pub taints: Option<Vec<String>>,
+    pub(crate) taints: Option<Vec<String>>,
 }
 
 /// A taint in the form that the API uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taint {
+    /// Has the syntax of a label's key, such as `example.org/gpu`.
     pub key: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub value: String,
+    pub(crate) value: String,
+    /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
     pub effect: String,
 }
 
 impl Taint {
     /// Parses `KEY[=VALUE]:EFFECT`, as `kubectl taint` does.
-    pub fn parse(text: &str) -> Option<Taint> {
+    pub(crate) fn parse(text: &str) -> Option<Taint> {
         let (label, effect) = text.split_once(':')?;
         let (key, value) = label.split_once('=').unwrap_or((label, ""));
         let is_valid = is_label(key, value) && ["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect);
@@ -80,7 +82,8 @@ impl ClusterSpec {
         [format!("{}s", node.role().as_str()), node.to_string()].into_iter().filter_map(|name| self.settings.nodes.get(&name))
     }
 
-    /// The items of a kubelet's argument that is a list. A kubelet reads its labels and taints only when it registers, so `up` sets them too.
+    /// The items of a kubelet's argument that is a list.
+    /// A kubelet reads its labels and taints only when it registers, so `up` sets them too.
     fn kubelet_list(&self, name: &str) -> impl Iterator<Item = &str> {
         self.settings.arg(Component::Kubelet, name).into_iter().flat_map(|list| list.split(',')).map(str::trim)
     }
@@ -96,6 +99,8 @@ impl ClusterSpec {
         defaults.chain(self.node_settings(node).flat_map(|settings| settings.labels.clone())).collect()
     }
 
+    /// The taints configured for the node, or else for its group, or else kubeadm's taint for a controller.
+    /// Those in the kubelet's `--register-with-taints` are added.
     pub fn taints_of(&self, node: &NodeName) -> Vec<Taint> {
         let default = Vec::from_iter((node.role() == Role::Controller).then(|| format!("{CONTROL_PLANE_ROLE}:NoSchedule")));
         let chosen = self.node_settings(node).filter_map(|settings| settings.taints.as_ref()).last();

@@ -22,6 +22,7 @@ pub enum Strategy {
 /// The hosts of a cluster, and the host of each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
+    /// At most [`MAX_HOSTS`], including hosts that are being emptied.
     pub hosts: BTreeMap<HostName, PlacedHost>,
     /// Includes a node that is being removed.
     pub nodes: BTreeMap<NodeName, HostName>,
@@ -31,27 +32,31 @@ pub struct Placement {
     pub encrypt: bool,
     /// While hosts are being emptied: the size that the cluster had before, and must have afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub size_to_keep: Option<Size>,
+    pub(crate) size_to_keep: Option<Size>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size {
+pub(crate) struct Size {
     pub etcd: u8,
     pub workers: u8,
 }
 
+/// What a cluster records about one of its hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacedHost {
     /// The failure domain: hosts of one zone may fail together.
     pub zone: HostName,
     /// Determines the host's address in the cluster's network. Below `MAX_HOSTS`.
-    pub slot: u8,
+    pub(crate) slot: u8,
+    /// Only an active host gets new nodes.
     pub state: HostState,
 }
 
+/// Whether a host stays in the cluster. This is the user's decision; it does not show whether the host answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HostState {
+    /// It keeps its nodes and can get new ones.
     Active,
     /// Its nodes are being replaced by nodes on other hosts.
     Draining,
@@ -63,25 +68,31 @@ pub enum HostState {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{zone} would hold {held} of {members} etcd members, but the cluster survives the loss of only {tolerated}")]
 pub struct UnsafeZone {
-    pub zone: HostName,
-    pub held: usize,
-    pub members: usize,
-    pub tolerated: usize,
+    pub(crate) zone: HostName,
+    pub(crate) held: usize,
+    pub(crate) members: usize,
+    pub(crate) tolerated: usize,
 }
 
 /// The next change of a cluster whose hosts are being emptied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Move {
+    /// Create a node with this role on an active host.
     Add(Role),
+    /// Remove this node, whose host is draining or lost.
     Remove(NodeName),
 }
 
+/// Why a host cannot be emptied, or a node cannot be placed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvacuationError {
+    /// No active host is left for a new node.
     #[error("the cluster has no other host")]
     NoOtherHost,
+    /// One of the host's nodes cannot be removed.
     #[error(transparent)]
     Removal(#[from] RemovalError),
+    /// No replacement can be added. Contains the message of [`ClusterSpec::with_one_more`].
     #[error("{0}")]
     Addition(String),
 }
@@ -90,6 +101,7 @@ pub enum EvacuationError {
 pub type Unallocated = BTreeMap<HostName, i64>;
 
 impl Placement {
+    /// A placement without hosts or nodes. `mtu` is the largest IP packet between VMs, in bytes.
     pub fn new(mtu: u16, encrypt: bool) -> Placement {
         Placement { hosts: BTreeMap::new(), nodes: BTreeMap::new(), mtu, encrypt, size_to_keep: None }
     }
@@ -104,10 +116,11 @@ impl Placement {
         true
     }
 
-    pub fn host_of(&self, node: &NodeName) -> Option<(&HostName, &PlacedHost)> {
+    pub(crate) fn host_of(&self, node: &NodeName) -> Option<(&HostName, &PlacedHost)> {
         self.hosts.get_key_value(self.nodes.get(node)?)
     }
 
+    /// The nodes of a host, controllers first. Includes a node that is being removed.
     pub fn nodes_on<'a>(&'a self, host: &'a HostName) -> impl Iterator<Item = &'a NodeName> {
         self.nodes.iter().filter(move |(_, own)| *own == host).map(|(node, _)| node)
     }
@@ -173,7 +186,7 @@ impl ClusterSpec {
     /// Chooses a host for every node that has none.
     ///
     /// # Errors
-    /// The cluster has no active host.
+    /// [`EvacuationError::NoOtherHost`] if a node needs a host and none is active.
     pub fn with_nodes_placed(&self, unallocated: &Unallocated) -> Result<ClusterSpec, EvacuationError> {
         let (mut spec, mut unallocated) = (self.clone(), unallocated.clone());
         let Some(placement) = &mut spec.placement else { return Ok(spec) };
@@ -245,7 +258,7 @@ impl ClusterSpec {
     /// The specification after all moves, with the emptied hosts still in it.
     ///
     /// # Errors
-    /// One of the moves is impossible.
+    /// The [`EvacuationError`] of the first impossible move: a node cannot be removed, or its replacement gets no name or no host.
     pub fn after_all_moves(&self, unallocated: &Unallocated) -> Result<ClusterSpec, EvacuationError> {
         let mut spec = self.settled();
         // Each node is removed and added at most once.

@@ -43,7 +43,7 @@ pub struct RawSpec {
     pub controller_mem: Option<u64>,
     /// Memory of a worker in MiB, 512 to 65536.
     pub worker_mem: Option<u64>,
-    /// Virtual CPUs of each VM, 1 to 16. Default 1.
+    /// Virtual CPUs of each VM, 1 to 16. Default 1, or 2 for an emulated worker.
     pub cpus: Option<u64>,
     /// Virtual size of the etcd disk in GiB, 1 to 64. Default 2.
     pub etcd_disk: Option<u64>,
@@ -211,7 +211,7 @@ impl From<&ClusterSpec> for RawSpec {
             cpus: vms.cpus.map(u64::from),
             etcd_disk: Some(vms.etcd_disk_gib.into()),
             root_disk: Some(vms.root_disk_gib.into()),
-            volume_disk: Some(vms.volume_capacity_gib().into()),
+            volume_disk: Some(vms.volume_disk_gib.into()),
             accel: Some(*accel),
             time_dilation: time_dilation.map(|dilation| dilation.factor().into()),
             kernel: kernel.as_ref().map(|kernel| kernel.path.clone()),
@@ -228,6 +228,7 @@ impl From<&ClusterSpec> for RawSpec {
 pub struct ConfigError {
     /// 1-based; 0 if unknown.
     pub line: usize,
+    /// What is wrong, without the file's name or the line number.
     pub message: String,
 }
 

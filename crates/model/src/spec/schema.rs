@@ -1,7 +1,7 @@
 //! The JSON schema of `cluster.toml`, for editors. It uses the limits from `validate`.
 //! JSON Schema cannot express that address ranges overlap or have host bits set; only `validate` finds those problems.
 
-use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY};
+use super::ranges::{CONTROLLER_MEMORY, CPUS, ETCD_DISK, NumericSetting, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY};
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
 use serde_json::{Map, Value, json};
 
@@ -37,7 +37,7 @@ fn remove_null(property: &mut Map<String, Value>) {
 fn constraints(key: &str) -> Map<String, Value> {
     const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
     const PRIVATE_172_PREFIX: &str = "172\\.(1[6-9]|2[0-9]|3[01])";
-    let within = |bound: &Bound| json!({ "minimum": bound.low, "maximum": bound.high });
+    let within = |setting: &NumericSetting| json!({ "minimum": setting.low, "maximum": setting.high });
     let constraints = match key {
         "cluster" => json!({ "pattern": "^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", "maxLength": 31 }),
         "etcd" => {

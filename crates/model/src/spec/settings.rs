@@ -1,7 +1,7 @@
 //! Settings that `up` can also change on a running cluster: names of the API server, arguments and files of the Kubernetes components, and
 //! container registries. `RawSettings` types are tables of the config file; `Settings` is what a cluster stores.
 
-use super::validate::Problem;
+use super::problem::Problem;
 use super::{Component, NodeSettings};
 use crate::suggest::did_you_mean;
 use schemars::JsonSchema;
@@ -16,15 +16,16 @@ use std::path::PathBuf;
 #[serde(default)]
 pub struct Settings {
     /// Additional DNS names and IPv4 addresses in the API server's certificate.
-    pub api_names: Vec<String>,
+    pub(crate) api_names: Vec<String>,
     /// Names of the optional add-ons.
     pub addons: Vec<String>,
     /// Arguments such as `--v=2`, in the order in which the component gets them.
     pub args: BTreeMap<Component, Vec<String>>,
+    /// The files that the settings put on the nodes.
     pub files: Vec<UserFile>,
     /// Service account issuers that the user has replaced. Running pods still have their tokens.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub former_issuers: Vec<String>,
+    pub(crate) former_issuers: Vec<String>,
     /// Whether control plane nodes run a kubelet. Once set, it stays set.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub controller_kubelet: bool,
@@ -34,6 +35,7 @@ pub struct Settings {
     /// By the name of a node, `controllers` or `workers`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeSettings>,
+    /// Additional packages and kernel modules for all nodes.
     #[serde(skip_serializing_if = "Debian::is_empty")]
     pub debian: Debian,
 }
@@ -62,21 +64,22 @@ impl Settings {
         Settings { addons, ..Settings::default() }
     }
 
-    pub fn is_default(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         *self == Settings::default()
     }
 
+    /// Whether an optional add-on is selected. `false` for those that cannot be left out, such as `dns`.
     pub fn has_addon(&self, name: &str) -> bool {
         self.addons.iter().any(|addon| addon == name)
     }
 
     /// The user's value for an argument, whose `name` has no leading dashes.
-    pub fn arg(&self, component: Component, name: &str) -> Option<&str> {
+    pub(crate) fn arg(&self, component: Component, name: &str) -> Option<&str> {
         self.args.get(&component)?.iter().find_map(|arg| arg.strip_prefix(&format!("--{name}=")))
     }
 
     /// The DNS names and the addresses among `api_names`.
-    pub fn api_sans(&self) -> (Vec<String>, Vec<Ipv4Addr>) {
+    pub(crate) fn api_sans(&self) -> (Vec<String>, Vec<Ipv4Addr>) {
         let (ips, names): (Vec<&String>, Vec<&String>) = self.api_names.iter().partition(|name| name.parse::<Ipv4Addr>().is_ok());
         (names.into_iter().cloned().collect(), ips.iter().filter_map(|ip| ip.parse().ok()).collect())
     }
@@ -96,6 +99,7 @@ pub struct Debian {
 }
 
 impl Debian {
+    /// Whether there is nothing to install or load. A mirror alone does not count.
     pub fn is_empty(&self) -> bool {
         self.packages.is_empty() && self.modules.is_empty()
     }
@@ -125,7 +129,7 @@ pub struct UserFile {
 
 impl UserFile {
     /// The component on whose nodes the file belongs. containerd's files go where the kubelet's do.
-    pub fn component(&self) -> Component {
+    pub(crate) fn component(&self) -> Component {
         Component::ALL.into_iter().find(|component| component.table() == self.table).unwrap_or(Component::Kubelet)
     }
 }
@@ -135,7 +139,7 @@ impl UserFile {
 #[serde(default, deny_unknown_fields)]
 pub struct RawComponent {
     /// Command-line arguments without dashes, for example `v = 2`.
-    pub args: BTreeMap<String, ArgValue>,
+    pub(crate) args: BTreeMap<String, ArgValue>,
     /// Files that the arguments refer to. The nodes have them in /etc/kubernetes/TABLE/, and those of etcd in /etc/etcd/files/.
     pub files: Vec<PathBuf>,
 }
@@ -143,7 +147,7 @@ pub struct RawComponent {
 /// The value of an argument.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "the value of an argument must be a string, a whole number, true or false")]
-pub enum ArgValue {
+pub(crate) enum ArgValue {
     Text(String),
     Number(i64),
     Switch(bool),

@@ -1,79 +1,29 @@
 //! Validates a `RawSpec` and converts it into a `ClusterSpec`. Reports every problem, not just the first.
 //! Does not check whether the host has enough resources; preflight does.
 
-use super::settings::{self, Settings};
-use super::{
-    AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, Component, KernelSpec, MAX_ETCD, MAX_WORKERS, Membership, NetworkSpec,
-    RawSpec, VmSpec,
+use super::problem::Problem;
+use super::ranges::{
+    CONTROLLER_MEMORY, CPUS, ETCD_DISK, ETCD_SIZES, NumericSetting, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY, WORKERS,
 };
-use crate::dilation::Dilation;
+use super::settings::{self, Settings};
+use super::{AccelChoice, ClusterName, ClusterSpec, Component, KernelSpec, MAX_ETCD, Membership, NetworkSpec, RawSpec, VmSpec};
 use ipnet::Ipv4Net;
-use std::fmt;
 use std::net::Ipv4Addr;
 
-/// An invalid setting. The message says what would be valid.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
-    /// The flag without its dashes. The key in the config file has the same name.
-    pub field: &'static str,
-    pub message: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "--{}: {}", self.field, self.message)
-    }
-}
-
-/// Range and default of a number.
-pub(super) struct Bound {
-    field: &'static str,
-    default: u64,
-    pub low: u64,
-    pub high: u64,
-    unit: &'static str,
-}
-
-impl Bound {
-    fn accepted(&self) -> String {
-        format!("{} to {}{}", self.low, self.high, self.unit)
-    }
-}
-
-const fn bound(field: &'static str, default: u64, low: u64, high: u64, unit: &'static str) -> Bound {
-    Bound { field, default, low, high, unit }
-}
-
-// Also used for the JSON schema of the config file.
-const WORKERS: Bound = bound("workers", 2, 0, MAX_WORKERS as u64, "");
-pub(super) const CONTROLLER_MEMORY: Bound = bound("controller-mem", 2048, 768, 65536, " MiB");
-pub(super) const WORKER_MEMORY: Bound = bound("worker-mem", 1024, 512, 65536, " MiB");
-pub(super) const CPUS: Bound = bound("cpus", 1, 1, 16, "");
-pub(super) const ETCD_DISK: Bound = bound("etcd-disk", 2, 1, 64, " GiB");
-pub(super) const ROOT_DISK: Bound = bound("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
-pub(super) const VOLUME_DISK: Bound = bound("volume-disk", 10, 1, 512, " GiB");
-pub(super) const TIME_DILATION: Bound = bound("time-dilation", 1, 1, Dilation::MAX.factor() as u64, "");
-const BOUNDS: [&Bound; 8] =
-    [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK, &VOLUME_DISK, &TIME_DILATION];
-const ETCD_SIZES: &str = "1, 3, 5 or 7";
-
-/// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
-pub fn accepted(field: &str) -> String {
-    match (BOUNDS.iter().find(|bound| bound.field == field), field) {
-        (Some(bound), _) => bound.accepted(),
-        (None, "etcd") => ETCD_SIZES.to_owned(),
-        (None, "control-planes") => format!("1 to {MAX_ETCD}, and at most the number of etcd members"),
-        _ => "a whole number, for example 3".to_owned(),
-    }
-}
-
-/// Validates a new cluster's specification. Returns all problems in the order of the fields.
+/// Validates a new cluster's specification. Settings that are left out get their defaults.
+///
+/// # Errors
+/// A [`Problem`] for each invalid value or conflict, in the order of the fields. The table `nodes` is checked only if all else is valid.
 pub fn validate(raw: &RawSpec) -> Result<ClusterSpec, Vec<Problem>> {
     validate_existing(raw, None)
 }
 
 /// Like `validate`, for changes to an existing cluster: its current etcd size is valid even if it is even, and its nodes keep
 /// their names.
+///
+/// # Errors
+/// Those of [`validate()`]. Also a [`Problem`] if an argument changes that only a new cluster can get, if `controller-kubelet` is
+/// switched off, if no name is free for a new node, or if the stored list of nodes is inconsistent.
 pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Result<ClusterSpec, Vec<Problem>> {
     let mut problems = Vec::new();
     let name = ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw"))
@@ -93,11 +43,11 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
             message: format!("{control_planes} is out of range; accepted: 1 to {possible} (at most one per etcd member)"),
         });
     }
-    let mut within = |bound: &Bound, value: Option<u64>| {
-        let &Bound { field, default, low, high, unit } = bound;
+    let mut within = |setting: &NumericSetting, value: Option<u64>| {
+        let &NumericSetting { field, default, low, high, unit } = setting;
         let value = value.unwrap_or(default);
         if value < low || value > high {
-            let message = format!("{value}{unit} is out of range; accepted: {}", bound.accepted());
+            let message = format!("{value}{unit} is out of range; accepted: {}", setting.accepted());
             problems.push(Problem { field, message });
         }
         value
@@ -158,7 +108,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
             cpus: raw.cpus.map(|_| small(cpus)),
             etcd_disk_gib: u16::try_from(etcd_disk).unwrap_or(u16::MAX),
             root_disk_gib: u16::try_from(root_disk).unwrap_or(u16::MAX),
-            volume_disk_gib: Some(u16::try_from(volume_disk).unwrap_or(u16::MAX)),
+            volume_disk_gib: u16::try_from(volume_disk).unwrap_or(u16::MAX),
         },
         accel: raw.accel.unwrap_or(AccelChoice::Auto),
         time_dilation: raw.time_dilation.and_then(|factor| factor.try_into().ok()),
@@ -305,6 +255,7 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::accepted;
 
     fn fields(raw: &RawSpec) -> Vec<&'static str> {
         validate(raw).expect_err("must be rejected").iter().map(|p| p.field).collect()

@@ -21,10 +21,12 @@ impl VersionSpec {
         VersionSpec { cluster: (releases != image).then_some(releases), nodes: BTreeMap::new() }
     }
 
+    /// Whether no version is recorded, so that all nodes run those of the node image.
     pub fn is_default(&self) -> bool {
         *self == VersionSpec::default()
     }
 
+    /// The node's own versions during an upgrade, or else the cluster's, or else `image`: those of the node image.
     pub fn of(&self, node: &NodeName, image: Releases) -> Releases {
         self.nodes.get(node).copied().or(self.cluster).unwrap_or(image)
     }

@@ -48,7 +48,7 @@ fn sign(by: &TestCert, plan: &CertPlan, lifetime: Duration) -> String {
     let authority = Authority::load(plan.ca, &by.cert, &by.key, not_after(&by.cert).expect("readable")).expect("loads");
     authority.sign(plan, &make::key().expect("a key"), now(), lifetime).expect("signed")
 }
-fn problems_of(pem: &str, at: Timestamp) -> Vec<Problem> {
+fn problems_of(pem: &str, at: Timestamp) -> Vec<CertificateProblem> {
     check_leaf(pem, &ETCD.cert, &plan(), at).into_iter().map(|finding| finding.problem).collect()
 }
 
@@ -89,13 +89,14 @@ fn a_certificate_signed_from_its_plan_has_no_problems() {
 #[test]
 fn each_difference_from_the_plan_is_reported_once() {
     let text = |text: &str| text.to_owned();
-    let subject = |seen: &str| Problem::Subject { planned: text("CN=controller-0, O=system:nodes"), seen: text(seen) };
-    let names = |missing: &[&str], unplanned: &[&str]| Problem::Names {
+    let subject = |seen: &str| CertificateProblem::Subject { planned: text("CN=controller-0, O=system:nodes"), seen: text(seen) };
+    let names = |missing: &[&str], unplanned: &[&str]| CertificateProblem::Names {
         missing: missing.iter().map(|name| text(name)).collect(),
         unplanned: unplanned.iter().map(|name| text(name)).collect(),
     };
     let named = |usages: &[Usage]| joined(&usages.iter().map(|usage| text(usage_name(*usage))).collect());
-    let usages = |seen: &[Usage]| Problem::Usages { planned: named(&[Usage::Client, Usage::Server]), seen: named(seen) };
+    let usages =
+        |seen: &[Usage]| CertificateProblem::Usages { planned: named(&[Usage::Client, Usage::Server]), seen: named(seen) };
     let address = |last| Ipv4Addr::new(192, 168, 77, last);
     for (signed, expected) in [
         (CertPlan { common_name: text("controller-1"), ..plan() }, subject("O=system:nodes, CN=controller-1")),
@@ -119,51 +120,51 @@ fn properties_that_no_plan_can_contain_are_reported() {
     let more = |usage: ExtendedKeyUsagePurpose| custom(|params| params.extended_key_usages.push(usage));
     let messages = [ExtendedKeyUsagePurpose::CodeSigning, ExtendedKeyUsagePurpose::Any].map(|usage| {
         let problems = problems_of(&more(usage), now());
-        assert!(matches!(&problems[..], [Problem::Usages { .. }]), "{problems:?}");
+        assert!(matches!(&problems[..], [CertificateProblem::Usages { .. }]), "{problems:?}");
         problems[0].to_string()
     });
     insta::assert_snapshot!(messages.join("\n"));
     assert_eq!(
         problems_of(&custom(|params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement]), now()),
-        [Problem::KeyUsage]
+        [CertificateProblem::KeyUsage]
     );
     let authority = problems_of(&custom(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), now());
-    assert!(authority.contains(&Problem::Authority), "{authority:?}");
+    assert!(authority.contains(&CertificateProblem::Authority), "{authority:?}");
     let signer = problems_of(&custom(|params| params.key_usages.push(KeyUsagePurpose::KeyCertSign)), now());
-    assert_eq!(signer, [Problem::Authority]);
+    assert_eq!(signer, [CertificateProblem::Authority]);
     let mail = custom(|params| params.subject_alt_names.push(SanType::Rfc822Name("a@b.c".try_into().expect("ASCII"))));
     assert!(
-        matches!(&problems_of(&mail, now())[..], [Problem::Names { missing, unplanned }] if missing.is_empty() && unplanned.len() == 1)
+        matches!(&problems_of(&mail, now())[..], [CertificateProblem::Names { missing, unplanned }] if missing.is_empty() && unplanned.len() == 1)
     );
     let country = custom(|params| params.distinguished_name.push(DnType::CountryName, "XX"));
-    assert!(matches!(&problems_of(&country, now())[..], [Problem::Subject { .. }]));
+    assert!(matches!(&problems_of(&country, now())[..], [CertificateProblem::Subject { .. }]));
     let p384 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
-    assert_eq!(problems_of(&custom_with_key(&p384, |_| ()), now()), [Problem::KeyType]);
+    assert_eq!(problems_of(&custom_with_key(&p384, |_| ()), now()), [CertificateProblem::KeyType]);
 }
 
 #[test]
 fn certificates_of_another_ca_or_with_a_changed_signature_are_rejected() {
     let other = authority(Ca::Etcd, now());
     let foreign = sign(&other, &plan(), 365 * DAY);
-    assert!(matches!(&problems_of(&foreign, now())[..], [Problem::Chain { ca: Ca::Etcd, .. }]));
+    assert!(matches!(&problems_of(&foreign, now())[..], [CertificateProblem::Chain { ca: Ca::Etcd, .. }]));
     // The signature is verified even if the certificate has none of the planned usages.
     let useless = sign(&other, &CertPlan { usages: Vec::new(), ..plan() }, 365 * DAY);
-    assert!(matches!(&problems_of(&useless, now())[..], [Problem::Chain { .. }, Problem::Usages { .. }]));
+    assert!(matches!(&problems_of(&useless, now())[..], [CertificateProblem::Chain { .. }, CertificateProblem::Usages { .. }]));
 
     let good = sign(&ETCD, &plan(), 365 * DAY);
     let (_, block) = x509_parser::pem::parse_x509_pem(good.as_bytes()).expect("PEM");
     let mut der = block.contents.clone();
     let last = der.len() - 1;
     der[last] ^= 1;
-    assert!(matches!(&problems_of(&pem_of(&der), now())[..], [Problem::Chain { .. }]), "the signature was changed");
+    assert!(matches!(&problems_of(&pem_of(&der), now())[..], [CertificateProblem::Chain { .. }]), "the signature was changed");
 
     let garbled = check_leaf(&good, "no certificate", &plan(), now());
-    assert!(matches!(&garbled[..], [Finding { problem: Problem::Chain { .. }, .. }]), "{garbled:?}");
+    assert!(matches!(&garbled[..], [Finding { problem: CertificateProblem::Chain { .. }, .. }]), "{garbled:?}");
     insta::assert_snapshot!(garbled[0].to_string());
     let expired = check_leaf(&good, &ETCD.cert, &plan(), later(3651));
     assert!(matches!(
         &expired[..],
-        [Finding { problem: Problem::Chain { .. }, .. }, Finding { problem: Problem::Expired { .. }, .. }]
+        [Finding { problem: CertificateProblem::Chain { .. }, .. }, Finding { problem: CertificateProblem::Expired { .. }, .. }]
     ));
 }
 
@@ -180,21 +181,30 @@ fn validity_limits_are_exact() {
     let end = later(365);
     assert_eq!(problems_of(&good, from), [], "valid from ten minutes before its creation");
     let early = problems_of(&good, at(0, -601));
-    let [Problem::Chain { ca: Ca::Etcd, reason }, own_dates] = &early[..] else { panic!("{early:?}") };
+    let [CertificateProblem::Chain { ca: Ca::Etcd, reason }, own_dates] = &early[..] else { panic!("{early:?}") };
     assert!(reason.contains(&from.to_string()) && reason.contains(&later(3650).to_string()), "the CA's dates: {reason}");
-    assert_eq!(*own_dates, Problem::NotYetValid { from });
+    assert_eq!(*own_dates, CertificateProblem::NotYetValid { from });
     assert_eq!(problems_of(&good, at(365 - SOON_DAYS, 0)), []);
-    assert_eq!(problems_of(&good, at(365 - SOON_DAYS, 1)), [Problem::ExpiresSoon { at: end, days_left: SOON_DAYS - 1 }]);
-    assert_eq!(problems_of(&good, end), [Problem::ExpiresSoon { at: end, days_left: 0 }]);
-    assert_eq!(problems_of(&good, at(365, 1)), [Problem::Expired { at: end }]);
-    assert!(Problem::ExpiresSoon { at: end, days_left: 0 }.is_warning() && !Problem::Expired { at: end }.is_warning());
+    assert_eq!(
+        problems_of(&good, at(365 - SOON_DAYS, 1)),
+        [CertificateProblem::ExpiresSoon { at: end, days_left: SOON_DAYS - 1 }]
+    );
+    assert_eq!(problems_of(&good, end), [CertificateProblem::ExpiresSoon { at: end, days_left: 0 }]);
+    assert_eq!(problems_of(&good, at(365, 1)), [CertificateProblem::Expired { at: end }]);
+    assert!(
+        CertificateProblem::ExpiresSoon { at: end, days_left: 0 }.is_warning()
+            && !CertificateProblem::Expired { at: end }.is_warning()
+    );
     // An expired certificate of the wrong CA has two problems.
     let foreign = sign(&authority(Ca::Etcd, now()), &plan(), DAY);
-    assert!(matches!(&problems_of(&foreign, later(2))[..], [Problem::Chain { .. }, Problem::Expired { .. }]));
+    assert!(matches!(
+        &problems_of(&foreign, later(2))[..],
+        [CertificateProblem::Chain { .. }, CertificateProblem::Expired { .. }]
+    ));
     // Drills use a lifetime of three minutes.
     let short = sign(&ETCD, &plan(), Duration::from_secs(180));
-    assert_eq!(problems_of(&short, at(0, 179)), [Problem::ExpiresSoon { at: at(0, 180), days_left: 0 }]);
-    assert_eq!(problems_of(&short, at(0, 181)), [Problem::Expired { at: at(0, 180) }]);
+    assert_eq!(problems_of(&short, at(0, 179)), [CertificateProblem::ExpiresSoon { at: at(0, 180), days_left: 0 }]);
+    assert_eq!(problems_of(&short, at(0, 181)), [CertificateProblem::Expired { at: at(0, 180) }]);
 }
 
 #[test]
@@ -209,19 +219,19 @@ fn a_leaf_certificate_does_not_outlive_its_ca() {
 #[test]
 fn ca_certificates_are_checked() {
     let ca = |pem: &str, of, at| check_ca(pem, of, at).into_iter().map(|finding| finding.problem).collect::<Vec<_>>();
-    assert!(matches!(&ca(&ETCD.cert, Ca::Kubernetes, now())[..], [Problem::Subject { .. }]));
-    assert_eq!(ca(&ETCD.cert, Ca::Etcd, later(3651)), [Problem::Expired { at: later(3650) }]);
+    assert!(matches!(&ca(&ETCD.cert, Ca::Kubernetes, now())[..], [CertificateProblem::Subject { .. }]));
+    assert_eq!(ca(&ETCD.cert, Ca::Etcd, later(3651)), [CertificateProblem::Expired { at: later(3650) }]);
     let leaf = custom(|params| {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "etcd-ca");
     });
-    assert_eq!(ca(&leaf, Ca::Etcd, now()), [Problem::NotAuthority]);
+    assert_eq!(ca(&leaf, Ca::Etcd, now()), [CertificateProblem::NotAuthority]);
     let without_cert_sign = custom(|params| {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "etcd-ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     });
-    assert_eq!(ca(&without_cert_sign, Ca::Etcd, now()), [Problem::NotAuthority]);
+    assert_eq!(ca(&without_cert_sign, Ca::Etcd, now()), [CertificateProblem::NotAuthority]);
 }
 
 #[test]
@@ -237,7 +247,9 @@ fn text_that_is_not_exactly_one_certificate_is_unreadable() {
         pem_of(b"not DER"),
     ] {
         match &check_leaf(&text, &ETCD.cert, &plan(), now())[..] {
-            [Finding { problem: Problem::Unreadable { reason }, cert }] if *cert == plan().id => messages.push(reason.clone()),
+            [Finding { problem: CertificateProblem::Unreadable { reason }, cert }] if *cert == plan().id => {
+                messages.push(reason.clone())
+            }
             other => panic!("{other:?}"),
         }
         assert!(row("x", Ca::Etcd, None, &text, now()).is_err());

@@ -1,5 +1,5 @@
 use super::*;
-use crate::check::{Finding, Problem, check_leaf};
+use crate::check::{CertificateProblem, Finding, check_leaf};
 use jiff::SignedDuration;
 use ktcw_model::plan::{Accel, CertPlan, Usage, samples};
 use rcgen::{
@@ -32,21 +32,21 @@ impl Keys {
         self.keyring.ca_pem(Ca::Kubernetes).expect("a CA")
     }
 
-    fn issue(&self, signer: Signer, pem: &str, usages: &[&str]) -> Result<Issued, Refusal> {
+    fn issue(&self, signer: Signer, pem: &str, usages: &[&str]) -> Result<Issued, SigningRefusal> {
         let usages: Vec<String> = usages.iter().map(|usage| (*usage).to_owned()).collect();
-        let request = Request { signer, pem, usages: &usages, lifetime: None };
+        let request = SigningRequest { signer, pem, usages: &usages, lifetime: None };
         self.keyring.issue_requested(&request, self.now).map_err(|error| match error {
             RequestError::Refused(refusal) => refusal,
             RequestError::Pki(error) => panic!("{error}"),
         })
     }
 
-    fn client(&self, pem: &str) -> Result<Issued, Refusal> {
+    fn client(&self, pem: &str) -> Result<Issued, SigningRefusal> {
         self.issue(Signer::ApiserverClient, pem, &["digital signature", "client auth"])
     }
 
     /// Checks a client certificate like a planned one, including its chain and dates.
-    fn findings(&self, cert: &str, common_name: &str, organizations: &[&str]) -> Vec<Problem> {
+    fn findings(&self, cert: &str, common_name: &str, organizations: &[&str]) -> Vec<CertificateProblem> {
         let plan = CertPlan {
             id: "user".to_owned(),
             ca: Ca::Kubernetes,
@@ -88,8 +88,8 @@ fn a_request_becomes_a_client_certificate_for_its_key() {
     let keys = keys(Lifetimes::default());
     for (algorithm, expected) in [
         (&PKCS_ECDSA_P256_SHA256, vec![]),
-        (&PKCS_ECDSA_P384_SHA384, vec![Problem::KeyType]),
-        (&PKCS_ED25519, vec![Problem::KeyType]),
+        (&PKCS_ECDSA_P384_SHA384, vec![CertificateProblem::KeyType]),
+        (&PKCS_ED25519, vec![CertificateProblem::KeyType]),
     ] {
         let key = KeyPair::generate_for(algorithm).expect("a key");
         let issued = keys.client(&request_by(&key, "me", Some("dev"), |_| {})).expect("issued");
@@ -143,7 +143,7 @@ fn requests_from_openssl_are_accepted_and_openssl_verifies_the_certificates() {
         "ec_paramgen_curve:P-521",
     ]);
     assert!(weak.status.success());
-    assert_eq!(keys.client(&std::fs::read_to_string(&csr).expect("read")), Err(Refusal::UnsupportedKey));
+    assert_eq!(keys.client(&std::fs::read_to_string(&csr).expect("read")), Err(SigningRefusal::UnsupportedKey));
 }
 
 #[test]
@@ -155,10 +155,10 @@ fn a_request_not_signed_with_its_own_key_is_rejected() {
     let at = changed.windows(9).position(|bytes| bytes == b"me-myself").expect("the name is text");
     changed[at..at + 9].copy_from_slice(b"not-me-at");
     let changed = request_pem(&changed);
-    assert_eq!(keys.client(&changed), Err(Refusal::WrongSignature));
-    assert_eq!(keys.client(""), Err(Refusal::NotPem));
-    assert_eq!(keys.client(keys.ca()), Err(Refusal::OtherPemBlock("CERTIFICATE".to_owned())));
-    assert!(matches!(keys.client(&request_pem(&[1, 2, 3])), Err(Refusal::NotPkcs10(_))));
+    assert_eq!(keys.client(&changed), Err(SigningRefusal::WrongSignature));
+    assert_eq!(keys.client(""), Err(SigningRefusal::NotPem));
+    assert_eq!(keys.client(keys.ca()), Err(SigningRefusal::OtherPemBlock("CERTIFICATE".to_owned())));
+    assert!(matches!(keys.client(&request_pem(&[1, 2, 3])), Err(SigningRefusal::NotPkcs10(_))));
 }
 
 fn request_pem(der: &[u8]) -> String {
@@ -189,19 +189,19 @@ fn each_signer_follows_the_rules_of_kubernetes() {
         assert!(keys.issue(signer, &pem, usages).is_ok(), "{signer:?} {usages:?}");
     }
     for (signer, pem, usages, refusal) in [
-        (client, plain("me", Some("system:masters")), &as_client[..], Refusal::MastersGroup),
-        (client, plain("me", None), &["client auth", "server auth"], Refusal::ForbiddenUsage("server auth".to_owned())),
-        (client, plain("me", None), &["digital signature"], Refusal::NoClientAuth),
-        (kubelet, plain(node, None), &as_client, Refusal::KubeletOrganization),
-        (kubelet, plain("worker-0", nodes), &as_client, Refusal::KubeletName),
-        (kubelet, plain(node, nodes), &as_server, Refusal::KubeletUsages { purpose: "client auth" }),
-        (kubelet, plain(node, nodes), &["client auth"], Refusal::KubeletUsages { purpose: "client auth" }),
-        (kubelet, with(vec![name("worker-0")]), &as_client, Refusal::ClientWithNames),
-        (serving, plain(node, nodes), &as_server, Refusal::ServerWithoutNames),
-        (serving, with(vec![name("worker-0"), email]), &as_server, Refusal::ServerWithOtherNames),
-        (serving, with(vec![name("worker-0"), uri]), &as_server, Refusal::ServerWithOtherNames),
-        (serving, with(vec![name("worker-0")]), &as_client, Refusal::KubeletUsages { purpose: "server auth" }),
-        (Signer::LegacyUnknown, plain("me", None), &["flying"], Refusal::UnknownUsage("flying".to_owned())),
+        (client, plain("me", Some("system:masters")), &as_client[..], SigningRefusal::MastersGroup),
+        (client, plain("me", None), &["client auth", "server auth"], SigningRefusal::ForbiddenUsage("server auth".to_owned())),
+        (client, plain("me", None), &["digital signature"], SigningRefusal::NoClientAuth),
+        (kubelet, plain(node, None), &as_client, SigningRefusal::KubeletOrganization),
+        (kubelet, plain("worker-0", nodes), &as_client, SigningRefusal::KubeletName),
+        (kubelet, plain(node, nodes), &as_server, SigningRefusal::KubeletUsages { purpose: "client auth" }),
+        (kubelet, plain(node, nodes), &["client auth"], SigningRefusal::KubeletUsages { purpose: "client auth" }),
+        (kubelet, with(vec![name("worker-0")]), &as_client, SigningRefusal::ClientWithNames),
+        (serving, plain(node, nodes), &as_server, SigningRefusal::ServerWithoutNames),
+        (serving, with(vec![name("worker-0"), email]), &as_server, SigningRefusal::ServerWithOtherNames),
+        (serving, with(vec![name("worker-0"), uri]), &as_server, SigningRefusal::ServerWithOtherNames),
+        (serving, with(vec![name("worker-0")]), &as_client, SigningRefusal::KubeletUsages { purpose: "server auth" }),
+        (Signer::LegacyUnknown, plain("me", None), &["flying"], SigningRefusal::UnknownUsage("flying".to_owned())),
     ] {
         assert_eq!(keys.issue(signer, &pem, usages), Err(refusal), "{signer:?} {usages:?}");
     }
@@ -238,7 +238,7 @@ fn the_requested_lifetime_is_limited_and_never_exceeds_the_ca() {
     let usages = ["client auth".to_owned()];
     let seconds = |lifetime: Option<u64>, now: Timestamp| {
         let lifetime = lifetime.map(Duration::from_secs);
-        let request = Request { signer: Signer::ApiserverClient, pem: &pem, usages: &usages, lifetime };
+        let request = SigningRequest { signer: Signer::ApiserverClient, pem: &pem, usages: &usages, lifetime };
         let issued = keys.keyring.issue_requested(&request, now).map_err(|error| error.to_string())?;
         let der = der(&issued.cert);
         let (_, cert) = X509Certificate::from_der(&der).expect("DER");

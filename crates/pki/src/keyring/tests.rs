@@ -168,8 +168,7 @@ fn mismatches_are_reported_and_no_file_is_changed() {
         names,
         ["etcd-server@controller-0", "etcd-peer@controller-0", "kube-apiserver@controller-0", "kubelet-server@worker-0"]
     );
-    let lacks_address =
-        |problem: &Problem| matches!(problem, Problem::Names { missing, .. } if missing.iter().any(|name| name == "10.1.2.3"));
+    let lacks_address = |problem: &CertificateProblem| matches!(problem, CertificateProblem::Names { missing, .. } if missing.iter().any(|name| name == "10.1.2.3"));
     assert!(lacks_address(&mismatches[1].finding.problem), "{error}");
     let message = error.to_string();
     assert!(message.contains(&path("etcd-peer@controller-0").display().to_string()) && message.contains("10.1.2.3"), "{message}");
@@ -183,7 +182,7 @@ fn mismatches_are_reported_and_no_file_is_changed() {
     files::write_atomic(&a, &text_b, PUBLIC).expect("written");
     let PkiError::Mismatch(mismatches) = ensure(dir.path(), &plan).expect_err("wrong certificate") else { panic!() };
     assert!(mismatches.iter().all(|mismatch| mismatch.path == a));
-    assert!(mismatches.iter().any(|mismatch| mismatch.finding.problem == Problem::KeyMismatch));
+    assert!(mismatches.iter().any(|mismatch| mismatch.finding.problem == CertificateProblem::KeyMismatch));
     files::write_atomic(&a, &text_a, PUBLIC).expect("written");
 
     // The CA of another cluster.
@@ -195,7 +194,7 @@ fn mismatches_are_reported_and_no_file_is_changed() {
     let PkiError::Mismatch(mismatches) = ensure(dir.path(), &plan).expect_err("another CA") else { panic!() };
     let of_etcd = plan.certs.iter().filter(|cert| cert.ca == Ca::Etcd).count();
     assert_eq!(mismatches.len(), of_etcd);
-    assert!(mismatches.iter().all(|mismatch| matches!(mismatch.finding.problem, Problem::Chain { ca: Ca::Etcd, .. })));
+    assert!(mismatches.iter().all(|mismatch| matches!(mismatch.finding.problem, CertificateProblem::Chain { ca: Ca::Etcd, .. })));
 }
 
 #[test]
@@ -206,14 +205,17 @@ fn an_expired_certificate_is_an_error_and_a_nearly_expired_one_is_not() {
     let at = |days: i64| now().checked_add(SignedDuration::from_hours(24 * days)).expect("a time");
     let again = |at| Keyring::ensure(dir.path(), &plan.certs, &plan.kubeconfigs, at, Lifetimes::default());
     assert_eq!(again(at(360)).expect("a warning only").1.made, [""; 0]);
-    let problems = |days: i64| -> Vec<Problem> {
+    let problems = |days: i64| -> Vec<CertificateProblem> {
         match again(at(days)).expect_err("not valid at that time") {
             PkiError::Mismatch(mismatches) => mismatches.into_iter().map(|mismatch| mismatch.finding.problem).collect(),
             other => panic!("{other}"),
         }
     };
-    assert!(problems(366).iter().any(|problem| matches!(problem, Problem::Expired { .. })));
-    assert!(problems(-1).iter().any(|problem| matches!(problem, Problem::NotYetValid { .. })), "the clock was set back");
+    assert!(problems(366).iter().any(|problem| matches!(problem, CertificateProblem::Expired { .. })));
+    assert!(
+        problems(-1).iter().any(|problem| matches!(problem, CertificateProblem::NotYetValid { .. })),
+        "the clock was set back"
+    );
 }
 
 #[test]
@@ -371,14 +373,20 @@ fn an_issued_certificate_has_the_requested_lifetime_and_is_not_stored() {
     let server = plan.certs.iter().find(|cert| cert.id == "kube-apiserver@controller-0").expect("planned");
     let issued = keyring.issue(server, now(), Duration::from_secs(180)).expect("issued");
     let findings = check::check_leaf(&issued.cert, keyring.ca_pem(Ca::Kubernetes).expect("made"), server, now());
-    assert!(matches!(&findings[..], [Finding { problem: Problem::ExpiresSoon { days_left: 0, .. }, .. }]), "{findings:?}");
     assert!(
-        keyring.check_cert(server, &issued.cert, now()).iter().any(|finding| finding.problem == Problem::KeyMismatch),
+        matches!(&findings[..], [Finding { problem: CertificateProblem::ExpiresSoon { days_left: 0, .. }, .. }]),
+        "{findings:?}"
+    );
+    assert!(
+        keyring.check_cert(server, &issued.cert, now()).iter().any(|finding| finding.problem == CertificateProblem::KeyMismatch),
         "it has a new key"
     );
     let later = now().checked_add(SignedDuration::from_secs(200)).expect("a time");
     assert!(
-        keyring.check_cert(server, &issued.cert, later).iter().any(|finding| matches!(finding.problem, Problem::Expired { .. }))
+        keyring
+            .check_cert(server, &issued.cert, later)
+            .iter()
+            .any(|finding| matches!(finding.problem, CertificateProblem::Expired { .. }))
     );
     assert_eq!(files_in(dir.path()), before);
 }
@@ -390,11 +398,11 @@ fn an_empty_directory_loads_and_everything_is_reported_missing() {
     let keyring = Keyring::load(dir.path(), &plan.certs, &plan.kubeconfigs).expect("loaded");
     let findings = keyring.check(&plan.certs, now());
     assert_eq!(findings.len(), 3 + 2 * plan.certs.len());
-    assert!(findings.iter().all(|finding| finding.problem == Problem::Missing));
+    assert!(findings.iter().all(|finding| finding.problem == CertificateProblem::Missing));
     assert!(keyring.list(&plan.certs, now()).is_empty() && keyring.identity("admin").is_none());
     assert_eq!(findings[0].cert, "etcd-ca");
     let node = plan.certs.iter().find(|cert| cert.node == Some(NodeName::controller(0))).expect("planned");
-    assert!(matches!(&keyring.check_cert(node, "", now())[..], [Finding { problem: Problem::Unreadable { .. }, .. }]));
+    assert!(matches!(&keyring.check_cert(node, "", now())[..], [Finding { problem: CertificateProblem::Unreadable { .. }, .. }]));
 }
 
 /// Kills the process before and after each file is written.

@@ -45,6 +45,7 @@ thread_local! {
         const { std::cell::Cell::new(nix::errno::Errno::ENOSPC) };
 }
 
+/// Marks a failpoint. Aborts the process if `KTCW_FAIL_AT` selects it, and unwinds the thread if [`unwind_at`] does.
 pub fn at(class: Class, name: &str) {
     if DISABLED.with(std::cell::Cell::get) {
         return;

@@ -17,7 +17,7 @@ use serde_json::Value;
 const UNITS: &str = "Time limits are multiples of the cluster's timers: election, heartbeat, lease, retry, vip, grace and boot. latency is the \
                      99th percentile of write latency before the fault, at most a tenth of an election timeout.";
 
-pub fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
+pub(crate) fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
     if args.schema {
         render::print_line(&serde_json::to_string_pretty(&schema()).map_err(OpError::failed)?);
         return Ok(exit::OK);

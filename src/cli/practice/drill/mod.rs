@@ -12,7 +12,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::{exec, setup, watchdog};
 use ktcw_engine::OpError;
 
-pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
     match command {
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
@@ -28,13 +28,12 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,
         DrillCommand::Search(args) => Box::pin(search::search(global, args)).await,
         DrillCommand::Shrink(args) => Box::pin(search::shrink(global, args)).await,
-        DrillCommand::Repair => super::fault::repair(global, &[]).await,
         DrillCommand::Report(args) => report::report(global, args),
         DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
     }
 }
 
-pub fn send_sockets() -> Result<u8, OpError> {
+pub(crate) fn send_sockets() -> Result<u8, OpError> {
     ktcw_drill::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
 }
 

@@ -8,7 +8,7 @@ use ktcw_drill::history::failure::Failure;
 use ktcw_engine::OpError;
 use serde_json::json;
 
-pub async fn run(global: &Global, file: &str) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, file: &str) -> Result<u8, OpError> {
     let (mut attempts, mut failures) = (0, 0);
     let mut print = |name: &str, answer: Result<String, Failure>| {
         let is_ok = answer.is_ok();

@@ -6,11 +6,8 @@ use ktcw_commands::practice::drill::reports::{latest, load, write_page};
 use ktcw_drill::report::{compare, schema, series_schema, text};
 use ktcw_engine::OpError;
 
-pub fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
+pub(crate) fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
     if args.schema {
-        if args.application {
-            render::status("hint: --application is no longer needed, because all drills have the same report");
-        }
         let schema = if args.series { series_schema() } else { schema() };
         render::print_line(&serde_json::to_string_pretty(&schema).map_err(OpError::failed)?);
         return Ok(exit::OK);

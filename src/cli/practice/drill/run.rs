@@ -16,7 +16,7 @@ use ktcw_engine::env::Env;
 use ktcw_fault::model::clock::{human, micros};
 use std::path::PathBuf;
 
-pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    pub fn new(format: Format, env: &Env) -> Printer {
+    pub(crate) fn new(format: Format, env: &Env) -> Printer {
         let cluster = env.cluster.to_string();
         Printer {
             format,
@@ -89,7 +89,7 @@ impl Printer {
     }
 
     /// For many runs, most of which pass.
-    pub fn brief(format: Format, env: &Env) -> Printer {
+    pub(crate) fn brief(format: Format, env: &Env) -> Printer {
         Printer { is_brief: true, ..Printer::new(format, env) }
     }
 }
@@ -113,7 +113,8 @@ impl RunObserver for Printer {
         }
     }
     fn json(&mut self, json: &str) {
-        if self.alone && !self.is_passing_control && self.format == Format::Json {
+        // A repeated control run that finds wrong data comes first, and decides the exit code. Only one document may be printed.
+        if !self.is_passing_control && self.format == Format::Json && std::mem::take(&mut self.alone) {
             render::print_line(json);
         }
     }
@@ -157,7 +158,7 @@ fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<
     let series: Vec<Series> = chosen.iter().map(|drill| Series::of(&drill.name, all)).collect();
     if global.format == Format::Json {
         let ended = ended.map(|error| error.message.clone());
-        let runs = Runs { form: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
+        let runs = Runs { format: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
         render::print_line(&serde_json::to_string_pretty(&runs).map_err(OpError::failed)?);
         return Ok(());
     }
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn the_json_of_several_runs_matches_its_schema() {
         let runs = Runs {
-            form: SERIES_FORMAT.to_owned(),
+            format: SERIES_FORMAT.to_owned(),
             runs: vec![ran(DrillOutcome::Pass), skipped()],
             series: vec![Series::of("leader-kill", &[ran(DrillOutcome::Pass)])],
             ended: Some("interrupted between two drills".to_owned()),

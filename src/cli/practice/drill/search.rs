@@ -7,20 +7,21 @@ use crate::cli::{exit, junit, render};
 use ktcw_commands::practice::drill::search::{PAGE, SearchRequest, Searcher};
 use ktcw_commands::practice::drill::shrink;
 use ktcw_drill::file::catalogue::find;
-use ktcw_drill::search::summary::{Run, Summary, describe};
-use ktcw_drill::search::trial::Stuck;
+use ktcw_drill::search::result::Stuck;
+use ktcw_drill::search::summary::{RunRow, Summary, describe};
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
+use ktcw_model::plural::counted;
 use serde_json::json;
 use std::path::Path;
 
-pub async fn search(global: &Global, args: &DrillSearch) -> Result<u8, OpError> {
+pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, args, cases)).await).await
 }
 
 /// A case for each kind of failure and each invalid run, and one with the whole summary.
 fn cases_of(summary: &Summary) -> Vec<Case> {
-    let case = |name: &str, run: &Run| {
+    let case = |name: &str, run: &RunRow| {
         let lines = [&[run.reasons.join("; ")], &run.steps[..], run.file.as_slice()].concat();
         Case::of_run(&format!("{}, {name}", summary.drill), run.result, lines.join("\n"))
     };
@@ -43,8 +44,8 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
     let (summary, mut results) = (searcher.summary(), Vec::new());
     if let Some(control) = &searcher.progress.failed_control {
-        cases.push(Case::of_run("control run", control.result, control.reasons.join("; ")));
-        results.push(control.result);
+        cases.push(Case::of_run("control run", control.verdict, control.reasons.join("; ")));
+        results.push(control.verdict);
         render::status("no schedule was tried, because the control run did not pass");
         if global.format == Format::Json {
             render::print_line(&json!({ "control": control }).to_string());
@@ -66,7 +67,7 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
     }
 }
 
-pub async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
+pub(crate) async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
     let default = || Path::new(&format!("{}-shrunk.toml", args.file.trim_end_matches(".toml"))).to_owned();
     let file = args.out.clone().unwrap_or_else(default);
     let (mut shrinker, env) = (shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?, global.env()?);
@@ -75,7 +76,7 @@ pub async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> 
     let Some(check) = &shrinker.check else {
         // More runs may still fail, so it is too early to say that there is nothing to shrink.
         let so_far = match shrinker.why_not_reproduced() {
-            Stuck::NoFailure(_) => format!("the drill {}", best.tally()),
+            Stuck::NoFailure(_) => format!("the drill has passed {}", counted(best.runs, "run")),
             other => other.to_string(),
         };
         return Err(ended.err().unwrap_or_else(|| OpError::failed(format!("the budget is spent, and {so_far}"))));

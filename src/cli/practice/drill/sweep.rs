@@ -13,7 +13,7 @@ use ktcw_engine::OpError;
 use ktcw_model::plural::counted;
 use serde_json::json;
 
-pub async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
+pub(crate) async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "sweep", async |cases| Box::pin(run_sweep(global, args, cases)).await).await
 }
 
@@ -24,7 +24,7 @@ fn title(entry: Entry) -> String {
 fn case_of(entry: Entry) -> Case {
     let (name, tally) = (title(entry), entry.tally());
     match entry.worst_run() {
-        Some(run) => Case::of_run(&name, run.result, format!("{tally}\n{}\n{}", run.run, run.reasons.join("\n"))),
+        Some(run) => Case::of_run(&name, run.verdict, format!("{tally}\n{}\n{}", run.run, run.reasons.join("\n"))),
         None => Case {
             name,
             problem: Some(Problem::Skipped),
@@ -48,7 +48,10 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
             let mut lines = Vec::from_iter(entry.not_applicable().map(|why| format!("not applicable: {why}")));
             lines.extend(entry.worst_run().into_iter().flat_map(|run| run.reasons.clone()));
             lines.extend(
-                entry.runs().flat_map(|run| &run.restarts).map(|it| format!("a restart that no fault caused: {}", it.with_log())),
+                entry
+                    .results()
+                    .flat_map(|run| &run.restarts)
+                    .map(|it| format!("a restart that no fault caused: {}", it.with_log())),
             );
             lines.extend(file(entry).map(|file| format!("to repeat it: ktcw-vm drill run {file} -c {}", env.cluster)));
             if !lines.is_empty() {
@@ -57,7 +60,7 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
         }
     }
     cases.extend(entries.iter().copied().map(case_of));
-    let mut results: Vec<DrillOutcome> = entries.iter().flat_map(|entry| entry.runs()).map(|run| run.result).collect();
+    let mut results: Vec<DrillOutcome> = entries.iter().flat_map(|entry| entry.results()).map(|run| run.verdict).collect();
     if let Err(error) = ended {
         return if is_outranked(&error, exit_code_of(&results, false), cases) { Ok(exit::CHECK_FAILED) } else { Err(error) };
     }
@@ -65,18 +68,18 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
     for column in &sweep.columns {
         let name = &column.drill.name;
         let (result, why) = match &column.failed_control {
-            Some(control) => (control.result, "its control run did not pass"),
+            Some(control) => (control.verdict, "its control run did not pass"),
             None if entries.iter().any(|entry| entry.drill.name == *name && entry.not_applicable().is_none()) => continue,
             None => (DrillOutcome::Invalid, "no fault applies to a pod with labels"),
         };
-        render::status(&format!("{name} was not tested: {why}"));
+        render::status(&format!("cannot test {name}: {why}"));
         cases.push(Case::of_run(name, result, why.to_owned()));
         results.push(result);
         untested.push(name);
     }
     if global.format == Format::Json {
         let cells = entries.iter().map(|&entry @ Entry { drill, cell, .. }| {
-            let (why, runs) = (entry.not_applicable(), entry.runs().collect::<Vec<_>>());
+            let (why, runs) = (entry.not_applicable(), entry.results().collect::<Vec<_>>());
             json!({ "drill": drill.name, "role": cell.role, "fault": cell.fault, "not_applicable": why, "runs": runs, "file": file(entry) })
         });
         render::print_line(&json!({ "cells": cells.collect::<Vec<_>>(), "runs_left": left, "untested": untested }).to_string());

@@ -8,7 +8,7 @@ use ktcw_engine::records::snapshot::{Record, State, tree};
 use ktcw_engine::{Env, OpError};
 use serde_json::json;
 
-pub async fn list(global: &Global, env: &Env, output: &Output) -> Result<u8, OpError> {
+pub(crate) async fn list(global: &Global, env: &Env, output: &Output) -> Result<u8, OpError> {
     let Listing { records, stores, current, obstacles, unreadable } = list::list(env).await?;
     let is_current = |record: &Record| current.as_deref() == Some(record.name.as_str());
     let now = Timestamp::now();

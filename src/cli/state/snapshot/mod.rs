@@ -19,7 +19,7 @@ use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use serde_json::json;
 
-pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
     let env = global.env()?;
     match command {
         SnapshotCommand::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
@@ -69,7 +69,7 @@ fn print_saved(global: &Global, env: &Env, saved: &Saved) {
     }
 }
 
-pub fn print_restored(global: &Global, env: &Env, restored: &Restored) {
+pub(crate) fn print_restored(global: &Global, env: &Env, restored: &Restored) {
     let Restored { record, window, back, after, report, took, .. } = restored;
     match global.format {
         Format::Json => {

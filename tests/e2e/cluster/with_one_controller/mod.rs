@@ -16,6 +16,6 @@ const SMALL: Shape = Shape { name: "small", size: &["--etcd", "1", "--workers", 
 const NODES: [&str; 3] = ["controller-0", "worker-0", "worker-1"];
 
 /// Like `cluster::ready`, for the small cluster.
-pub fn ready() -> Cluster {
+pub(crate) fn ready() -> Cluster {
     Cluster::ready(SMALL)
 }

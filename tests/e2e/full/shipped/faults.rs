@@ -47,7 +47,7 @@ fn several_faults_are_active_and_each_ends_by_itself_or_on_request() {
     assert!(!is_slow("worker-1") && is_slow("worker-0") && is_cut_off());
     rig.run(&["fault", "repair", &isolated, &brief]).exits(0);
     assert!(is_slow("worker-0") && !is_cut_off());
-    rig.run(&["drill", "repair"]).exits(0).mentions(&slow);
+    rig.run(&["fault", "repair"]).exits(0).mentions(&slow);
     assert!(!is_slow("worker-0") && active(rig).is_empty());
 }
 
@@ -124,11 +124,15 @@ fn a_one_way_partition_blocks_the_connections_of_one_side() {
 #[test]
 fn a_pod_that_is_deleted_by_force_runs_beside_its_successor() {
     let rig = &cluster();
-    let spec = json!({ "containers": [busybox("exec sleep 7777")], "nodeName": "worker-0", "terminationGracePeriodSeconds": 60 });
+    let spec = json!({ "containers": [busybox("exec sleep 7777")], "nodeName": "worker-0", "terminationGracePeriodSeconds": 20 });
     rig.apply(&super::workload("StatefulSet", "twin", 1, spec).to_string());
     rig.kubectl(&format!("rollout status statefulset/twin {}", timeout_flag(120)));
-    inject(rig, "delete-pod force=true --target pod=twin-0");
-    eventually("both run", Duration::from_secs(40), || rig.on("worker-0", "pgrep -cfx 'sleep 7777' || true") == "2");
+    let processes = || rig.on("worker-0", "pgrep -cfx 'sleep 7777' || true");
+    std::thread::scope(|scope| {
+        scope.spawn(|| inject(rig, "delete-pod force=true --target pod=twin-0"));
+        eventually("both run", Duration::from_secs(40), || processes() == "2");
+    });
+    assert_eq!(processes(), "1", "the injection lasts until the old pod has ended");
     rig.kubectl("delete statefulset twin --wait=false");
 }
 
@@ -165,7 +169,8 @@ fn a_budget_that_always_blocks_fails_a_drain_but_a_lack_of_room_does_not() {
     assert!(reason(Fail).contains("(PodDisruptionBudget strict), although all replicas are ready"));
     application.kubectl("create poddisruptionbudget one --selector app=db --min-available 1");
     let refused = &application.gets(Fail, drill).record.steps[0];
-    assert!(refused.injected.since(refused.inject) < Duration::from_secs(60), "two budgets are a permanent refusal");
+    let took = refused.injected.expect("refused").since(refused.inject.expect("begun"));
+    assert!(took < Duration::from_secs(60), "two budgets are a permanent refusal");
     application.kubectl("delete poddisruptionbudget strict");
     assert!(reason(Invalid).contains("not applicable"));
     application.kubectl("delete poddisruptionbudget one");

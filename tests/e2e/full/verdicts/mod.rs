@@ -51,7 +51,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    pub fn new(name: &'static str, etcd: &str) -> Running {
+    pub(crate) fn new(name: &'static str, etcd: &str) -> Running {
         Running::with_flags(name, &["--etcd", etcd, "--workers", "2"])
     }
 
@@ -90,7 +90,7 @@ pub(super) struct Application<'a> {
 
 impl<'a> Application<'a> {
     /// Each replica has a worker of its own, and runs `script`.
-    pub fn new(rig: &'a Rig, name: &str, replicas: u8, script: &str) -> Application<'a> {
+    pub(crate) fn new(rig: &'a Rig, name: &str, replicas: u8, script: &str) -> Application<'a> {
         let apart = json!([{ "labelSelector": { "matchLabels": { "app": "db" } }, "topologyKey": "kubernetes.io/hostname" }]);
         Application::placed(
             rig,
@@ -101,7 +101,7 @@ impl<'a> Application<'a> {
         )
     }
 
-    pub fn placed(rig: &'a Rig, name: &str, replicas: u8, script: &str, affinity: Value) -> Application<'a> {
+    pub(crate) fn placed(rig: &'a Rig, name: &str, replicas: u8, script: &str, affinity: Value) -> Application<'a> {
         let namespace = format!("{name}-{}", std::process::id());
         let object = |version: &str, kind: &str, name: &str, spec: Value| json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name, "namespace": namespace }, "spec": spec });
         let ports = json!([{ "name": "http", "port": 80, "targetPort": 8080 }, { "name": "other", "port": 6443 }]);
@@ -137,12 +137,12 @@ impl<'a> Application<'a> {
         application
     }
 
-    pub fn kubectl(&self, line: &str) -> String {
+    pub(crate) fn kubectl(&self, line: &str) -> String {
         self.rig.kubectl(&format!("-n {} {line}", self.namespace))
     }
 
     /// Writes a drill file. Its observation is short, unless it has its own.
-    pub fn file(&self, drill: &str) -> String {
+    pub(crate) fn file(&self, drill: &str) -> String {
         let recovery = if drill.contains("recovery =") { "" } else { "recovery = { observe = '4 s', pods = '30 s' }" };
         let path = self.directory.path().join("drill.toml");
         std::fs::write(&path, format!("name = 'verdict'\nnamespace = '{}'\n{recovery}\n{drill}", self.namespace))
@@ -151,7 +151,7 @@ impl<'a> Application<'a> {
     }
 
     #[track_caller]
-    pub fn gets(&self, verdict: DrillOutcome, drill: &str) -> Report {
+    pub(crate) fn gets(&self, verdict: DrillOutcome, drill: &str) -> Report {
         report_of(&self.rig.run_json(&["drill", "run", &self.file(drill), "--seed", "1"]), verdict)
     }
 }
@@ -178,5 +178,5 @@ pub(super) fn report_of(run: &Finished, verdict: DrillOutcome) -> Report {
 
 /// The IDs of the checks that decided the verdict.
 fn reasons(report: &Report) -> Vec<&str> {
-    report.judgement.reasons.iter().filter_map(|reason| reason.split(' ').next()).collect()
+    report.judgement.deciding_ids()
 }

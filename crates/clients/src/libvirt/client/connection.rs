@@ -35,7 +35,7 @@ const REMOTE_IDLE_WAIT: Duration = Duration::from_millis(100);
 
 /// Connections to one libvirt. Each call has a connection to itself, because libvirtd stops reading from a connection with five
 /// calls in progress (`max_client_requests`). It then misses the answers to its keepalives and closes the connection after 30 s.
-pub struct Connections {
+pub(crate) struct Connections {
     /// As given by the user.
     wanted: Option<String>,
     /// As resolved by libvirt.
@@ -48,7 +48,7 @@ pub struct Connections {
 
 impl Connections {
     /// Opens the first connection.
-    pub fn open(wanted: Option<&str>) -> Result<Connections, HostError> {
+    pub(crate) fn open(wanted: Option<&str>) -> Result<Connections, HostError> {
         // Otherwise libvirt also prints every error to stderr.
         virt::error::clear_error_callback();
         let conn = connect(wanted)?;
@@ -61,12 +61,12 @@ impl Connections {
         })
     }
 
-    pub fn uri(&self) -> &str {
+    pub(crate) fn uri(&self) -> &str {
         &self.uri
     }
 
     /// Runs `effect`. If it fails because the connection was lost, reconnects and runs it once more.
-    pub fn run<T>(&self, mut effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
+    pub(crate) fn run<T>(&self, mut effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
         let mut conn = self.take()?;
         let mut result = effect(&conn);
         if result.is_err() && !alive(&conn) {
@@ -119,7 +119,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Blocks the thread, for polling loops.
 #[expect(clippy::disallowed_methods, reason = "libvirt calls block, so there is no async runtime here")]
-pub fn sleep(duration: Duration) {
+pub(crate) fn sleep(duration: Duration) {
     std::thread::sleep(duration);
 }
 
@@ -127,7 +127,7 @@ pub fn sleep(duration: Duration) {
 ///
 /// This works around a race in libxml2 before 2.14: `xmlSchemaInitTypes` fills a global table without a lock. If a libvirtd that
 /// has just started gets two definitions at once, one of them can fail with "Unable to parse RNG". Nothing was changed then.
-pub fn retry_schema_load<T>(mut define: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+pub(crate) fn retry_schema_load<T>(mut define: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
     for delay in SCHEMA_RETRY_DELAYS {
         match define() {
             Err(error) if is_schema_load_error(&error) => sleep(delay),
@@ -195,17 +195,17 @@ pub fn is_local(uri: &str) -> bool {
     host.is_empty()
 }
 
-pub fn libvirt_error(action: &'static str, kind: &'static str, name: &str, error: &Error) -> HostError {
+pub(crate) fn libvirt_error(action: &'static str, kind: &'static str, name: &str, error: &Error) -> HostError {
     HostError::Libvirt { action, kind, name: name.to_owned(), reason: error.message().to_owned() }
 }
 
 /// For XML from libvirt that could not be parsed.
-pub fn invalid_xml(kind: &'static str, name: &str, reason: String) -> HostError {
+pub(crate) fn invalid_xml(kind: &'static str, name: &str, reason: String) -> HostError {
     HostError::Libvirt { action: "describe", kind, name: name.to_owned(), reason }
 }
 
 /// Whether the error means that the resource does not exist.
-pub fn is_not_found(error: &Error) -> bool {
+pub(crate) fn is_not_found(error: &Error) -> bool {
     [
         ErrorNumber::NoDomain,
         ErrorNumber::NoDomainSnapshot,
@@ -218,7 +218,7 @@ pub fn is_not_found(error: &Error) -> bool {
 }
 
 /// Turns "not found" errors into `None`.
-pub fn if_exists<T>(result: Result<T, Error>, kind: &'static str, name: &str) -> Result<Option<T>, HostError> {
+pub(crate) fn if_exists<T>(result: Result<T, Error>, kind: &'static str, name: &str) -> Result<Option<T>, HostError> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if is_not_found(&error) => Ok(None),

@@ -1,7 +1,7 @@
 //! The interactive serial console of a VM, and the log that virtlogd writes of it. Both also work with a remote libvirt.
 
 use super::connection::{if_exists, libvirt_error};
-use super::{domains, pools, transfer, volumes};
+use super::{domains, pool_access, transfer, volumes};
 use crate::libvirt::{Console, xml};
 use ktcw_model::host::HostError;
 use ktcw_model::host::Owner;
@@ -17,9 +17,10 @@ use virt::sys;
 const TAIL_BYTES: u64 = 256 * 1024;
 
 /// The last `lines` lines of the log. It is a file in the cluster's pool, so libvirt can download it as a volume.
-pub fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usize) -> Result<String, HostError> {
-    let pool = pools::lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
-    pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &plan.pool, &error))?;
+pub(crate) fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usize) -> Result<String, HostError> {
+    let pool = pool_access::lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
+    pool_access::when_idle(|| pool.refresh(0))
+        .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.pool, &error))?;
     let name = xml::console_volume(domain);
     // `<log>.0` is the previous file, rotated by virtlogd.
     let mut bytes = read_end(&pool, &name)?;
@@ -44,7 +45,7 @@ fn read_end(pool: &StoragePool, name: &str) -> Result<Vec<u8>, HostError> {
         .map_err(|error| libvirt_error("read", volumes::KIND, name, &error))
 }
 
-pub fn open(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+pub(crate) fn open(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
     let domain = domains::required(conn, plan, owner)?;
     let failed = |error| libvirt_error("open the console of", domains::KIND, &plan.name, &error);
     let stream = Stream::new(conn, 0).map_err(failed)?;

@@ -1,7 +1,7 @@
 //! Copies a snapshot of a disk to another cluster's pool. Opens the files themselves, because libvirt has no call for this.
 
 use super::connection::sleep;
-use super::pools;
+use super::pool_access;
 use crate::libvirt::qcow2::Snapshot;
 use ktcw_model::host::HostError;
 use ktcw_model::host::{Done, Owner, SnapshotSize};
@@ -18,12 +18,12 @@ use virt::connect::Connect;
 /// Timeout for each `qemu-img`. Both together must be shorter than `LONG_CALL_TIMEOUT`.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub fn size(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
+pub(crate) fn size(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
     let found = open(conn, plan, volume, snapshot)?;
     Ok(SnapshotSize { disk: found.disk_bytes(), memory: found.memory_bytes() })
 }
 
-pub fn copy(
+pub(crate) fn copy(
     conn: &Connect,
     from: &StoragePlan,
     to: &StoragePlan,
@@ -31,19 +31,19 @@ pub fn copy(
     snapshot: &str,
     owner: &Owner,
 ) -> Result<Done, HostError> {
-    pools::own(conn, to, owner)?;
+    pool_access::own(conn, to, owner)?;
     let source = open(conn, from, volume, snapshot)?;
     with_path(conn, to, volume, |path| write_copy(&source, snapshot, path).map(|()| Done::Changed))
 }
 
-pub fn discard_memory(
+pub(crate) fn discard_memory(
     conn: &Connect,
     plan: &StoragePlan,
     volume: &str,
     snapshot: &str,
     owner: &Owner,
 ) -> Result<Done, HostError> {
-    pools::own(conn, plan, owner)?;
+    pool_access::own(conn, plan, owner)?;
     with_path(conn, plan, volume, |path| {
         Snapshot::find(File::options().read(true).write(true).open(path)?, snapshot)?.discard_memory().map(|()| Done::Changed)
     })
@@ -59,7 +59,7 @@ fn with_path<T>(
     volume: &str,
     work: impl FnOnce(&str) -> io::Result<T>,
 ) -> Result<T, HostError> {
-    let path = format!("{}/{volume}", pools::directories(conn, plan)?.0);
+    let path = format!("{}/{volume}", pool_access::directories(conn, plan)?.0);
     work(&path).map_err(|source| HostError::File { path, source })
 }
 

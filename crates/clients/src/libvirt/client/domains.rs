@@ -14,13 +14,13 @@ use virt::enumutil::Enum;
 use virt::error::{Error, ErrorNumber};
 use virt::sys;
 
-pub const KIND: &str = "domain";
+pub(crate) const KIND: &str = "domain";
 
 /// How long to wait for a VM that is shutting down before starting it again.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lists all domains, including those that ktcw-vm did not create.
-pub fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
+pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
     let all = conn.list_all_domains(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for domain in all {
@@ -42,7 +42,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
 }
 
 /// The XML of the cluster's domains. Without `VIR_DOMAIN_XML_SECURE` libvirt omits passwords.
-pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+pub(crate) fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
     let all = conn.list_all_domains(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut found = Vec::new();
     for domain in all {
@@ -57,7 +57,7 @@ pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)
 }
 
 /// Defines the domain, unless it was already defined from the same XML.
-pub fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, owner: &Owner) -> Result<Done, HostError> {
     check_uuid_owner(conn, plan, owner)?;
     if let Some((_, found)) = ours(conn, &plan.name, owner)? {
         let wanted = xml::domain(text).map_err(|reason| invalid_xml(KIND, &plan.name, reason))?;
@@ -71,7 +71,7 @@ pub fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, owner: &Owner) -> R
 }
 
 /// Starts the VM, or resumes it if it is paused.
-pub fn ensure_running(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn ensure_running(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
     let domain = required(conn, plan, owner)?;
     match wait_while_shutting_down(&domain, plan)? {
         DomainState::Running => Ok(Done::Unchanged),
@@ -88,12 +88,12 @@ pub fn ensure_running(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Resul
     }
 }
 
-pub fn power_off(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn power_off(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
     let domain = required(conn, plan, owner)?;
     destroy(&domain, &plan.name)
 }
 
-pub fn shutdown(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn shutdown(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
     let domain = required(conn, plan, owner)?;
     if is_off(&domain, &plan.name)? {
         return Ok(Done::Unchanged);
@@ -105,7 +105,7 @@ pub fn shutdown(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done
     }
 }
 
-pub fn suspend(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn suspend(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
     let domain = required(conn, plan, owner)?;
     match required_state(&domain, &plan.name)? {
         DomainState::Paused | DomainState::PausedIoError => Ok(Done::Unchanged),
@@ -113,7 +113,7 @@ pub fn suspend(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done,
     }
 }
 
-pub fn resume(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn resume(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
     let domain = required(conn, plan, owner)?;
     match required_state(&domain, &plan.name)? {
         DomainState::Running => Ok(Done::Unchanged),
@@ -122,7 +122,7 @@ pub fn resume(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, 
 }
 
 /// Powers the VM off and undefines it with its snapshots and saved memory.
-pub fn remove(conn: &Connect, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn remove(conn: &Connect, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
     let Some((domain, found)) = ours(conn, name, owner)? else { return Ok(Done::Unchanged) };
     if found.uuid != uuid {
         // Another process has recreated the domain since the caller listed it.
@@ -143,7 +143,7 @@ pub fn remove(conn: &Connect, name: &str, uuid: Uuid, owner: &Owner) -> Result<D
 }
 
 /// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
-pub fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, HostError> {
+pub(crate) fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, HostError> {
     let Some(domain) = if_exists(conn.lookup_domain_by_name(&plan.name), KIND, &plan.name)? else {
         return Err(HostError::Missing { kind: KIND, name: plan.name.clone() });
     };
@@ -158,7 +158,7 @@ pub fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, HostErro
 }
 
 /// The cluster's domain; `Missing` if it does not exist.
-pub fn required(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Domain, HostError> {
+pub(crate) fn required(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Domain, HostError> {
     match ours(conn, &plan.name, owner)? {
         Some((domain, _)) => Ok(domain),
         None => Err(HostError::Missing { kind: KIND, name: plan.name.clone() }),
@@ -207,7 +207,7 @@ fn state(domain: &Domain) -> Result<Option<DomainState>, HostError> {
     }))
 }
 
-pub fn required_state(domain: &Domain, name: &str) -> Result<DomainState, HostError> {
+pub(crate) fn required_state(domain: &Domain, name: &str) -> Result<DomainState, HostError> {
     state(domain)?.ok_or_else(|| HostError::Missing { kind: KIND, name: name.to_owned() })
 }
 

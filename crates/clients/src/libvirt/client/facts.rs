@@ -10,7 +10,7 @@ use virt::connect::Connect;
 use virt::error::Error;
 use virt::sys;
 
-pub fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
+pub(crate) fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
     let failed = |error: Error| libvirt_error("describe", "the host of", uri, &error);
     let node = conn.node_info().map_err(failed)?;
     let capabilities = conn.capabilities().map_err(failed)?;

@@ -14,7 +14,7 @@ use virt::sys;
 const KIND: &str = "network";
 
 /// Lists all networks, including those that ktcw-vm did not create.
-pub fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
+pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
     let all = conn.list_all_networks(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for network in all {
@@ -29,7 +29,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
 }
 
 /// The XML of the cluster's networks.
-pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+pub(crate) fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
     let all = conn.list_all_networks(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut found = Vec::new();
     for network in all {
@@ -45,7 +45,7 @@ pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)
 
 /// Defines and starts the network. Fails with `Differs` if it is active with another subnet or bridge: a new definition would not
 /// take effect without a restart.
-pub fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
     if let Some(other) = if_exists(conn.lookup_network_by_uuid(plan.uuid), KIND, &plan.name)?
         && let Some(found) = describe(&other)?
         && found.name != plan.name
@@ -82,7 +82,7 @@ pub fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<Done,
     Ok(Done::Changed)
 }
 
-pub fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let Some((network, _)) = ours(conn, name, owner)? else { return Ok(Done::Unchanged) };
     if active(&network, name)? {
         match network.destroy() {

@@ -15,11 +15,11 @@ use virt::sys;
 const PREFIX: &str = "ktcw.";
 
 /// The snapshot's name in libvirt and in the qcow2 files.
-pub fn full_name(name: &str) -> String {
+pub(crate) fn full_name(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-pub fn list(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
+pub(crate) fn list(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
     let domain = domains::required(conn, plan, owner)?;
     let all = domain.list_all_snapshots(0).map_err(|error| libvirt_error("list the snapshots of", KIND, &plan.name, &error))?;
     let mut names: Vec<String> =
@@ -29,7 +29,7 @@ pub fn list(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Vec<Stri
 }
 
 /// Saves memory and all writable disks, inside the qcow2 files. The VM must be paused and stays paused.
-pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let domain = domains::required(conn, plan, owner)?;
     if find(&domain, plan, name)?.is_some() {
         return Ok(Done::Unchanged);
@@ -44,7 +44,7 @@ pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> R
 }
 
 /// Creates libvirt's metadata for a snapshot that is already in the disks, as if this VM had saved it.
-pub fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let domain = domains::required(conn, plan, owner)?;
     let failed = |error| libvirt_error("define a snapshot of", KIND, &plan.name, &error);
     let definition = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE).map_err(failed)?;
@@ -53,7 +53,7 @@ pub fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Re
 }
 
 /// Restores the snapshot. The VM is paused afterwards, also if it was off.
-pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn revert(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let domain = domains::required(conn, plan, owner)?;
     let Some(snapshot) = find(&domain, plan, name)? else {
         return Err(HostError::Missing { kind: "snapshot", name: format!("{name} of {}", plan.name) });
@@ -73,7 +73,7 @@ pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> R
 }
 
 /// Deletes one snapshot; later ones are kept.
-pub fn remove(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+pub(crate) fn remove(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let domain = match domains::required(conn, plan, owner) {
         Err(HostError::Missing { .. }) => return Ok(Done::Unchanged),
         found => found?,

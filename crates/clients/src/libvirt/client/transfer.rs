@@ -11,11 +11,11 @@ use virt::stream::Stream;
 const CHUNK: usize = 2 << 20;
 
 /// Size limit for volumes that are read completely into memory.
-pub const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Why an upload stopped.
 #[derive(Debug)]
-pub enum UploadError {
+pub(crate) enum UploadError {
     Libvirt(Error),
     /// The file could not be read.
     Source(std::io::Error),
@@ -24,7 +24,7 @@ pub enum UploadError {
 }
 
 /// Writes `length` bytes of `source` to the start of `volume`.
-pub fn upload(
+pub(crate) fn upload(
     pool: &StoragePool,
     volume: &StorageVol,
     source: &mut dyn Read,
@@ -67,7 +67,7 @@ fn send_all(stream: &Stream, source: &mut dyn Read, length: u64, progress: &mut 
 }
 
 /// Reads up to `length` bytes of `volume`, starting at `offset`.
-pub fn download(pool: &StoragePool, volume: &StorageVol, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
+pub(crate) fn download(pool: &StoragePool, volume: &StorageVol, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
     let stream = Stream::new(&pool.connect()?, 0)?;
     // 0 means up to the end. The loop below enforces `length`.
     volume.download(&stream, offset, 0, 0)?;
@@ -100,7 +100,11 @@ pub fn download(pool: &StoragePool, volume: &StorageVol, offset: u64, length: u6
 }
 
 /// Writes all of `volume` to `target`.
-pub fn download_to(pool: &StoragePool, volume: &StorageVol, target: &mut dyn Write) -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) fn download_to(
+    pool: &StoragePool,
+    volume: &StorageVol,
+    target: &mut dyn Write,
+) -> Result<(), Box<dyn std::error::Error>> {
     let stream = Stream::new(&pool.connect()?, 0)?;
     volume.download(&stream, 0, 0, 0)?;
     let mut buffer = vec![0; CHUNK];

@@ -2,9 +2,9 @@
 //! An image counts as uploaded only when its completion marker exists, so interrupted uploads are detected and repeated.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, sleep};
-use super::pools;
+use super::pool_access;
 use super::transfer::{self, UploadError};
-use crate::libvirt::Progress;
+use crate::libvirt::OnUploadProgress;
 use crate::libvirt::xml::{self, NewVolume};
 use ktcw_model::host::{Done, HostError, ObservedVolume, Owner, VolumeFormat};
 use ktcw_model::host_time;
@@ -20,13 +20,13 @@ use virt::storage_pool::StoragePool;
 use virt::storage_vol::StorageVol;
 use virt::sys;
 
-pub const KIND: &str = "volume";
+pub(crate) const KIND: &str = "volume";
 
 /// How long to wait for another process that uploads the same image.
 const OTHER_UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 /// An incomplete image that has not grown for this long is considered abandoned. An active upload can pause for many seconds
 /// while the disk flushes its cache or the network is interrupted, and taking it over would be worse than waiting after a crash.
-pub const ABANDONED: Duration = Duration::from_secs(20);
+pub(crate) const ABANDONED: Duration = Duration::from_secs(20);
 
 /// Name of the empty volume that is created after an image was uploaded completely. An image without it is left over from an
 /// interrupted upload, whatever its size.
@@ -35,7 +35,7 @@ fn completion_marker(volume: &str) -> String {
 }
 
 /// Lists the pool's volumes; none if another process has stopped or removed the pool.
-pub fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostError> {
+pub(crate) fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostError> {
     let all = match pool.list_all_volumes(0) {
         Ok(all) => all,
         Err(error) if is_not_found(&error) || error.message().contains("is not active") => return Ok(Vec::new()),
@@ -53,13 +53,13 @@ pub fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostError> {
 }
 
 /// Selects the completely uploaded images from the volumes of the image pool.
-pub fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> {
+pub(crate) fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> {
     let names: std::collections::BTreeSet<String> = all.iter().map(|volume| volume.name.clone()).collect();
     all.into_iter().filter(|volume| names.contains(&completion_marker(&volume.name))).collect()
 }
 
 /// An image to upload.
-pub struct Image<'a> {
+pub(crate) struct Image<'a> {
     pub name: &'a str,
     pub format: VolumeFormat,
     /// Local file.
@@ -72,17 +72,17 @@ pub struct Image<'a> {
 
 /// Uploads the file to the image pool unless the image is already there. Processes that upload the same file take turns by
 /// locking it; the kernel releases the lock if the holder dies.
-pub fn ensure_image(
+pub(crate) fn ensure_image(
     conn: &Connect,
     plan: &StoragePlan,
     image: &Image<'_>,
-    progress: &mut Progress<'_>,
+    progress: &mut OnUploadProgress<'_>,
 ) -> Result<Done, HostError> {
     let Image { name, file, .. } = *image;
     let file_error = |source| HostError::File { path: file.display().to_string(), source };
     let source = File::open(file).map_err(file_error)?;
     let length = source.metadata().map_err(file_error)?.len();
-    let pool = pools::images(conn, plan)?;
+    let pool = pool_access::images(conn, plan)?;
     if is_complete(&pool, name, length)? {
         return Ok(Done::Unchanged);
     }
@@ -128,7 +128,8 @@ fn verify_upload(pool: &StoragePool, plan: &StoragePlan, image: &Image<'_>, sent
     }
     if format == VolumeFormat::Qcow2 {
         // libvirt detects the format and the virtual size, which overlays need, when it refreshes the pool.
-        pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &plan.image_pool, &error))?;
+        pool_access::when_idle(|| pool.refresh(0))
+            .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.image_pool, &error))?;
         let seen = describe(pool, name)?.ok_or_else(|| missing(name))?;
         if seen.format.as_deref() != Some("qcow2") {
             let reason = format!("{} is not a qcow2 disk", file.display());
@@ -210,8 +211,8 @@ impl Read for HashingReader {
 }
 
 /// Deletes an image, its completion marker first, so that an interrupted removal leaves an incomplete image.
-pub fn remove_image(conn: &Connect, plan: &StoragePlan, name: &str) -> Result<Done, HostError> {
-    let pool = match pools::images(conn, plan) {
+pub(crate) fn remove_image(conn: &Connect, plan: &StoragePlan, name: &str) -> Result<Done, HostError> {
+    let pool = match pool_access::images(conn, plan) {
         Err(HostError::Missing { .. }) => return Ok(Done::Unchanged),
         found => found?,
     };
@@ -219,7 +220,7 @@ pub fn remove_image(conn: &Connect, plan: &StoragePlan, name: &str) -> Result<Do
     delete(&pool, name)
 }
 
-pub fn ensure_overlay(
+pub(crate) fn ensure_overlay(
     conn: &Connect,
     plan: &StoragePlan,
     name: &str,
@@ -227,8 +228,8 @@ pub fn ensure_overlay(
     size_bytes: u64,
     owner: &Owner,
 ) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
-    let images = pools::images(conn, plan)?;
+    let pool = pool_access::own(conn, plan, owner)?;
+    let images = pool_access::images(conn, plan)?;
     let found = describe(&images, base)?.ok_or_else(|| missing(base))?;
     if if_exists(images.lookup_storage_vol_by_name(&completion_marker(base)), KIND, base)?.is_none() {
         return Err(missing(base));
@@ -244,13 +245,19 @@ pub fn ensure_overlay(
     )
 }
 
-pub fn ensure_blank(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn ensure_blank(
+    conn: &Connect,
+    plan: &StoragePlan,
+    name: &str,
+    size_bytes: u64,
+    owner: &Owner,
+) -> Result<Done, HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     ensure_disk(&pool, &NewVolume { name, capacity: size_bytes, format: VolumeFormat::Qcow2, backing: None, public: false })
 }
 
-pub fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     let volume = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
     let failed = |error| libvirt_error("resize", KIND, name, &error);
     if volume.info().map_err(failed)?.capacity >= size_bytes {
@@ -260,8 +267,14 @@ pub fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, own
     Ok(Done::Changed)
 }
 
-pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn ensure_content(
+    conn: &Connect,
+    plan: &StoragePlan,
+    name: &str,
+    bytes: &[u8],
+    owner: &Owner,
+) -> Result<Done, HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     let length = bytes.len() as u64;
     if let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? {
         let same_size = volume.info().is_ok_and(|info| info.capacity == length);
@@ -276,8 +289,8 @@ pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u
     }
 }
 
-pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     let file_error = |source| HostError::File { path: file.display().to_string(), source };
     let mut source = File::open(file).map_err(file_error)?;
     let length = source.metadata().map_err(file_error)?.len();
@@ -287,8 +300,14 @@ pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, 
     Ok(Done::Changed)
 }
 
-pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn download_disk(
+    conn: &Connect,
+    plan: &StoragePlan,
+    name: &str,
+    to: &mut dyn Write,
+    owner: &Owner,
+) -> Result<(), HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     let volume = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
     transfer::download_to(&pool, &volume, to).map_err(|error| HostError::Libvirt {
         action: "download",
@@ -298,21 +317,22 @@ pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dy
     })
 }
 
-pub fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, owner)?;
+pub(crate) fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pool_access::own(conn, plan, owner)?;
     // libvirt does not yet know files created without it, such as console logs, or files left over from a crash.
-    pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &plan.pool, &error))?;
+    pool_access::when_idle(|| pool.refresh(0))
+        .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.pool, &error))?;
     delete(&pool, name)
 }
 
 /// Splits the volumes of the image pool into images with their completion markers, complete or not, and files of other origin.
-pub fn split_images(all: Vec<ObservedVolume>) -> (Vec<ObservedVolume>, Vec<ObservedVolume>) {
+pub(crate) fn split_images(all: Vec<ObservedVolume>) -> (Vec<ObservedVolume>, Vec<ObservedVolume>) {
     let image = |name: &str| is_image(name.strip_suffix(&completion_marker("")).unwrap_or(name));
     all.into_iter().partition(|volume| image(&volume.name))
 }
 
 /// Deletes the volumes, the one named `last` at the end.
-pub fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>, last: &str) -> Result<(), HostError> {
+pub(crate) fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>, last: &str) -> Result<(), HostError> {
     let mut names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
     names.sort_by_key(|name| name == last);
     for name in names {
@@ -362,7 +382,8 @@ fn create(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, Host
         Ok(volume) => Ok(volume),
         // The file is left over from a crash and libvirt did not know it. Refresh the pool so that the caller can see the volume.
         Err(error) if error.code().is(ErrorNumber::StorageVolExist) || error.message().contains("File exists") => {
-            pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, wanted.name, &error))?;
+            pool_access::when_idle(|| pool.refresh(0))
+                .map_err(|error| libvirt_error("refresh", pool_access::KIND, wanted.name, &error))?;
             Err(libvirt_error("create", KIND, wanted.name, &error))
         }
         Err(error) => Err(libvirt_error("create", KIND, wanted.name, &error)),

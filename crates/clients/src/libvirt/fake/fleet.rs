@@ -23,6 +23,7 @@ pub fn entry(name: &str, number: u8) -> HostEntry {
     }
 }
 
+/// A fleet of empty hosts with addresses from 192.0.2.1 up, and the fake behind each, in the order of `names`.
 pub fn fleet(names: &[&str]) -> (Fleet, Vec<Arc<FakeHost>>) {
     let fakes: Vec<Arc<FakeHost>> = names.iter().map(|_| Arc::new(FakeHost::new())).collect();
     let member = |((name, fake), number): ((&&str, &Arc<FakeHost>), u8)| {

@@ -1,7 +1,7 @@
 //! The `Host` implementation of `FakeHost`.
 
 use super::{Echo, FakeDomain, FakeHost, FakeNetwork, FakePool, FakeVolume, RESIDENT_BYTES, ensure_disk, libvirt_error, missing};
-use crate::libvirt::{Console, Host, HostFacts, MARK_VOLUME, Progress, check_owner, is_cluster_volume};
+use crate::libvirt::{Console, Host, HostFacts, MARK_VOLUME, OnUploadProgress, check_owner, is_cluster_volume};
 use crate::libvirt::{Domains, Networks, Snapshots, Volumes};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{
@@ -147,7 +147,7 @@ impl Volumes for FakeHost {
         volume: &str,
         _format: VolumeFormat,
         file: &Path,
-        progress: &mut Progress<'_>,
+        progress: &mut OnUploadProgress<'_>,
     ) -> Result<Done, HostError> {
         let unread = |source| HostError::File { path: file.display().to_string(), source };
         let bytes = std::fs::metadata(file).map_err(unread)?.len();

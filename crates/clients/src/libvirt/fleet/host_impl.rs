@@ -2,11 +2,11 @@
 
 use super::{Fleet, merge_facts, merge_observations};
 use crate::hosts::Shell;
-use crate::hosts::links::Endpoint;
+use crate::hosts::links::HostEndpoint;
 use crate::hosts::overlay::{self, Peer};
 use crate::libvirt::client::lock_for_upload;
 use crate::libvirt::watch::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
-use crate::libvirt::{Console, Domains, Host, HostFacts, Networks, Progress, Snapshots, Volumes};
+use crate::libvirt::{Console, Domains, Host, HostFacts, Networks, OnUploadProgress, Snapshots, Volumes};
 use ktcw_model::host::{Done, HostError, ObservedHost, ObservedNetwork, Owner, SnapshotSize, VolumeFormat};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::{HostName, NodeName};
@@ -108,7 +108,7 @@ impl Networks for Fleet {
             inner_address: plan.on_host(member.name()).gateway,
             reachable: bridges.contains_key(member.name()),
         });
-        let own = |endpoint: Endpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
+        let own = |endpoint: HostEndpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
         let peers: Vec<Peer> = hosts.chain(own_endpoint.map(own)).collect();
         let connected = overlay::ensure(plan, overlay, &peers, owner)?;
         Ok(any_changed(bridges.into_values().chain([connected])))
@@ -141,7 +141,7 @@ impl Volumes for Fleet {
         volume: &str,
         format: VolumeFormat,
         file: &Path,
-        progress: &mut Progress<'_>,
+        progress: &mut OnUploadProgress<'_>,
     ) -> Result<Done, HostError> {
         // Other commands may want the same image on the same hosts. If the file is unreadable, the upload reports that.
         let locked = File::open(file).ok();

@@ -11,53 +11,68 @@ use uuid::Uuid;
 /// A domain's identity and its ktcw-vm metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DomainXml {
+    /// As `virsh list` shows it, such as `lab-worker-0`.
     pub name: String,
+    /// Unique among the domains of one libvirt, like the name.
     pub uuid: Uuid,
-    pub owner: Option<Owner>,
+    pub(crate) owner: Option<Owner>,
+    /// The node that the VM runs. `None`: the domain has no ktcw-vm metadata with a valid node name.
     pub node: Option<NodeName>,
     /// Digest of the XML it was defined from.
-    pub digest: Option<String>,
+    pub(crate) digest: Option<String>,
 }
 
+/// A network's identity, bridge, IPv4 ranges and ktcw-vm metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkXml {
+    /// As `virsh net-list` shows it, such as `ktcw-lab`.
     pub name: String,
-    pub uuid: Uuid,
-    pub bridge: Option<String>,
-    pub subnets: Vec<Ipv4Net>,
-    pub owner: Option<Owner>,
-    pub digest: Option<String>,
+    pub(crate) uuid: Uuid,
+    pub(crate) bridge: Option<String>,
+    pub(crate) subnets: Vec<Ipv4Net>,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) digest: Option<String>,
 }
 
+/// A storage pool's identity and directory. Pools have no metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolXml {
+    /// As `virsh pool-list` shows it, such as `ktcw-lab`.
     pub name: String,
-    pub uuid: Uuid,
+    pub(crate) uuid: Uuid,
     /// Directory of its volumes. Other types of pools may have none.
     pub path: Option<String>,
 }
 
+/// A volume's location, sizes, format and backing file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeXml {
+    /// Unique within its pool, such as `worker-0-root.qcow2`.
     pub name: String,
+    /// Its file on libvirt's host, if libvirt reports one.
     pub path: Option<String>,
     /// Size for the guest, in bytes.
-    pub capacity: u64,
+    pub(crate) capacity: u64,
     /// Size of the file on the host, in bytes.
-    pub physical: Option<u64>,
-    pub format: Option<String>,
+    pub(crate) physical: Option<u64>,
+    pub(crate) format: Option<String>,
     /// Path of its backing file.
-    pub backing: Option<String>,
+    pub(crate) backing: Option<String>,
 }
 
 /// The emulator in libvirt's domain capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EmulatorXml {
+    /// The program on libvirt's host, such as `/usr/bin/qemu-system-x86_64`.
     pub path: String,
     /// `kvm` or `qemu`.
-    pub domain_type: String,
+    pub(crate) domain_type: String,
 }
 
+/// Parses what `virsh dumpxml` prints. Invalid ktcw-vm metadata counts as missing.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<domain>` with a name and a valid UUID.
 pub fn domain(xml: &str) -> Result<DomainXml, String> {
     let document = parse(xml, "domain")?;
     let root = document.root_element();
@@ -71,6 +86,10 @@ pub fn domain(xml: &str) -> Result<DomainXml, String> {
     })
 }
 
+/// Parses what `virsh net-dumpxml` prints. IPv6 ranges are ignored.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<network>` with a name and a valid UUID.
 pub fn network(xml: &str) -> Result<NetworkXml, String> {
     let document = parse(xml, "network")?;
     let root = document.root_element();
@@ -89,6 +108,10 @@ pub fn network(xml: &str) -> Result<NetworkXml, String> {
     })
 }
 
+/// Parses what `virsh pool-dumpxml` prints.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<pool>` with a name and a valid UUID.
 pub fn pool(xml: &str) -> Result<PoolXml, String> {
     let document = parse(xml, "pool")?;
     let root = document.root_element();
@@ -99,6 +122,10 @@ pub fn pool(xml: &str) -> Result<PoolXml, String> {
     })
 }
 
+/// Parses what `virsh vol-dumpxml` prints.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<volume>` with a name and a capacity.
 pub fn volume(xml: &str) -> Result<VolumeXml, String> {
     let document = parse(xml, "volume")?;
     let root = document.root_element();
@@ -115,6 +142,9 @@ pub fn volume(xml: &str) -> Result<VolumeXml, String> {
 }
 
 /// Parses the result of `virConnectGetDomainCapabilities`.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<domainCapabilities>` with a path and a domain type.
 pub fn emulator(xml: &str) -> Result<EmulatorXml, String> {
     let document = parse(xml, "domainCapabilities")?;
     let root = document.root_element();
@@ -122,6 +152,9 @@ pub fn emulator(xml: &str) -> Result<EmulatorXml, String> {
 }
 
 /// Whether the result of `virConnectGetCapabilities` lists KVM for x86_64 guests.
+///
+/// # Errors
+/// The reason if `xml` is not a well-formed `<capabilities>` document.
 pub fn kvm_listed(xml: &str) -> Result<bool, String> {
     let document = parse(xml, "capabilities")?;
     Ok(document

@@ -29,22 +29,22 @@ pub(super) struct Open {
 }
 
 impl Open {
-    pub fn new(channel: Channel<Msg>, link: Arc<Link>, permit: Option<OwnedSemaphorePermit>) -> (Open, ChannelReadHalf) {
+    pub(crate) fn new(channel: Channel<Msg>, link: Arc<Link>, permit: Option<OwnedSemaphorePermit>) -> (Open, ChannelReadHalf) {
         let (read, write) = channel.split();
         (Open { write: Some(write), held: Some((link, permit)), closed: false }, read)
     }
 
     /// `None` only during `drop`.
-    pub fn write(&self) -> Option<&ChannelWriteHalf<Msg>> {
+    pub(crate) fn write(&self) -> Option<&ChannelWriteHalf<Msg>> {
         self.write.as_ref()
     }
 
     /// Call this when the server has closed the channel.
-    pub fn mark_closed(&mut self) {
+    pub(crate) fn mark_closed(&mut self) {
         self.closed = true;
     }
 
-    pub fn end_reason(&self) -> String {
+    pub(crate) fn end_reason(&self) -> String {
         self.held.as_ref().map_or_else(String::new, |(link, _)| link.end_reason())
     }
 }

@@ -7,6 +7,9 @@ use russh::keys::ssh_key::LineEnding;
 use russh::keys::{Algorithm, PrivateKey, PublicKey};
 
 /// Returns a new private key in OpenSSH format and its public key (`ssh-ed25519 AAAA… comment`, without a newline).
+///
+/// # Errors
+/// [`KeyError::Generate`] if the SSH library cannot create or encode the key.
 pub fn generate(comment: &str) -> Result<(Secret, String), KeyError> {
     let failed = |error: russh::keys::ssh_key::Error| KeyError::Generate { reason: error.to_string() };
     let mut key = PrivateKey::random(&mut russh::keys::key::safe_rng(), Algorithm::Ed25519).map_err(failed)?;
@@ -17,6 +20,9 @@ pub fn generate(comment: &str) -> Result<(Secret, String), KeyError> {
 }
 
 /// The fingerprint (`SHA256:…`) of an OpenSSH public key.
+///
+/// # Errors
+/// [`KeyError::Unreadable`] if `public` does not have the form `TYPE BASE64 [COMMENT]` with a valid key.
 pub fn fingerprint(public: &str) -> Result<String, KeyError> {
     match PublicKey::from_openssh(public) {
         Ok(key) => Ok(of_key(&key)),

@@ -38,7 +38,7 @@ impl Default for Timing {
 }
 
 /// A node's address, its expected host key, and our credentials.
-pub(super) struct Endpoint {
+pub(super) struct SshEndpoint {
     pub node: NodeName,
     pub addr: SocketAddr,
     pub host_key: PublicKey,
@@ -54,25 +54,25 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.handle.is_closed()
     }
 
     /// Why the connection ended, if known.
-    pub fn end_reason(&self) -> String {
+    pub(crate) fn end_reason(&self) -> String {
         self.ended.get().cloned().unwrap_or_else(|| "the connection was closed".to_owned())
     }
 
-    pub async fn session(&self) -> Result<Channel<client::Msg>, russh::Error> {
+    pub(crate) async fn session(&self) -> Result<Channel<client::Msg>, russh::Error> {
         self.handle.channel_open_session().await
     }
 
-    pub async fn tcpip(&self, host: &str, port: u16) -> Result<Channel<client::Msg>, russh::Error> {
+    pub(crate) async fn tcpip(&self, host: &str, port: u16) -> Result<Channel<client::Msg>, russh::Error> {
         self.handle.channel_open_direct_tcpip(host, u32::from(port), "127.0.0.1", 0).await
     }
 
     /// Opens a channel to a Unix socket on the node, as the logged-in user.
-    pub async fn unix_socket(&self, path: &str) -> Result<Channel<client::Msg>, russh::Error> {
+    pub(crate) async fn unix_socket(&self, path: &str) -> Result<Channel<client::Msg>, russh::Error> {
         self.handle.channel_open_direct_streamlocal(path).await
     }
 }
@@ -149,9 +149,9 @@ impl Drop for CloseOnDrop {
     }
 }
 
-impl Endpoint {
+impl SshEndpoint {
     /// Connects, checks the host key and logs in. Fails after `within` or `Timing::connect`, whichever is shorter.
-    pub async fn connect(&self, within: Duration) -> Result<Link, GuestError> {
+    pub(crate) async fn connect(&self, within: Duration) -> Result<Link, GuestError> {
         let within = within.min(self.timing.connect);
         let mut waiting_for = "TCP connection";
         match timeout(within, self.attempt(&mut waiting_for)).await {
@@ -160,7 +160,7 @@ impl Endpoint {
         }
     }
 
-    pub fn unreachable(&self, reason: impl Into<String>) -> GuestError {
+    pub(crate) fn unreachable(&self, reason: impl Into<String>) -> GuestError {
         GuestError::Connect { node: self.node.clone(), addr: self.addr.to_string(), reason: reason.into() }
     }
 

@@ -21,7 +21,7 @@ use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::{Instant, timeout_at};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
-use link::{Endpoint, Link};
+use link::{Link, SshEndpoint};
 use russh::Channel;
 use russh::client::Msg;
 use russh::keys::{PrivateKey, PublicKey};
@@ -41,18 +41,31 @@ const SHELL: &str = "while IFS= read -r -d '' part; do eval \"$part\"; done";
 /// A node's address and host key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SshTarget {
+    /// The name by which calls select this target.
     pub node: NodeName,
+    /// Where its sshd listens.
     pub addr: SocketAddr,
     /// One line of OpenSSH public key text, as in `ssh_host_ed25519_key.pub`.
     pub host_key: String,
 }
 
+/// An SSH key could not be parsed or created.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum KeyError {
+    /// The text is not a key in OpenSSH format.
     #[error("{key} is invalid: {reason}")]
-    Unreadable { key: String, reason: String },
+    Unreadable {
+        /// Which key, such as `the SSH host key of worker-0`. Never the key itself.
+        key: String,
+        /// The parser's message.
+        reason: String,
+    },
+    /// A new key could not be created or encoded.
     #[error("could not generate an SSH key: {reason}")]
-    Generate { reason: String },
+    Generate {
+        /// The SSH library's message.
+        reason: String,
+    },
 }
 
 /// SSH connections to the nodes of a cluster. All commands of a node share one connection, which is opened on first use and
@@ -63,7 +76,7 @@ pub struct SshGuests {
 }
 
 struct Slot {
-    endpoint: Endpoint,
+    endpoint: SshEndpoint,
     permits: Arc<Semaphore>,
     current: Mutex<Current>,
 }
@@ -77,10 +90,17 @@ struct Current {
 
 impl SshGuests {
     /// Parses the keys. Does not connect yet. `client_key` is a private key in OpenSSH format.
+    ///
+    /// # Errors
+    /// [`KeyError::Unreadable`] if `client_key` or a host key is not in OpenSSH format.
     pub fn new(targets: Vec<SshTarget>, user: &str, client_key: &Secret) -> Result<Self, KeyError> {
         Self::with_timing(targets, user, client_key, Timing::default())
     }
 
+    /// Like [`SshGuests::new`], with another connect timeout and other keepalives.
+    ///
+    /// # Errors
+    /// [`KeyError::Unreadable`] if `client_key` or a host key is not in OpenSSH format.
     pub fn with_timing(targets: Vec<SshTarget>, user: &str, client_key: &Secret, timing: Timing) -> Result<Self, KeyError> {
         let unreadable =
             |key: String| move |error: russh::keys::ssh_key::Error| KeyError::Unreadable { key, reason: error.to_string() };
@@ -90,7 +110,7 @@ impl SshGuests {
         for SshTarget { node, addr, host_key } in targets {
             let host_key = PublicKey::from_openssh(&host_key).map_err(unreadable(format!("the SSH host key of {node}")))?;
             let client_key = Arc::clone(&client_key);
-            let endpoint = Endpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timing };
+            let endpoint = SshEndpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timing };
             let slot = Slot { endpoint, permits: Arc::new(Semaphore::new(CHANNELS)), current: Mutex::new(Current::default()) };
             slots.insert(node, slot);
         }

@@ -21,6 +21,10 @@ impl SshGuests {
     ///
     /// Installs handlers for SIGTERM, SIGHUP and SIGINT, which stay for the rest of the process's life. During this call these
     /// signals do not end the process; the call returns `Local` instead.
+    ///
+    /// # Errors
+    /// `Connect` or `HostKey` if no session opens, `Lost` if it breaks, `OutputClosed` if the reader of the output has gone, and `Local`
+    /// for a signal or a failure of the terminal. An exit code other than 0 is not an error.
     pub async fn interactive(&self, node: &NodeName, command: Option<&str>) -> Result<Exit, GuestError> {
         let line = command.unwrap_or("a login shell");
         let local = |error: io::Error| guest_error(node, line, StreamError::Local(error));

@@ -17,6 +17,9 @@ use ktcw_state::ClusterDir;
 use std::io::{self, IsTerminal};
 
 /// All loaded archives, the oldest first.
+///
+/// # Errors
+/// `Reason::NotFound` if the cluster does not exist, `Reason::Damaged` if its records cannot be parsed.
 pub fn list(env: &Env) -> Result<Vec<LoadedArchive>, OpError> {
     Ok(ClusterDir::open(&env.state_dir, &env.cluster)?.load_images()?.unwrap_or_default())
 }
@@ -31,13 +34,18 @@ async fn open(env: &Env) -> Result<LockedCluster, OpError> {
 
 /// The result of `load`.
 pub struct Loaded {
+    /// One for each source, in the same order.
     pub archives: Vec<LoadedArchive>,
     /// Whether new pods get these images even with `imagePullPolicy: Always`.
     pub overrides_pull_policy: bool,
 }
 
-/// Loads archives, or images of docker, podman or containerd on this host, onto all workers. The source `-` is standard input.
-/// `name` is an additional name for the only image of the only source. After an error, the earlier sources stay loaded.
+/// Loads archives, or images of docker, podman or containerd on this host, onto all workers. The source `-` is standard input. `name` is an
+/// additional name for the only image of the only source.
+///
+/// # Errors
+/// `Kind::Usage` for an invalid `name` or archive, with `Reason::Incompatible` if the image is for another platform. `Kind::Failed` if a
+/// worker cannot import it; other workers may have it then. The earlier sources stay loaded. See also the [common errors](crate#errors).
 pub async fn load(env: &Env, sources: &[String], name: Option<&str>) -> Result<Loaded, OpError> {
     if let Some(name) = name.filter(|name| !archive::is_reference(name)) {
         return Err(OpError::usage(format!("--name: {name:?} is not valid; accepted: NAME[:TAG][@sha256:DIGEST]")));
@@ -100,6 +108,10 @@ async fn load_one(
 }
 
 /// Removes a loaded image from all workers and from the host.
+///
+/// # Errors
+/// `Kind::Usage` if no image of that name was loaded. `Kind::Failed` if the API or a worker fails: workers may keep the image, but it is
+/// not loaded again. See also the [common errors](crate#errors).
 pub async fn unload(env: &Env, name: &str) -> Result<(), OpError> {
     let opened = open(env).await?;
     let (dir, plan) = (&opened.session.dir, &opened.session.plan);

@@ -15,6 +15,10 @@ use ktcw_state::ClusterDir;
 use std::path::{Path, PathBuf};
 
 /// Builds releases and add-ons that are not part of the node image. Returns their directories.
+///
+/// # Errors
+/// `Reason::Unavailable` if a version cannot be downloaded, `Kind::Host` if this host lacks tools or disk space, `Kind::Busy` if another
+/// build keeps the cache locked. Finished builds stay in the cache.
 pub fn build_extras(
     options: &BuildOptions,
     releases: &[(Product, Version)],
@@ -32,6 +36,10 @@ pub fn build_extras(
 }
 
 /// Writes the node image, all add-ons and these releases to a new file. Builds what is missing. Returns the file's size and digest.
+///
+/// # Errors
+/// `Kind::Usage`, before any build, if `file` exists (`Reason::AlreadyExists`) or its directory is not writable. Later, the errors of
+/// [`build_extras`], or `Kind::Failed` if the file cannot be written.
 pub fn export(
     options: &BuildOptions,
     releases: &[(Product, Version)],
@@ -51,6 +59,9 @@ pub fn export(
 }
 
 /// Deletes images that neither this program nor any cluster uses.
+///
+/// # Errors
+/// Those of [`users`], or `Kind::Busy` if a build keeps the cache locked; nothing is deleted then. `Kind::Failed` if a deletion fails.
 pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     let mut used = users(&env.state_dir)?;
     // Clusters in other state directories are found by the owner marks of their VMs.
@@ -64,13 +75,18 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
 /// A cluster and the key of its VM image, which contains its kubectl and etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
+    /// Unique only within its state directory.
     pub cluster: ClusterName,
+    /// Identifies the image in the cache.
     pub key: String,
     /// Keys of its versions of Kubernetes and etcd, and of those before and after its last upgrade.
     release_keys: Vec<String>,
 }
 
-/// The clusters of a state directory. Fails if one is unreadable, because it may use any image.
+/// The clusters of the state directory `parent`, without those that have no plan yet.
+///
+/// # Errors
+/// `Kind::Failed` if a cluster cannot be read. It is not skipped, because it may use any image.
 pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
     let mut users = Vec::new();
     for listed in ktcw_state::list(parent)? {

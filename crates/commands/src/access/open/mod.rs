@@ -28,6 +28,7 @@ pub struct Opened {
     pub forward: Option<Forward>,
 }
 
+/// A bound local port and its destination. Connections wait until [`serve`] runs.
 pub struct Forward {
     session: Session,
     listener: TcpListener,
@@ -35,6 +36,10 @@ pub struct Forward {
 }
 
 /// Finds where the user reaches a port of a Service. `port`: the Service's own; `None`: its first.
+///
+/// # Errors
+/// `Reason::NotFound` if the Service does not exist. `Kind::Failed` if it lacks the port, is headless or of type `ExternalName`, or has no
+/// address or does not answer after 30 s of cluster time. See also the [common errors](crate#errors).
 pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> Result<Opened, OpError> {
     let session = Session::open(env)?;
     let plan = session.plan.clone();
@@ -80,6 +85,9 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
 }
 
 /// Forwards connections until Ctrl-C.
+///
+/// # Errors
+/// `Kind::Failed` if the SSH keys are unusable, or the port cannot accept connections. A connection that fails is only reported.
 pub async fn serve(env: &Env, forward: Forward) -> Result<(), OpError> {
     let Forward { session, listener, target } = forward;
     forward_all(env, &session, listener, target).await

@@ -12,12 +12,14 @@ use serde_json::Value;
 /// The name of the add-on's namespace, Service and IngressClass.
 pub const TRAEFIK: &str = "traefik";
 
+/// One combination of host and path from an `Ingress` or an `HTTPRoute`.
 #[derive(Debug, Serialize)]
 pub struct Route {
     /// For example `Ingress default/web`.
     pub object: String,
     /// `None`: any host.
     pub host: Option<String>,
+    /// The URL path as the rule has it, or `/` if it has none.
     pub path: String,
 }
 

@@ -1,6 +1,6 @@
 //! `ktcw-vm certs`: compares and renews certificates. Private keys are never changed.
 
-use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
@@ -15,7 +15,7 @@ use ktcw_health::{Check, Group, Report};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::step::ClusterStep;
-use ktcw_pki::check::{Finding, Problem};
+use ktcw_pki::check::{CertificateProblem, Finding};
 use ktcw_pki::{Keyring, Lifetimes};
 pub use sign::answer_all;
 
@@ -38,8 +38,9 @@ fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Ch
         ([first, rest @ ..], _) => format!("{first} (and {} more)", rest.len()),
     };
     // Only expired certificates can be renewed. For other problems `up` creates missing files or explains the error.
-    let old =
-        |finding: &Finding| matches!(finding.problem, Problem::Expired { .. }) && own.iter().any(|cert| cert.id == finding.cert);
+    let old = |finding: &Finding| {
+        matches!(finding.problem, CertificateProblem::Expired { .. }) && own.iter().any(|cert| cert.id == finding.cert)
+    };
     let verb = if wrong.iter().all(old) { "certs renew" } else { "up" };
     Check {
         id: "certs.here".to_owned(),
@@ -53,6 +54,9 @@ fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Ch
 }
 
 /// The certificate checks of `verify`, preceded by a check of the cluster directory.
+///
+/// # Errors
+/// Only if the cluster [cannot be opened](crate#errors). A bad certificate or a silent node is a result in the report.
 pub async fn compare(env: &Env) -> Result<Report, OpError> {
     let session = Session::open(env)?;
     let guests = session.guests()?;
@@ -65,6 +69,10 @@ pub async fn compare(env: &Env) -> Result<Report, OpError> {
 /// Selects the certificates to renew and locks the cluster.
 ///
 /// `within`: only certificates that expire within this many days. Returns `None` if there are none and no interrupted renewal.
+///
+/// # Errors
+/// `Reason::NotRunning` if a VM does not run, unless a certificate has already expired. Nothing is changed. See also the
+/// [common errors](crate#errors).
 pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Renewal>, OpError> {
     let precheck = |session: &Session| preconditions::check(Command::RenewCerts, &session.dir);
     let opened = LockedCluster::new(env, "certs renew", precheck)?;
@@ -91,9 +99,13 @@ pub struct Renewal {
 }
 
 /// Signs the certificates, copies them to the nodes and restarts the services that use them.
-pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// `Kind::Failed` if a certificate cannot be signed or installed, `Kind::Interrupted` after Ctrl-C. Some certificates may be renewed
+/// already; the next renewal finishes the work.
+pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -> Result<ApplyOutcome, OpError> {
     let Renewal { opened, chosen, now } = renewal;
-    let (journal, _) = opened.journal("certs")?;
+    let (journal, _) = opened.journal(Command::RenewCerts.words())?;
     let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
     if !chosen.is_empty() {
         let ids: Vec<&String> = chosen.iter().map(|cert| &cert.id).collect();

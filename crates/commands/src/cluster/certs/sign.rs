@@ -7,7 +7,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_model::host_time;
 use ktcw_model::sanitize::one_line;
-use ktcw_pki::{Request, RequestError, Signer};
+use ktcw_pki::{RequestError, Signer, SigningRequest};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
@@ -22,16 +22,28 @@ const ATTEMPTS: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answered {
     /// Name of the CertificateSigningRequest.
-    pub request: String,
+    pub(crate) request: String,
+    /// In JSON, its fields are next to `request`.
     #[serde(flatten)]
     pub answer: Answer,
 }
 
+/// What was written to the status of a CertificateSigningRequest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "result", rename_all = "kebab-case")]
 pub enum Answer {
-    Issued { subject: String, not_after: jiff::Timestamp },
-    Failed { reason: String },
+    /// The request got its certificate.
+    Issued {
+        /// Whom the certificate identifies.
+        subject: String,
+        /// When it expires.
+        not_after: jiff::Timestamp,
+    },
+    /// The signer has refused the request, and marked it as failed.
+    Failed {
+        /// Why it was refused, in words for the user.
+        reason: String,
+    },
 }
 
 impl fmt::Display for Answered {
@@ -47,6 +59,9 @@ impl fmt::Display for Answered {
 }
 
 /// Signs until Ctrl-C. Reports once if the API does not answer, and keeps retrying.
+///
+/// # Errors
+/// None: it shows the errors of [`answer_all`] as progress, and tries again.
 pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered)) -> Result<(), OpError> {
     let mut stop = env.frontend.interrupted();
     let mut tick = host_time::interval(POLL_INTERVAL);
@@ -68,6 +83,9 @@ pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered
 }
 
 /// Issues or fails every approved request of the built-in signers. Calls `report` for each.
+///
+/// # Errors
+/// `Kind::Failed` if the API fails or the CA cannot sign. Earlier answers stay. A refused request is an [`Answer::Failed`], not an error.
 pub async fn answer_all(session: &Session, mut report: impl FnMut(Answered)) -> Result<(), OpError> {
     let api = session.api()?;
     for _ in 0..ATTEMPTS {
@@ -101,7 +119,7 @@ fn issue(
     request: &WaitingRequest,
     now: jiff::Timestamp,
 ) -> Result<(String, Answer), RequestError> {
-    let request = Request { signer, pem: &request.pem, usages: &request.usages, lifetime: request.lifetime };
+    let request = SigningRequest { signer, pem: &request.pem, usages: &request.usages, lifetime: request.lifetime };
     let issued = session.keyring.issue_requested(&request, now)?;
     Ok((issued.cert, Answer::Issued { subject: issued.subject, not_after: issued.not_after }))
 }

@@ -13,11 +13,17 @@ use std::time::Duration;
 
 /// A new user's kubeconfig, and what to do next.
 pub struct NewUser {
+    /// Contains the only copy of the user's private key.
     pub kubeconfig: Secret,
+    /// A message with the expiry date, and a command that grants read access.
     pub next: String,
 }
 
-/// `days`: validity of the certificate; `None`: the same as for the cluster's own certificates.
+/// Issues a client certificate for a user in these groups. `days`: its validity; `None`: that of the cluster's own certificates.
+///
+/// # Errors
+/// `Kind::Usage` if the name or a group is not accepted, `Kind::Failed` if the CA is missing or cannot sign. See also the
+/// [common errors](crate#errors).
 pub fn create(env: &Env, name: &str, groups: &[String], days: Option<u16>) -> Result<NewUser, OpError> {
     let user = User::new(name, groups).map_err(OpError::usage)?;
     let Session { plan, keyring, .. } = Session::open(env)?;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 /// A built-in kind, as printed by `images/hyperkube/kinds.go`.
 #[derive(Debug, Deserialize)]
-pub struct Kind {
+pub(crate) struct ApiKind {
     api_version: String,
     kind: String,
     resource: String,
@@ -16,7 +16,7 @@ pub struct Kind {
 }
 
 /// `programs`: the directory of a release's binaries.
-pub fn kinds(programs: &Path) -> Result<Vec<Kind>, OpError> {
+pub(crate) fn kinds(programs: &Path) -> Result<Vec<ApiKind>, OpError> {
     let program = programs.join("hyperkube");
     let output = Command::new(&program).arg("kinds").stdin(Stdio::null()).output();
     let kinds = output.and_then(|output| Ok(serde_json::from_slice(&output.stdout)?));
@@ -25,7 +25,7 @@ pub fn kinds(programs: &Path) -> Result<Vec<Kind>, OpError> {
 
 /// What the old release has and the new one lacks. Pairs start with the API version.
 #[derive(Debug)]
-pub struct Removed<'a> {
+pub(crate) struct Removed<'a> {
     /// Kinds that the new API server cannot read from etcd.
     kinds: BTreeSet<(&'a str, &'a str)>,
     /// Resources that it does not serve.
@@ -35,12 +35,12 @@ pub struct Removed<'a> {
 }
 
 impl<'a> Removed<'a> {
-    pub fn between(old: &'a [Kind], new: &'a [Kind]) -> Removed<'a> {
-        let known = |kinds: &'a [Kind]| kinds.iter().map(|kind| (&*kind.api_version, &*kind.kind)).collect::<BTreeSet<_>>();
-        let served = |kinds: &'a [Kind]| {
+    pub(crate) fn between(old: &'a [ApiKind], new: &'a [ApiKind]) -> Removed<'a> {
+        let known = |kinds: &'a [ApiKind]| kinds.iter().map(|kind| (&*kind.api_version, &*kind.kind)).collect::<BTreeSet<_>>();
+        let served = |kinds: &'a [ApiKind]| {
             kinds.iter().filter(|kind| !kind.removed).map(|kind| (&*kind.api_version, &*kind.resource)).collect::<BTreeSet<_>>()
         };
-        let versions = |kinds: &'a [Kind]| kinds.iter().map(|kind| &*kind.api_version).collect::<BTreeSet<_>>();
+        let versions = |kinds: &'a [ApiKind]| kinds.iter().map(|kind| &*kind.api_version).collect::<BTreeSet<_>>();
         Removed {
             kinds: &known(old) - &known(new),
             resources: &served(old) - &served(new),
@@ -49,13 +49,13 @@ impl<'a> Removed<'a> {
     }
 
     /// API version and kind of a value in etcd, if the new release cannot read it.
-    pub fn stored(&self, value: &[u8]) -> Option<String> {
+    pub(crate) fn stored(&self, value: &[u8]) -> Option<String> {
         let (api_version, kind) = stored_type(value)?;
         self.kinds.contains(&(api_version, kind)).then(|| format!("{api_version} {kind}"))
     }
 
     /// Removed resources in an API server's lines of the metric `apiserver_request_total`.
-    pub fn requested(&self, metrics: &str) -> BTreeSet<String> {
+    pub(crate) fn requested(&self, metrics: &str) -> BTreeSet<String> {
         let removed = |line: &str| {
             let label = |name: &str| {
                 line.split(['{', ',', '}']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
@@ -68,7 +68,7 @@ impl<'a> Removed<'a> {
     }
 
     /// Removed API versions in the API server's arguments. Its parser accepts them in `--runtime-config`, but it then fails to start.
-    pub fn configured(&self, args: &[String]) -> Vec<&'a str> {
+    pub(crate) fn configured(&self, args: &[String]) -> Vec<&'a str> {
         self.api_versions.iter().copied().filter(|version| args.iter().any(|arg| arg.contains(version))).collect()
     }
 }
@@ -91,8 +91,8 @@ mod tests {
     use super::*;
 
     /// The new release drops x/v1alpha1, and stops serving x/v1beta1.
-    fn releases() -> [Vec<Kind>; 2] {
-        let job = |api_version: &str, removed| Kind {
+    fn releases() -> [Vec<ApiKind>; 2] {
+        let job = |api_version: &str, removed| ApiKind {
             api_version: api_version.into(),
             kind: "Job".into(),
             resource: "jobs".into(),

@@ -11,17 +11,17 @@ use ktcw_fault::model::view::leader_among;
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 
-pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
+pub(crate) async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
     version::versions(&*context.vms.guest, member, context.plan.timers.probe_deadline()).await
 }
 
-pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
+pub(crate) async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
     leader_among(&views(etcd, &statuses(etcd).await)).map(|(_, member)| member.node.clone())
 }
 
 /// Succeeds once `member` can stop: all others answer, and one of them leads. A leader with open watches would keep its role for
 /// several seconds after SIGTERM.
-pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
+pub(crate) async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
     let etcd = &context.etcd_cluster;
     let (mut leads, mut successor) = (false, None);
     for (node, status) in etcd.nodes().into_iter().zip(statuses(etcd).await) {
@@ -37,7 +37,7 @@ pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), St
 }
 
 /// Succeeds once a server of the `older` version can start on the data of `member`. Starts etcd's own downgrade if necessary.
-pub async fn lower_storage_version(context: &DrillContext, member: &NodeName, older: Minor) -> Result<(), String> {
+pub(crate) async fn lower_storage_version(context: &DrillContext, member: &NodeName, older: Minor) -> Result<(), String> {
     let mut answers = Vec::new();
     let mut member_answers = Ok(());
     for node in context.plan.controllers() {

@@ -17,4 +17,4 @@ mod steps;
 
 pub use prepare::{Goal, Prepared, prepare, restore_snapshot};
 pub use run::{RunOptions, Upgraded, run};
-pub use steps::{Step, Wanted};
+pub use steps::{UpgradeStep, Wanted};

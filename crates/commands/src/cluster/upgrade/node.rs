@@ -2,7 +2,7 @@
 //! Every part can be repeated.
 
 use crate::cluster::upgrade::etcd;
-use crate::cluster::upgrade::steps::{Phase, Step};
+use crate::cluster::upgrade::steps::{Phase, UpgradeStep};
 use futures::future::try_join_all;
 use ktcw_clients::kube::Drain;
 use ktcw_clients::kube::Pods;
@@ -24,7 +24,7 @@ use ktcw_model::wait::retry;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-pub struct NodeUpgrader<'a> {
+pub(crate) struct NodeUpgrader<'a> {
     pub cluster: &'a LockedCluster,
     pub context: &'a DrillContext,
     pub upgrade: &'a Upgrade,
@@ -36,7 +36,7 @@ pub struct NodeUpgrader<'a> {
 
 impl NodeUpgrader<'_> {
     /// Returns what the new server says about its version.
-    pub async fn perform(&mut self, step: &Step) -> Result<String, OpError> {
+    pub(crate) async fn perform(&mut self, step: &UpgradeStep) -> Result<String, OpError> {
         let journal = &self.context.log.journal;
         journal.begin(step.id(), Some(&step.node))?;
         versions::install(&*self.context.vms.guest, &step.node, step.product(), step.to).await?;
@@ -49,7 +49,7 @@ impl NodeUpgrader<'_> {
         Ok(format!("{}: {evidence}", step.node))
     }
 
-    async fn etcd(&mut self, step: &Step) -> Result<String, OpError> {
+    async fn etcd(&mut self, step: &UpgradeStep) -> Result<String, OpError> {
         let (context, node, deadline) = (self.context, &step.node, self.plan.timers.etcd_deadline());
         if step.to.minor < self.plan.releases_of(node).etcd.minor {
             // An interrupted step may have stopped it.
@@ -80,7 +80,7 @@ impl NodeUpgrader<'_> {
     }
 
     /// The node's other components use only its own API server, so they are never newer than it.
-    async fn control_plane(&mut self, step: &Step) -> Result<String, OpError> {
+    async fn control_plane(&mut self, step: &UpgradeStep) -> Result<String, OpError> {
         let (api, node) = (&self.context.kube.fresh, &step.node);
         self.release_vip(node).await?;
         self.replace_containers(step).await?;
@@ -105,7 +105,7 @@ impl NodeUpgrader<'_> {
         Ok(())
     }
 
-    async fn node_with_pods(&mut self, step: &Step) -> Result<String, OpError> {
+    async fn node_with_pods(&mut self, step: &UpgradeStep) -> Result<String, OpError> {
         let (context, node) = (self.context, &step.node);
         let (api, path) = (&context.kube.fresh, format!("/api/v1/nodes/{node}"));
         let (timeout, deadline) = (context.plan.timers.probe_deadline(), context.plan.timers.node_ready_deadline());
@@ -147,7 +147,7 @@ impl NodeUpgrader<'_> {
     }
 
     /// Writes the new units and restarts their containers.
-    async fn replace_containers(&mut self, step: &Step) -> Result<(), OpError> {
+    async fn replace_containers(&mut self, step: &UpgradeStep) -> Result<(), OpError> {
         let (node, containers) = (&step.node, step.containers(&self.plan));
         // The plan and the seed go first. If the node reboots from here on, cloud-init writes the new units.
         self.store(step.applied_to(&self.plan))?;
@@ -190,14 +190,14 @@ impl NodeUpgrader<'_> {
         Ok(())
     }
 
-    pub fn store(&mut self, plan: Plan) -> Result<(), OpError> {
+    pub(crate) fn store(&mut self, plan: Plan) -> Result<(), OpError> {
         self.cluster.session.dir.clone().save_target(&self.cluster.lock, &plan)?;
         self.plan = plan;
         Ok(())
     }
 
     /// Starts or resumes a VM, and sets its clock.
-    pub async fn boot(&self, node: &NodeName) -> Result<(), OpError> {
+    pub(crate) async fn boot(&self, node: &NodeName) -> Result<(), OpError> {
         let (vms, timers) = (&self.context.vms, &self.plan.timers);
         vms.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
         let booted = || run_ok(&*vms.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
@@ -206,7 +206,13 @@ impl NodeUpgrader<'_> {
     }
 
     /// Waits until the object that `get` returns has the step's version at the JSON pointer `field`.
-    async fn await_version<F, E>(&self, server: &str, step: &Step, get: impl Fn() -> F, field: &str) -> Result<String, OpError>
+    async fn await_version<F, E>(
+        &self,
+        server: &str,
+        step: &UpgradeStep,
+        get: impl Fn() -> F,
+        field: &str,
+    ) -> Result<String, OpError>
     where
         F: Future<Output = Result<serde_json::Value, E>>,
         E: Display,

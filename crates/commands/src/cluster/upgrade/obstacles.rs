@@ -26,7 +26,7 @@ const NODE_DISK_MIB: u64 = 1024;
 /// The obstacles that one check found, or the reason why it could not look. That reason is an obstacle, too.
 type Found = Result<Vec<OpError>, OpError>;
 
-pub struct Inspection<'a> {
+pub(crate) struct Inspection<'a> {
     pub cluster: &'a LockedCluster,
     pub guests: &'a dyn Guest,
     pub etcd: &'a EtcdCluster,
@@ -39,7 +39,7 @@ impl Inspection<'_> {
     ///
     /// # Errors
     /// A release could not be built or run.
-    pub async fn obstacles(&self, is_midway: bool) -> Result<Vec<OpError>, OpError> {
+    pub(crate) async fn obstacles(&self, is_midway: bool) -> Result<Vec<OpError>, OpError> {
         let Session { plan, env, .. } = &self.cluster.session;
         let (source, target) = (self.upgrade.source(), self.upgrade.target());
         let build = |releases| versions::ensure_built(&plan.resolved.image, releases, &|text| env.status(text));

@@ -2,7 +2,7 @@
 
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::obstacles::Inspection;
-use crate::cluster::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
+use crate::cluster::upgrade::steps::{Leaders, Phase, UpgradeStep, Wanted, steps};
 use ktcw_clients::kube::objects::node_name;
 use ktcw_clients::kube::retry_read;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 const UNCHANGED: &str = "No changes were made.";
 const USE_SAME_PROGRAM: &str = "use the version of ktcw-vm that began the upgrade";
 
+/// The direction in which [`prepare`] plans to change the versions.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
     /// Upgrade, or continue an unfinished upgrade.
@@ -36,14 +37,18 @@ pub enum Goal {
 /// An upgrade that is ready to run if it has no obstacles. Holds the cluster's lock.
 pub struct Prepared {
     pub(super) cluster: LockedCluster,
+    /// The old and the new versions, and the direction.
     pub upgrade: Upgrade,
     /// An earlier command has begun the upgrade, and has not finished it.
     pub is_midway: bool,
-    pub steps: Vec<Step>,
+    /// The remaining steps, in the order in which they run.
+    pub steps: Vec<UpgradeStep>,
+    /// Every reason why it must not run now.
     pub obstacles: Vec<OpError>,
 }
 
 impl Prepared {
+    /// Whether the run saves a snapshot first. A rollback does not, and neither does an upgrade that continues.
     pub fn takes_snapshot(&self) -> bool {
         !self.is_midway && !self.upgrade.rollback
     }
@@ -58,7 +63,10 @@ impl Prepared {
         })
     }
 
-    /// Fails with the list of obstacles, if there are any.
+    /// Refuses an upgrade that has obstacles.
+    ///
+    /// # Errors
+    /// `Kind::CheckFailed`, with all obstacles and their hints in the message.
     pub fn check(&self) -> Result<(), OpError> {
         if self.obstacles.is_empty() {
             return Ok(());
@@ -71,12 +79,18 @@ impl Prepared {
         Err(OpError::new(Kind::CheckFailed, format!("cannot change the versions:{list}")).left(UNCHANGED))
     }
 
+    /// Whether all nodes have the target versions, and no upgrade is left to finish.
     pub fn is_up_to_date(&self) -> bool {
         self.steps.is_empty() && !self.is_midway
     }
 }
 
-/// Builds the new versions if necessary, but does not change the cluster.
+/// Locks the cluster, and finds the steps and obstacles. Builds the new versions if necessary, but does not change the cluster.
+///
+/// # Errors
+/// `Reason::VersionSkew` for an older or a skipped minor version, `Reason::Unfinished` if another change must be finished first,
+/// `Reason::NotFound` if there is no upgrade to roll back, `Reason::Incompatible` if another version of ktcw-vm created the cluster.
+/// Obstacles are no errors until [`Prepared::check`]. See also the [common errors](crate#errors).
 pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Prepared, OpError> {
     let cluster = LockedCluster::new(env, Command::Upgrade.words(), |_| Ok(()))?;
     let (plan, history) = (cluster.session.plan.clone(), cluster.session.dir.history()?);
@@ -128,6 +142,10 @@ async fn inspect(
 }
 
 /// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
+///
+/// # Errors
+/// `Reason::NotFound` if there is no upgrade to undo, `Reason::Incompatible` if another version of ktcw-vm began it, `Kind::Failed` if the
+/// user declines. Otherwise those of [`restore`](crate::state::snapshot::restore::restore).
 pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
     let command = Command::UndoUpgrade;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;

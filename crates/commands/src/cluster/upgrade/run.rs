@@ -2,7 +2,7 @@
 
 use crate::cluster::upgrade::node::NodeUpgrader;
 use crate::cluster::upgrade::prepare::{Prepared, drill_context};
-use crate::cluster::upgrade::steps::Step;
+use crate::cluster::upgrade::steps::UpgradeStep;
 use futures::future::try_join_all;
 use ktcw_drill::report::Report;
 use ktcw_drill::run::options::RunError;
@@ -24,6 +24,7 @@ use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::step::ClusterStep;
 use std::sync::Arc;
 
+/// Ways to disturb an upgrade on purpose.
 #[derive(Debug, Clone, Copy)]
 pub struct RunOptions {
     /// Stop after this many steps, and leave the cluster with mixed versions.
@@ -32,15 +33,21 @@ pub struct RunOptions {
     pub cut_power: bool,
 }
 
+/// The result of an upgrade in which no step has failed. Its checks may still have failed.
 pub struct Upgraded {
+    /// More than 0 only if [`RunOptions::stop_after`] has ended it early.
     pub remaining_steps: usize,
     /// The result of the report's checks; `None`: no step was left to measure.
     pub measured: Option<DrillOutcome>,
+    /// The health checks after the last step that ran.
     pub health: ktcw_health::Report,
 }
 
+/// Performs the steps under load, and verifies the cluster.
+///
 /// # Errors
-/// There are obstacles, or a step failed. The same command continues after a failed step.
+/// `Kind::CheckFailed` if there are obstacles; nothing is changed then. After a failed step or Ctrl-C, nodes may run different versions,
+/// and the same command continues.
 pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn RunObserver) -> Result<Upgraded, OpError> {
     prepared.check()?;
     let Prepared { cluster, upgrade, steps, .. } = prepared;
@@ -92,7 +99,7 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
 }
 
 /// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
-async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [Step]) -> Result<&'a [Step], OpError> {
+async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [UpgradeStep]) -> Result<&'a [UpgradeStep], OpError> {
     let (context, power) = (upgrader.context, upgrader.cluster.vms.power().await?);
     // A crash may have truncated one.
     update_seeds(upgrader.cluster, &upgrader.plan, None).await?;
@@ -116,7 +123,7 @@ async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [Step]) -> 
 
 async fn measure(
     upgrader: &mut NodeUpgrader<'_>,
-    steps: &[Step],
+    steps: &[UpgradeStep],
     suspended_ms: Option<u64>,
     observer: &mut dyn RunObserver,
 ) -> Result<DrillOutcome, OpError> {
@@ -130,7 +137,7 @@ async fn measure(
     let mut options = options(context, &drill, 0, &cancel_on_interrupt(upgrader.cluster.stop.clone()));
     // Probes of an API server that is starting would slow it down.
     options.kube = Some(Arc::new(ApiProbes { only_vip: true, ..(*context.kube).clone() }));
-    let perform = async |step: &Step| upgrader.perform(step).await.map_err(|error| error.message);
+    let perform = async |step: &UpgradeStep| upgrader.perform(step).await.map_err(|error| error.message);
     let etcd = context.current_etcd_cluster();
     let mut record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.vms, &options, steps, perform).await {
         Ok(record) => record,

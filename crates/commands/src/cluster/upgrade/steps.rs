@@ -15,11 +15,14 @@ use std::fmt;
 /// The versions on the command line.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted {
+    /// `None` keeps the version if `etcd` is set. Without either, both get the newest tested version that one upgrade can reach.
     pub kubernetes: Option<VersionRequest>,
+    /// `None` keeps the version if `kubernetes` is set.
     pub etcd: Option<VersionRequest>,
 }
 
 impl Wanted {
+    /// Only the products for which a version was named.
     pub fn requests(self) -> Vec<(Product, VersionRequest)> {
         let both = [(Product::Kubernetes, self.kubernetes), (Product::Etcd, self.etcd)];
         both.into_iter().filter_map(|(product, request)| Some((product, request?))).collect()
@@ -83,14 +86,18 @@ pub enum Phase {
 
 /// One product on one node gets another version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Step {
+pub struct UpgradeStep {
+    /// The node whose containers are replaced.
     pub node: NodeName,
+    /// Decides the product: etcd in its own phase, Kubernetes in the others.
     pub phase: Phase,
+    /// The product's version before the step.
     pub from: Version,
+    /// Its version afterwards. In a rollback, this is the one from before the upgrade.
     pub to: Version,
 }
 
-impl Step {
+impl UpgradeStep {
     pub(super) fn product(&self) -> Product {
         if self.phase == Phase::Etcd { Product::Etcd } else { Product::Kubernetes }
     }
@@ -114,7 +121,7 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for UpgradeStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.phase {
             Phase::Etcd => "etcd",
@@ -133,7 +140,12 @@ pub(super) struct Leaders {
 }
 
 /// The remaining steps. An interrupted step is repeated first, because its node may be down.
-pub(super) fn steps(plan: &Plan, upgrade: &Upgrade, leaders: &Leaders, is_interrupted: impl Fn(&StepId) -> bool) -> Vec<Step> {
+pub(super) fn steps(
+    plan: &Plan,
+    upgrade: &Upgrade,
+    leaders: &Leaders,
+    is_interrupted: impl Fn(&StepId) -> bool,
+) -> Vec<UpgradeStep> {
     let mut steps = Vec::new();
     for node in &plan.nodes {
         for &product in products_of(node) {
@@ -142,8 +154,12 @@ pub(super) fn steps(plan: &Plan, upgrade: &Upgrade, leaders: &Leaders, is_interr
                 (Product::Kubernetes, Role::Controller) => Phase::ControlPlane,
                 (Product::Kubernetes, Role::Worker) => Phase::Worker,
             };
-            let step =
-                Step { node: node.name.clone(), phase, from: upgrade.source().get(product), to: upgrade.target().get(product) };
+            let step = UpgradeStep {
+                node: node.name.clone(),
+                phase,
+                from: upgrade.source().get(product),
+                to: upgrade.target().get(product),
+            };
             if plan.releases_of(&node.name).get(product) != step.to || is_interrupted(&step.id()) {
                 steps.push(step);
             }

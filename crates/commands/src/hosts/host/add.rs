@@ -1,6 +1,6 @@
 //! `ktcw-vm host add`: pins a host's SSH key, checks the host, and records it if it can run VMs. For a known host it repeats the checks.
 
-use ktcw_clients::hosts::links::{self, Endpoint};
+use ktcw_clients::hosts::links::{self, HostEndpoint};
 use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, stored_state};
 use ktcw_clients::libvirt::MemberFacts;
 use ktcw_clients::libvirt::client::system_pool_root;
@@ -25,17 +25,29 @@ use std::sync::Arc;
 /// For a known host, options that are not set keep their values.
 #[derive(Debug, Clone)]
 pub struct AddRequest {
+    /// What commands call the host. It need not be its DNS name.
     pub name: HostName,
+    /// For example `qemu+ssh://root@nuc1/system`. Required for a new host.
     pub uri: Option<SshUri>,
     /// The fingerprint that the host's key must have. Replaces the question.
     pub fingerprint: Option<String>,
+    /// Where other computers send its VXLAN packets. If only `uri` is set: the address at which SSH reaches it.
     pub address: Option<Ipv4Addr>,
+    /// The failure domain. By default, a host is its own zone.
     pub zone: Option<HostName>,
+    /// A shell command on this computer that cuts the host's power, for `drill run --for-real`.
     pub power_off: Option<String>,
+    /// The command that restores the power after `power_off`.
     pub power_on: Option<String>,
 }
 
 /// Returns the results of all checks. The host is recorded unless one of them is a missing requirement.
+///
+/// # Errors
+/// `Kind::Usage` if the URI, the key file or a usable address is missing, `Reason::Unreachable` if SSH cannot connect,
+/// `Reason::HostKeyChanged` for an unexpected key, `Kind::Failed` if the user does not trust the key, `Reason::AlreadyExists` if the host
+/// has another name already, `Reason::HostUnfit` if it was replaced while a cluster uses it. The host is not recorded then. It is recorded
+/// if only the deletion of leftover VMs fails.
 pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpError> {
     let (name, registry) = (&request.name, Registry::load(&env.state_dir)?);
     let known = registry.find(name);
@@ -178,7 +190,7 @@ fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
     if let Some(refusal) = preflight::hosts::own_programs(false) {
         return Ok(vec![Finding::missing("network", refusal.message, refusal.hint)]);
     }
-    let path = links::path_mtu(&[facts.endpoint.clone(), Endpoint { shell: Shell::Local, address }])?;
+    let path = links::path_mtu(&[facts.endpoint.clone(), HostEndpoint { shell: Shell::Local, address }])?;
     Ok(vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, false)))])
 }
 

@@ -5,7 +5,7 @@
 
 use super::open_operations;
 use futures::future::join_all;
-use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::{MIGRATE, Session, check_same_program};
@@ -41,6 +41,7 @@ use tokio::net::TcpStream;
 
 const UNCHANGED: &str = "No changes were made.";
 
+/// A request to move all nodes off some hosts. Call [`prepare`] once, then [`begin`] and [`finish`] for each cluster.
 #[derive(Debug, Clone)]
 pub struct Evacuation {
     /// Hosts that were lost together must be named together, because every move needs all other hosts.
@@ -51,6 +52,7 @@ pub struct Evacuation {
     pub to: Vec<HostName>,
     /// Remove workers even if data or pods exist only there.
     pub force: bool,
+    /// Accept a placement in which the loss of one zone costs etcd its quorum.
     pub allow_unsafe: bool,
 }
 
@@ -78,6 +80,12 @@ impl Evacuation {
 }
 
 /// Checks that every cluster can leave the hosts, asks the user, and marks the hosts as drained. Returns the clusters to evacuate.
+///
+/// # Errors
+/// `Reason::NotFound` for an unknown host, `Reason::NotRemovable` if the nodes cannot be replaced, `Reason::NotRunning` if etcd has no
+/// quorum, `Reason::WouldLoseQuorum` for an unsafe placement, `Reason::WouldLoseData` if data exists only on one of the nodes,
+/// `Kind::Usage` if a lost host or one of its VMs answers, `Kind::Failed` if the user declines. No host is marked then. See also the
+/// [common errors](crate#errors).
 pub async fn prepare(env: &Env, request: &Evacuation) -> Result<Vec<ClusterName>, OpError> {
     let (names, registry) = (request.names(), Registry::load(&env.state_dir)?);
     let mut clusters = host_registry::placed_clusters(&env.state_dir)?;
@@ -225,6 +233,9 @@ async fn ensure_silent(session: &Session, nodes: &[&NodeName]) -> Result<(), OpE
 }
 
 /// Stores the host's new state in the cluster of `env`. Returns `false` if the cluster is being deleted, and so needs no new nodes.
+///
+/// # Errors
+/// `Kind::Busy` if the cluster is locked. Also fails if a host of `request.to` cannot join it, or its files cannot be read or written.
 pub fn begin(env: &Env, request: &Evacuation) -> Result<bool, OpError> {
     let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
     let spec = request.begun(env, &dir)?;
@@ -247,7 +258,10 @@ fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuati
 }
 
 /// Makes all moves in the cluster of `env`, deletes what it has left on the host, and verifies it.
-pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// Those of adding and removing a node. Finished moves are kept, and another call continues with the rest.
+pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<ApplyOutcome, OpError> {
     moves(env, request, events).await.map_err(|error| {
         let again = format!("to continue, repeat `{}`", request.words());
         let hint = error.hint.as_ref().map_or_else(|| again.clone(), |hint| format!("{again}; {hint}"));
@@ -255,7 +269,7 @@ pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<
     })
 }
 
-async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
+async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<ApplyOutcome, OpError> {
     let (note, mut changed) = (|text: String| events.note(text), 0);
     if request.lost {
         open_operations::end_restore_and_lab(env).await?;
@@ -288,7 +302,7 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
             (None, _) => {
                 remove_remains(env, &dir, &note).await?;
                 let outcome = update(env, (dir, lock), &spec.without_emptied_hosts(), true, events).await?;
-                return Ok(Outcome { changed: changed + outcome.changed, ..outcome });
+                return Ok(ApplyOutcome { changed: changed + outcome.changed, ..outcome });
             }
         };
         changed += outcome?.changed;
@@ -302,7 +316,7 @@ async fn update(
     spec: &ClusterSpec,
     is_last: bool,
     events: &Events,
-) -> Result<Outcome, OpError> {
+) -> Result<ApplyOutcome, OpError> {
     let files = SettingsFiles::default();
     let mut request = provision::request(&cluster.0, spec, &files, is_last);
     let is_upgrading = Upgrade::unfinished(&cluster.0.history()?).is_some();
@@ -325,7 +339,11 @@ async fn remove_remains(env: &Env, dir: &ClusterDir, note: &(dyn Fn(String) + Sy
     Ok(())
 }
 
-/// Removes a host from the registry. Refuses one that a cluster still needs.
+/// Removes a host from the registry, and changes nothing on the host itself.
+///
+/// # Errors
+/// `Reason::NotFound` for an unknown host, `Reason::NotRemovable` if a cluster still needs it, `Kind::Failed` if the registry cannot be
+/// read or written.
 pub fn forget(env: &Env, host: &HostName) -> Result<(), OpError> {
     let entry = Registry::load(&env.state_dir)?.get(host)?.clone();
     for dir in host_registry::placed_clusters(&env.state_dir)? {

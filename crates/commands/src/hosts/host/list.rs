@@ -9,37 +9,54 @@ use ktcw_model::spec::{ClusterName, HostName};
 use serde::Serialize;
 use std::net::Ipv4Addr;
 
+/// A line of `ktcw-vm host list`.
 #[derive(Debug, Serialize)]
-pub struct Row {
+pub struct HostRow {
+    /// The name that it got from `host add`.
     pub name: HostName,
+    /// Where other computers send its VXLAN packets.
     pub address: Ipv4Addr,
+    /// Its failure domain; its own name if none was set.
     pub zone: HostName,
+    /// Whether it gets no new nodes. It may still have old ones.
     pub drained: bool,
     /// The clusters of this state directory that use it.
     pub clusters: Vec<ClusterName>,
     /// `None`: the host is unreachable.
     pub capacity: Option<Capacity>,
-    /// Why it is unreachable, and what to do.
+    /// Why it is unreachable.
     pub problem: Option<String>,
+    /// What to do about `problem`, if that is known.
     pub hint: Option<String>,
 }
 
+/// What a host that answers can offer to VMs.
 #[derive(Debug, Serialize)]
 pub struct Capacity {
+    /// As its libvirt reports it.
     pub free_memory_mib: u64,
-    pub memory_mib: u64,
+    pub(crate) memory_mib: u64,
+    /// In the directory of the storage pools; `None`: unknown.
     pub free_disk_mib: Option<u64>,
+    /// Whether libvirt lists KVM. That does not prove that it works.
     pub kvm: bool,
+    /// The version of libvirt.
     pub libvirt: String,
+    /// The version of QEMU.
     pub qemu: String,
 }
 
-pub fn list(env: &Env) -> Result<Vec<Row>, OpError> {
+/// Asks all added hosts in parallel.
+///
+/// # Errors
+/// `Kind::Failed` if the state directory or the registry cannot be read, or the files for `ssh` cannot be written. An unreachable host gets
+/// a row with a `problem`.
+pub fn list(env: &Env) -> Result<Vec<HostRow>, OpError> {
     let clusters = host_registry::placed_clusters(&env.state_dir)?;
     let members = Registry::load(&env.state_dir)?.hosts.iter().map(|entry| env.member(entry)).collect::<Result<Vec<_>, _>>()?;
     Ok(in_parallel(&members, |member| {
         let (entry, facts) = (&member.entry, member.facts());
-        Row {
+        HostRow {
             name: entry.name.clone(),
             address: entry.address,
             zone: entry.zone().clone(),

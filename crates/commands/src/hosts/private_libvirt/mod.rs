@@ -21,6 +21,7 @@ const RUN_DIR: &str = "/run/libvirt";
 /// What `daemons.sh` creates in the directory.
 const SUBDIRECTORIES: [&str; 6] = ["lib", "log", "cache", "run", "etc", "pids"];
 
+/// The location of a private libvirt, which need not exist yet.
 pub struct PrivateLibvirt {
     /// Name of its network namespace: `$KTCW_NETNS`, or `ktcw`.
     pub namespace: String,
@@ -29,6 +30,7 @@ pub struct PrivateLibvirt {
 }
 
 impl PrivateLibvirt {
+    /// Reads `$KTCW_NETNS` and `$KTCW_LIBVIRT_DIR`. An empty variable counts as unset.
     pub fn from_environment() -> Self {
         let variable = |name, default: &str| std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or(default.into());
         Self {
@@ -50,6 +52,10 @@ impl PrivateLibvirt {
     }
 
     /// Starts the daemons that do not run, and returns when libvirt answers.
+    ///
+    /// # Errors
+    /// `Kind::Usage` if the directory for a new libvirt contains other files. `Kind::Host` if the daemons do not start, for example without
+    /// root; a new libvirt is then removed again.
     pub fn start(&self) -> Result<(), OpError> {
         let is_new = !self.exists();
         let mut names = std::fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -68,6 +74,10 @@ impl PrivateLibvirt {
     }
 
     /// Stops and deletes it, unless it has VMs. Returns their names.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start), because only a running libvirt can list its VMs. `Kind::Host` if it cannot list them or be stopped,
+    /// `Kind::Failed` if its files cannot be deleted.
     pub fn remove_if_empty(&self) -> Result<Vec<String>, OpError> {
         self.start()?;
         let names = self.run(&["exec", "virsh", "-q", "-c", "qemu:///system", "list", "--all", "--name"])?;
@@ -96,6 +106,9 @@ impl PrivateLibvirt {
     }
 
     /// Replaces this process with the same command inside. `proxy` and `open` still listen in the caller's network.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
     pub fn continue_inside(&self) -> Result<Infallible, OpError> {
         self.start_if_down()?;
         // Unlike a `File`, this descriptor is inherited.
@@ -106,6 +119,9 @@ impl PrivateLibvirt {
     }
 
     /// Replaces this process with a program that can reach libvirt and the VMs, whichever libvirt this host uses.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
     pub fn exec(&self, program: &OsString, args: &[OsString]) -> Result<Infallible, OpError> {
         if !self.exists() || is_inside() {
             return replace_process(Command::new(program).args(args));

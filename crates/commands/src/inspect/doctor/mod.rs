@@ -24,6 +24,10 @@ use ktcw_state::ClusterDir;
 pub mod running;
 
 /// Checks what `up` with the same flags would need. If an image exists, boots its kernel (or `--kernel`) to test KVM.
+///
+/// # Errors
+/// `Reason::NotFound` if `spec` names a host that was not added, `Kind::Failed` if the host registry or the existing cluster cannot be
+/// read. An unmet requirement is a finding, not an error.
 pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
     let found = ktcw_image::find(&ktcw_image::cache_dir());
     let there = found.as_ref().ok().and_then(Option::as_ref);

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 /// In the output of `journalctl -o json` all numbers are strings, and MESSAGE is an array of bytes if it is not text.
 #[derive(Deserialize)]
-pub struct Entry {
+pub(crate) struct JournaldEntry {
     #[serde(rename = "__REALTIME_TIMESTAMP")]
     at: String,
     #[serde(rename = "_SYSTEMD_UNIT", default)]
@@ -23,20 +23,23 @@ pub struct Entry {
 pub struct Line {
     /// Microseconds since the epoch, by the node's clock.
     pub at: u64,
+    /// The node whose journal has it.
     pub node: NodeName,
+    /// The systemd unit without `.service`, or the syslog identifier if there is no unit.
     pub unit: String,
+    /// The message, made safe to print on a terminal.
     pub text: String,
 }
 
 impl Line {
     /// Memory that it uses.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Line>() + self.unit.len() + self.text.len()
     }
 }
 
-pub fn parse(node: &NodeName, text: &str) -> Option<Line> {
-    let entry: Entry = serde_json::from_str(text).ok()?;
+pub(crate) fn parse(node: &NodeName, text: &str) -> Option<Line> {
+    let entry: JournaldEntry = serde_json::from_str(text).ok()?;
     let unit = if entry.unit.is_empty() { entry.identifier.as_str() } else { entry.unit.trim_end_matches(".service") };
     let text = match entry.message {
         serde_json::Value::String(text) => text,
@@ -52,6 +55,6 @@ pub fn parse(node: &NodeName, text: &str) -> Option<Line> {
 }
 
 /// Message for a failed journalctl.
-pub fn failed(node: &NodeName, exit: Exit, message: &str) -> String {
+pub(crate) fn failed(node: &NodeName, exit: Exit, message: &str) -> String {
     if message.is_empty() { format!("{node}: journalctl failed ({exit:?})") } else { format!("{node}: journalctl: {message}") }
 }

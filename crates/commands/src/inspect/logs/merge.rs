@@ -29,7 +29,7 @@ const MAX_STDERR_BYTES: usize = 4 << 10;
 
 /// Event from a node's reader.
 #[derive(Debug)]
-pub enum ReaderEvent {
+pub(crate) enum ReaderEvent {
     Line(Line),
     /// A message for the user.
     Note(String),
@@ -37,21 +37,25 @@ pub enum ReaderEvent {
     Ended(NodeName, Result<(), String>),
 }
 
-/// Why following ended.
+/// Why reading the journals ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The reader closed the pipe, for example `grep -m1`. Not an error.
     OutputClosed,
+    /// The user pressed Ctrl-C.
     Stopped,
-    /// All journals ended, at least one without an error.
+    /// All journals ended without an error. When following, one without an error is enough.
     Finished,
-    /// All journals ended with an error.
+    /// A journal could not be read. When following: all of them ended with an error.
     Failed,
 }
 
 /// Reads one node's journal until it ends. `command` runs journalctl with these streams as standard output and error.
-pub async fn reader<F>(node: NodeName, command: impl FnOnce(DuplexStream, DuplexStream) -> F, to: mpsc::Sender<ReaderEvent>)
-where
+pub(crate) async fn reader<F>(
+    node: NodeName,
+    command: impl FnOnce(DuplexStream, DuplexStream) -> F,
+    to: mpsc::Sender<ReaderEvent>,
+) where
     F: Future<Output = Result<Exit, GuestError>>,
 {
     let (out, stdout) = duplex(64 << 10);
@@ -105,7 +109,7 @@ async fn read_stderr(mut from: impl AsyncRead + Unpin) -> String {
 
 /// Prints lines in order of time until every reader of `nodes` has ended, `stop` completes, or `print` returns false. `on_note` gets
 /// messages for the user.
-pub async fn merge(
+pub(crate) async fn merge(
     nodes: &[NodeName],
     mut reading: mpsc::Receiver<ReaderEvent>,
     stop: impl Future<Output = ()>,

@@ -28,10 +28,15 @@ pub struct LogRequest {
     pub lines: u32,
     /// In the format of journalctl.
     pub since: Option<String>,
+    /// Keep reading new lines until Ctrl-C.
     pub follow: bool,
 }
 
 /// Calls `print` for each line in order of time, until it returns false.
+///
+/// # Errors
+/// `Kind::Usage` for an unknown node or component, or a node that does not run the component. A journal that cannot be read is no error:
+/// see [`End::Failed`]. See also the [common errors](crate#errors).
 pub async fn read(env: &Env, request: &LogRequest, print: impl FnMut(&Line) -> bool) -> Result<End, OpError> {
     let session = Session::open(env)?;
     let (nodes, unit) = choose(&session.plan, &request.what, request.other.as_deref())?;

@@ -30,9 +30,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// Everything that `ktcw-vm status` shows.
 #[derive(Debug, Serialize)]
 pub struct Status {
+    /// The cluster's name.
     pub cluster: String,
+    /// `https://VIP:6443`, whether or not it answers.
     pub api: String,
     /// During an upgrade, the versions from before it.
     pub versions: Releases,
@@ -46,6 +49,7 @@ pub struct Status {
     pub golden_only: bool,
     /// Node that has the VIP; empty: none; `None`: unknown, because a controller did not answer.
     pub vip_holder: Option<String>,
+    /// All nodes in the order of the plan, including those that are off.
     pub nodes: Vec<NodeStatus>,
     /// Lease name → holder, for the controller manager and the scheduler; empty: none; `None`: no answer from the API.
     pub leases: BTreeMap<String, Option<String>>,
@@ -64,19 +68,27 @@ pub struct Status {
     pub warnings: Vec<String>,
 }
 
+/// What libvirt, SSH, etcd and the API say about one node.
 #[derive(Debug, Serialize)]
 pub struct NodeStatus {
+    /// The node's name, as commands accept it.
     pub name: String,
+    /// `etcd, control plane`, `etcd` or [`WORKER`].
     pub role: String,
+    /// Its IPv4 address in the cluster's network.
     pub address: String,
     /// `None`: this computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<HostName>,
+    /// `None`: libvirt has no such VM.
     pub vm: Option<DomainState>,
+    /// Whether it has answered over SSH.
     pub ssh: bool,
     /// Unit → systemd's state.
     pub units: BTreeMap<String, String>,
+    /// `None`: it is no member, or its etcd did not answer.
     pub etcd: Option<EtcdStatus>,
+    /// As the guest sees it; `None`: it could not be read over SSH.
     pub memory: Option<Memory>,
     /// Only for nodes with a kubelet; `None`: no answer from the API.
     pub kubernetes_ready: Option<bool>,
@@ -103,25 +115,34 @@ impl NodeStatus {
         }
     }
 
+    /// Whether libvirt reports its VM as running. The guest may still not answer.
     pub fn runs(&self) -> bool {
         self.vm == Some(DomainState::Running)
     }
 }
 
+/// What an etcd member says about itself.
 #[derive(Debug, Serialize, PartialEq, Eq)]
 pub struct EtcdStatus {
+    /// Whether it considers itself the leader.
     pub leader: bool,
+    /// The Raft term that it reports. Each election starts a higher one.
     pub term: u64,
-    pub revision: i64,
-    pub db_bytes: i64,
+    pub(crate) revision: i64,
+    pub(crate) db_bytes: i64,
 }
 
 /// The timeout for all answers if a host is unreachable, which takes up to 3 s to find out. API servers may stall for half a minute
 /// after losing a host.
 const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
 
+/// The [`NodeStatus::role`] of a worker.
 pub const WORKER: &str = "worker";
 
+/// Asks libvirt, the running nodes and the API. Needs no lock.
+///
+/// # Errors
+/// The [common errors](crate#errors) of opening a cluster and asking libvirt. A silent node or API only leaves its fields empty.
 pub async fn status(env: &Env) -> Result<Status, OpError> {
     let observer = &Observer::open(env)?;
     let (session, plan) = (&observer.session, &observer.session.plan);

@@ -14,8 +14,6 @@ const MAX_TAIL_BYTES: u64 = 4 << 20;
 /// Largest other file that is included. A drill that waits in vain for a recovery writes a report of 6 MB or more.
 const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
-/// The format of earlier versions for drills of applications. Today's reports hide the commands.
-const REPORT_WITH_COMMANDS: &str = "ktcw-vm/application-drill/1";
 /// Entry that lists what was left out.
 const LEFT_OUT: &str = "left-out.txt";
 
@@ -58,7 +56,7 @@ fn inclusion_policy(sub: &str, name: &str) -> Option<Oversize> {
 }
 
 /// Reads the allowed files as text, even if they are damaged.
-pub fn of_directory(dir: &Path) -> Entries {
+pub(crate) fn of_directory(dir: &Path) -> Entries {
     let mut entries = Entries::new();
     let mut left_out = ABOUT.to_owned();
     for (sub, into) in [("", "cluster"), ("reports", "reports")] {
@@ -79,10 +77,6 @@ pub fn of_directory(dir: &Path) -> Entries {
                 Ok(Part { text: None, of }) => {
                     let _ = writeln!(left_out, "{entry}: {of} bytes, too large");
                     format!("left out: {of} bytes\n")
-                }
-                Ok(Part { text: Some(text), .. }) if sub == "reports" && text.contains(REPORT_WITH_COMMANDS) => {
-                    let _ = writeln!(left_out, "{entry}: it has the commands of a drill, which may hold passwords");
-                    continue;
                 }
                 Ok(Part { text: Some(text), of }) => {
                     if of > long.max_bytes() {
@@ -127,7 +121,7 @@ fn read(path: &Path, long: Oversize) -> io::Result<Part> {
 }
 
 /// Files of the bundle by path, not redacted yet.
-pub type Entries = BTreeMap<String, String>;
+pub(crate) type Entries = BTreeMap<String, String>;
 
 #[cfg(test)]
 mod tests {

@@ -33,6 +33,7 @@ const LOG_LINES: u32 = 500;
 
 /// Result of `bundle`.
 pub struct Bundle {
+    /// The gzip-compressed tar archive, which only its owner can read.
     pub file: PathBuf,
     /// Number of files in the archive.
     pub files: usize,
@@ -41,6 +42,10 @@ pub struct Bundle {
 }
 
 /// Writes a support bundle. `file`: `None` means a file in the current directory, named after the cluster.
+///
+/// # Errors
+/// `Kind::Usage` if the cluster has no directory, or the file exists or cannot be created. `Kind::Failed` if the secrets to redact cannot
+/// be read, or writing fails. No partial archive is left.
 pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError> {
     let name = &env.cluster;
     let dir = env.state_dir.join(name.as_str());

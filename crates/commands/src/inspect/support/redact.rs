@@ -7,18 +7,18 @@ use ktcw_model::secret::Secret;
 use std::collections::HashSet;
 
 /// Replaces every secret.
-pub const REDACTED: &str = "<redacted>";
+pub(crate) const REDACTED: &str = "<redacted>";
 
 /// A part of a secret is redacted from this many characters on.
 const MIN_MATCH_LEN: usize = 16;
 
 /// Has all parts of length `MIN_MATCH_LEN` of all encodings of the secrets.
-pub struct Redactor {
+pub(crate) struct Redactor {
     pieces: HashSet<[u8; MIN_MATCH_LEN]>,
 }
 
 impl Redactor {
-    pub fn new(secrets: &[Secret]) -> Redactor {
+    pub(crate) fn new(secrets: &[Secret]) -> Redactor {
         let mut pieces = HashSet::new();
         for secret in secrets {
             for text in encodings(secret.expose()) {
@@ -31,7 +31,7 @@ impl Redactor {
     }
 
     /// Returns the text with all secrets replaced.
-    pub fn text(&self, text: &str) -> String {
+    pub(crate) fn text(&self, text: &str) -> String {
         let text = without_pem(text);
         let mut out = String::with_capacity(text.len());
         let mut after = TokenContext::Nothing;

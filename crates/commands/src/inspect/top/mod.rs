@@ -74,6 +74,10 @@ fn pace(every: Duration) -> tokio::time::Interval {
 }
 
 impl Poller {
+    /// Opens the cluster and connects to libvirt, but polls nothing yet.
+    ///
+    /// # Errors
+    /// The [common errors](crate#errors) of opening a cluster and connecting to libvirt.
     pub fn new(env: &Env) -> Result<Poller, OpError> {
         let observer = Observer::open(env)?;
         observer.host()?;
@@ -103,6 +107,7 @@ impl Poller {
         Ok(Poller { plan, observer, seen: Mutex::new(seen) })
     }
 
+    /// A copy of the latest answers. The caller updates [`State::at`], and gets the events from [`State::after`].
     pub fn state(&self) -> State {
         self.seen().clone()
     }
@@ -123,6 +128,7 @@ impl Poller {
         }
     }
 
+    /// Asks libvirt, then all other sources in parallel. Returns when each has answered or timed out.
     pub async fn poll_all_once(&self) {
         self.vms().await;
         self.open();

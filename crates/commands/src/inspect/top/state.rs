@@ -12,12 +12,16 @@ const EVENTS: usize = 100;
 /// What is held besides leases.
 const ADDRESS: &str = "the API's address";
 
+/// The latest answer of every source. They are polled independently, so the answers differ in age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct State {
+    /// The cluster's name.
     pub cluster: String,
     /// The API's virtual address.
     pub vip: String,
+    /// By the host's clock. [`State::after`] gives this time to new events.
     pub at: Timestamp,
+    /// In the order of the plan.
     pub nodes: Vec<Node>,
     /// Lease name → holder; `None`: no holder, or no answer from the API. Empty before the first poll.
     pub leases: BTreeMap<String, Option<String>>,
@@ -26,6 +30,7 @@ pub struct State {
     pub held: BTreeMap<String, String>,
     /// Active faults of drills, and the open lab.
     pub open: Vec<String>,
+    /// The last 100 changes, each with the time at which it was noticed, the oldest first.
     pub events: VecDeque<(Timestamp, String)>,
 }
 
@@ -36,11 +41,14 @@ pub enum Reading<T> {
     /// Not polled yet, or the VM does not run.
     #[default]
     NotPolled,
+    /// The answer to the last poll.
     Value(T),
+    /// The last poll failed or timed out.
     NoAnswer,
 }
 
 impl<T> Reading<T> {
+    /// The answer, for callers that need not know why there is none.
     pub fn value(&self) -> Option<&T> {
         match self {
             Reading::Value(answer) => Some(answer),
@@ -52,43 +60,60 @@ impl<T> Reading<T> {
 /// Health of a node, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeHealth {
+    /// The VM is not reported as running, a source reports a problem, or SSH, etcd or the API server does not answer.
     Unhealthy,
     /// Some source was not polled yet, or libvirt does not answer.
     Unknown,
+    /// The VM runs, and its sources answer without a problem.
     Healthy,
 }
 
+/// The latest answers about one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Node {
+    /// The node's name, as commands accept it.
     pub name: String,
+    /// Whether the plan gives it an etcd member.
     pub member: bool,
+    /// Whether the plan gives it an API server.
     pub control_plane: bool,
     /// State of the VM; empty: not known yet; `?`: libvirt does not answer.
     pub vm: String,
     /// Unit → systemd's state.
     pub units: Reading<BTreeMap<String, String>>,
+    /// Whether it has the API's virtual address. Also `false` if SSH does not answer.
     pub holds_vip: bool,
+    /// As the guest sees it; `None`: it has not been read over SSH, or the last poll failed.
     pub memory: Option<Memory>,
+    /// Never polled on a worker.
     pub etcd: Reading<Etcd>,
-    /// API server: response time of a ready one in milliseconds, or its error.
+    /// API server: response time of a ready one in milliseconds of cluster time, or its error.
     pub api: Reading<Result<u64, String>>,
     /// Workers: the Ready condition.
     pub ready: Reading<bool>,
 }
 
+/// What an etcd member says about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Etcd {
+    /// Whether it considers itself the leader. After a partition, an old leader may do so for a moment too.
     pub leads: bool,
+    /// Whether it receives the log without having a vote.
     pub learner: bool,
     /// Whether it knows a leader.
     pub follows: bool,
+    /// The Raft term that it reports. Each election starts a higher one.
     pub term: u64,
+    /// The index of the last Raft entry that it knows to be committed.
     pub index: u64,
+    /// The size of its database file, including free pages.
     pub db_bytes: i64,
+    /// The problems that it reports, including the alarms of all members.
     pub errors: Vec<String>,
 }
 
 impl Node {
+    /// Whether libvirt reports its VM as running. `false` if the state is unknown.
     pub fn runs(&self) -> bool {
         self.vm == "running"
     }
@@ -156,10 +181,11 @@ impl State {
         Some(furthest.saturating_sub(node.etcd.value()?.index))
     }
 
-    pub fn leader(&self) -> Option<&Node> {
+    pub(crate) fn leader(&self) -> Option<&Node> {
         current_leader(self.nodes.iter().filter_map(|node| Some((node, node.etcd.value().filter(|etcd| etcd.leads)?.term))))
     }
 
+    /// The node that has the VIP, or the first of several during a partition. For `None`, see [`State::vip_is_known`].
     pub fn vip_holder(&self) -> Option<&str> {
         vip_holder(self.nodes.iter().map(|node| (node.name.as_str(), node.holds_vip)))
     }

@@ -5,15 +5,19 @@ use ktcw_drill::file::drill::{Drill, Expect};
 use ktcw_drill::file::validate::problems;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use serde_json::Value;
 
+/// Every built-in drill for `all`. Otherwise one drill, by its name, its number or the path of its file.
+///
+/// # Errors
+/// `Kind::Usage` if there is no such drill, or the file is unreadable or invalid.
 pub fn drills(name: &str) -> Result<Vec<Drill>, OpError> {
     if name == "all" { Ok(built_in()?) } else { Ok(vec![find(name)?]) }
 }
 
 /// Applies `key=value` gates and another target to a drill.
-pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Result<Drill, OpError> {
+pub(crate) fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Result<Drill, OpError> {
     for gate in gates {
         apply_gate(&mut drill, gate)?;
     }
@@ -31,9 +35,9 @@ pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Res
     if wrong.is_empty() {
         return Ok(drill);
     }
-    let given = gates.iter().map(|gate| format!("--gate {gate}")).chain(target.map(|rule| format!("--target {rule}")));
-    let given: Vec<String> = given.collect();
-    Err(OpError::usage(format!("{} with {}: {}", drill.name, given.join(" "), wrong.join("; ")))
+    let flags = gates.iter().map(|gate| format!("--gate {gate}")).chain(target.map(|rule| format!("--target {rule}")));
+    let flags: Vec<String> = flags.collect();
+    Err(OpError::usage(format!("{} with {}: {}", drill.name, flags.join(" "), wrong.join("; ")))
         .hint(format!("ktcw-vm drill list {}", drill.name)))
 }
 
@@ -55,7 +59,10 @@ fn drop_target_gates(expect: &mut Expect, asked: impl Fn(&str) -> bool) {
     }
 }
 
-/// The same for several drills. A gate is applied only to drills that have it; at least one must.
+/// Applies `key=value` gates and another target to drills. Among several drills, a gate applies only to those that have it.
+///
+/// # Errors
+/// `Kind::Usage` if a gate or the target is malformed or makes a drill invalid, or none of several drills has the gate.
 pub fn each_adjusted(drills: Vec<Drill>, gates: &[String], target: Option<&str>) -> Result<Vec<Drill>, OpError> {
     let [_, _, ..] = drills.as_slice() else {
         return drills.into_iter().map(|drill| adjusted(drill, gates, target)).collect();
@@ -111,15 +118,15 @@ const APPLICATION_GATES: [&str; 2] = ["max_gap", "recover"];
 
 /// Changes a limit of all probes, and of the client.
 fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), String> {
-    let parse_time = || text.parse::<Bound>().map_err(|error| error.message);
+    let parse_time = || text.parse::<DurationExpr>().map_err(|error| error.message);
     match key {
         "recover" => {
-            let recover: Bound = parse_time()?;
+            let recover: DurationExpr = parse_time()?;
             drill.probes.iter_mut().for_each(|probe| probe.recover = recover.clone());
             drill.client.iter_mut().for_each(|client| client.recover = Some(recover.clone()));
         }
         "max_gap" => {
-            let max_gap: Option<Bound> = (text != "none").then(parse_time).transpose()?;
+            let max_gap: Option<DurationExpr> = (text != "none").then(parse_time).transpose()?;
             let of_probes = drill.probes.iter_mut().map(|probe| &mut probe.max_gap);
             of_probes.chain(drill.client.iter_mut().map(|client| &mut client.max_gap)).for_each(|own| own.clone_from(&max_gap));
         }

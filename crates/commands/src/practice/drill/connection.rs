@@ -26,16 +26,16 @@ pub(super) struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    pub fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
+    pub(crate) fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
         let (shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
         Ok(Connection { context, drill, shell, files })
     }
 
-    pub async fn try_access(&self) -> Result<Access, Failure> {
+    pub(crate) async fn try_access(&self) -> Result<Access, Failure> {
         Access::open(self.drill, &self.context.vms, &self.context.kube.fresh, self.shell.clone(), self.files.clone()).await
     }
 
-    pub async fn access(&self) -> Result<Access, OpError> {
+    pub(crate) async fn access(&self) -> Result<Access, OpError> {
         self.try_access().await.map_err(|why| explain(&self.context.plan, RunError::Unhealthy(why.to_string())))
     }
 }

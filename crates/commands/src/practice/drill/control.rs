@@ -9,7 +9,7 @@ use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::report::Report;
 use ktcw_drill::runs::explain;
-use ktcw_drill::search::trial::{Control, Trial};
+use ktcw_drill::search::result::{Control, RunResult};
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
@@ -23,7 +23,7 @@ pub(super) struct ControlRun {
     /// An earlier command has done it.
     pub is_reused: bool,
     /// Its repetition, if that has not passed. No further run may follow then.
-    pub failed_repetition: Option<Trial>,
+    pub failed_repetition: Option<RunResult>,
 }
 
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl Runner<'_> {
         explain(&self.cluster.session.plan, why.into())
     }
 
-    /// A run with faults, like [`Runner::run`]. It is INVALID if the control run must be repeated, and no longer passes.
+    /// A run with faults, whose report it publishes. It is INVALID if the control run must be repeated, and no longer passes.
     pub(super) async fn run_against(
         &mut self,
         control: &mut ControlRun,
@@ -70,7 +70,7 @@ impl Runner<'_> {
         start: Option<&Name>,
         seed: u64,
     ) -> Result<Result<Report, NoTarget>, OpError> {
-        let mut report = match self.run_quietly(drill, start, seed, Purpose::Fault(&control.seen)).await? {
+        let mut report = match self.run(drill, start, seed, Purpose::Fault(&control.seen)).await? {
             Ok(report) => report,
             Err(why) => return Ok(Err(why)),
         };
@@ -81,7 +81,7 @@ impl Runner<'_> {
                     (report, *control) = (report.with_repeated_control(new.seen.tallies.clone()), *new)
                 }
                 Ok(ControlOutcome::NotPassed(failed)) => {
-                    control.failed_repetition = Some(Trial::of(&failed));
+                    control.failed_repetition = Some(RunResult::of(&failed));
                     report = report.without_control(Failure::application(failed.judgement.reasons.join("; ")));
                 }
                 Ok(ControlOutcome::NoTarget(why)) => report = report.without_control(Failure::application(why)),
@@ -98,7 +98,7 @@ impl Runner<'_> {
 
     async fn run_control(&mut self, request: ControlRequest, is_repetition: bool) -> Result<ControlOutcome, OpError> {
         let (file, ControlRequest { drill, start, seed, is_shared }) = (self.control_file(&request).await?, &request);
-        let report = match self.run_quietly(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
+        let report = match self.run(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
             Ok(report) => report,
             Err(why) => return Ok(ControlOutcome::NoTarget(why)),
         };

@@ -7,7 +7,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
 use ktcw_fault::model::fault::Fault;
 
-pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
+pub(crate) fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
     if !drills.iter().flat_map(Drill::faults).any(|(fault, target)| target.is_host() && matches!(fault, Fault::PowerOff { .. })) {
         return Err(
             OpError::usage("--for-real needs a drill that cuts the power of a host").hint("ktcw-vm drill run host-power-off")

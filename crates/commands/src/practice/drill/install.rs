@@ -3,7 +3,7 @@
 use super::connection::Connection;
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
 use ktcw_clients::kube::retry_read;
-use ktcw_drill::access::installation::{Installation, Progress, latest_warnings};
+use ktcw_drill::access::installation::{Installation, InstallationState, latest_warnings};
 use ktcw_drill::access::pods::last_logs;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::application::Setup;
@@ -120,9 +120,9 @@ impl Installer<'_> {
                         unchanged = Some((Instant::now(), installation.uids()));
                     }
                     match installation.progress(&self.scope) {
-                        Progress::Failed(why) => return Err(Failure::application(why)),
-                        Progress::Waiting(missing) => Some(Failure::application(missing)),
-                        Progress::Complete => self.probe().await.err(),
+                        InstallationState::Failed(why) => return Err(Failure::application(why)),
+                        InstallationState::Waiting(missing) => Some(Failure::application(missing)),
+                        InstallationState::Complete => self.probe().await.err(),
                     }
                 }
             };

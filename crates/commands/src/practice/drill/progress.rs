@@ -6,8 +6,8 @@ use super::series::{check_watches_application, read_progress, write, write_drill
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::search::Search;
 use ktcw_drill::search::draw::Schedule;
+use ktcw_drill::search::result::{RunResult, Stuck};
 use ktcw_drill::search::summary::{describe, failure_file};
-use ktcw_drill::search::trial::{Stuck, Trial};
 use ktcw_drill::sweep::Cell;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
@@ -24,7 +24,9 @@ pub(super) struct Saved {
     pub cells: Vec<Cell>,
 }
 
+/// The results of one drill's schedules so far, and the control run that they are compared with.
 pub struct Progress {
+    /// The user's drill, from which the drill of each schedule is derived.
     pub drill: Drill,
     /// The drill files of failures go next to it.
     file: PathBuf,
@@ -32,7 +34,7 @@ pub struct Progress {
     pub(super) saved: Option<Saved>,
     control: Option<ControlRun>,
     /// The control run of this call, if it has not passed.
-    pub failed_control: Option<Trial>,
+    pub failed_control: Option<RunResult>,
 }
 
 pub(super) fn stuck(why: Stuck) -> OpError {
@@ -58,11 +60,11 @@ impl Progress {
 
     /// `None`: no schedule has run, so there is nothing to lose.
     pub(super) fn begun(&self) -> Option<&Saved> {
-        self.saved.as_ref().filter(|saved| !saved.search.tried.is_empty())
+        self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty())
     }
 
     pub(super) fn has_failures(&self) -> bool {
-        self.saved.iter().flat_map(|saved| &saved.search.tried).any(|tried| !tried.trial.failed.is_empty())
+        self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
 
     /// Does a control run as long as the longest of these schedules, unless one has passed before or there is no schedule.
@@ -82,7 +84,7 @@ impl Progress {
                 Some(seen) => self.control = Some(runner.reuse(request, seen.clone())),
                 None => match runner.control(request).await? {
                     ControlOutcome::Passed(control) => search.control = Some(self.control.insert(*control).seen.clone()),
-                    ControlOutcome::NotPassed(report) => self.failed_control = Some(Trial::of(&report)),
+                    ControlOutcome::NotPassed(report) => self.failed_control = Some(RunResult::of(&report)),
                     ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
                 },
             }
@@ -96,16 +98,16 @@ impl Progress {
         let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
         let (drill, control) = search.drill(&self.drill, &schedule).zip(self.control.as_mut()).ok_or_else(unplanned)?;
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
-        runner.env.status(&format!("\nschedule {}: {}{steps}", schedule.suffix, schedule.origin));
-        let trial = runner.trial(&drill, start, control).await?;
+        runner.env.status(&format!("\n{}: {}{steps}", drill.name, schedule.origin));
+        let result = runner.run_schedule(&drill, start, control).await?;
         if control.failed_repetition.is_some() {
             // The next call begins with a new control run, and then tries this schedule again.
             (search.control, self.failed_control) = (None, control.failed_repetition.take());
             return self.save();
         }
         search.control = Some(control.seen.clone());
-        let recorded = search.record(schedule, trial);
-        if let Some(repetition) = search.tried.last().and_then(|tried| search.repetition(&self.drill, tried)) {
+        let recorded = search.record(schedule, result);
+        if let Some(repetition) = search.runs.last().and_then(|run| search.repetition(&self.drill, run)) {
             let file = failure_file(&self.file.with_file_name(""), &repetition);
             write_drill(&file, &repetition)?;
             runner.env.status(&format!("FAIL; to repeat it: ktcw-vm drill run {} -c {}", file.display(), runner.env.cluster));

@@ -7,6 +7,10 @@ use ktcw_state::{ClusterDir, files};
 use std::path::{Path, PathBuf};
 
 /// A report by path, by the name of its run, or `last`.
+///
+/// # Errors
+/// `Kind::Usage` if the named file cannot be read, or the cluster or the run does not exist. `Kind::Failed` if a saved report cannot be
+/// read, or the content is not a valid report.
 pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
     let path = if is_file(run) { PathBuf::from(run) } else { saved(&reports(env)?, run)? };
     let what = path.display().to_string();
@@ -19,6 +23,9 @@ pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
 }
 
 /// Writes a report as HTML, next to its file or into the cluster's reports. Returns the path.
+///
+/// # Errors
+/// `Kind::Failed` if the page cannot be rendered or written. `Reason::NotFound` if `run` is no file and the cluster does not exist.
 pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpError> {
     let (name, page) = (&report.record.run, html(report).map_err(OpError::failed)?);
     if !is_file(run) {
@@ -31,7 +38,10 @@ pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpEr
     Ok(path)
 }
 
-/// Hint with the latest runs.
+/// A hint that names the last eight runs, or suggests a drill if there are none.
+///
+/// # Errors
+/// `Reason::NotFound` if the cluster does not exist, `Kind::Failed` if its directory cannot be opened.
 pub fn latest(env: &Env) -> Result<String, OpError> {
     Ok(listed(&reports(env)?))
 }

@@ -7,7 +7,7 @@ use super::series::check_has_steps;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
 use ktcw_drill::runs::RunObserver;
-use ktcw_drill::search::trial::Control;
+use ktcw_drill::search::result::Control;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::target::NoTarget;
@@ -16,6 +16,7 @@ use ktcw_fault::model::target::NoTarget;
 pub struct RunRequest {
     /// Name from the command line, shown to other users who find the cluster locked.
     pub name: String,
+    /// They run in this order. If there are several, one without a target in this cluster is skipped.
     pub drills: Vec<Drill>,
     /// Number of runs of each drill.
     pub repeat: u32,
@@ -29,10 +30,18 @@ pub struct RunRequest {
 
 /// All results, and the error that ended the series, if any.
 pub struct Series {
+    /// The runs and the skipped drills, in their order.
     pub runs: Vec<RunSummary>,
+    /// `Ok` does not mean that the drills have passed: `runs` has the verdicts.
     pub ended: Result<(), OpError>,
 }
 
+/// Locks the cluster, repairs the fault of an interrupted drill, and runs the series.
+///
+/// # Errors
+/// Only before the first drill; later errors are in [`Series::ended`]. `Kind::Usage` if a drill has no steps or an unusable probe, or no
+/// drill suits `for_real`. `Kind::Host` if its commands cannot get a network namespace. `Kind::Failed` if the repair fails or the user
+/// declines. See also the [common errors](crate#errors).
 pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver) -> Result<Series, OpError> {
     request.drills.iter().try_for_each(check_has_steps)?;
     let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
@@ -80,7 +89,10 @@ async fn run_repeatedly(
     for _ in 0..request.repeat {
         let ended = match &mut control {
             Some(control) => runner.run_against(control, drill, start, *seed).await?,
-            None => runner.run(drill, start, *seed, Purpose::Fault(&Control::default())).await?,
+            None => runner
+                .run(drill, start, *seed, Purpose::Fault(&Control::default()))
+                .await?
+                .inspect(|report| runner.publish(report)),
         };
         if ended.is_err() || control.as_ref().is_some_and(|control| control.failed_repetition.is_some()) {
             return Ok(ended.err());

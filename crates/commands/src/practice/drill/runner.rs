@@ -8,7 +8,7 @@ use ktcw_drill::history::record::Record;
 use ktcw_drill::report::{Report, RunSummary};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
-use ktcw_drill::search::trial::{Control, Trial};
+use ktcw_drill::search::result::{Control, RunResult};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -32,7 +32,7 @@ pub(super) struct Runner<'a> {
     /// All runs so far, except control runs that have passed.
     pub runs: Vec<RunSummary>,
     /// The verdict of the current run, which an error of its repair would hide.
-    pub last_trial: Option<Trial>,
+    pub last_result: Option<RunResult>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     pub snapshots: Snapshots,
@@ -65,7 +65,7 @@ pub(super) enum Purpose<'a> {
 
 impl<'a> Runner<'a> {
     /// `verb`: the command, shown to other users who find the cluster locked. Fails if this computer cannot run one of `drills`.
-    pub async fn open(
+    pub(crate) async fn open(
         env: &'a Env,
         verb: &str,
         drills: impl IntoIterator<Item = &Drill>,
@@ -85,7 +85,7 @@ impl<'a> Runner<'a> {
             observer,
             for_real: false,
             runs: Vec::new(),
-            last_trial: None,
+            last_result: None,
             must_settle: false,
             snapshots,
             control_writes: Vec::new(),
@@ -97,38 +97,27 @@ impl<'a> Runner<'a> {
     }
 
     /// With new connections, because a restore breaks the old ones.
-    pub fn context(&self) -> Result<DrillContext, OpError> {
+    pub(crate) fn context(&self) -> Result<DrillContext, OpError> {
         let mut context =
             DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
         context.vms.for_real = self.for_real;
         Ok(context)
     }
 
-    pub async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
+    pub(crate) async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
         or_interrupted(&self.cluster.stop, "No fault is active.", Box::pin(work)).await?
     }
 
-    /// One run from the snapshot `start`, or from the current state. Shows and saves its report, even if the repair fails.
-    /// The inner error: the cluster lacks the targets, so nothing was done.
-    pub async fn run(
+    /// One run from the snapshot `start`, or from the current state. The caller must [`publish`](Self::publish) the report; if the repair
+    /// fails, it is published here. The inner error: the cluster lacks the targets, so nothing was done.
+    pub(crate) async fn run(
         &mut self,
         drill: &Drill,
         start: Option<&Name>,
         seed: u64,
         purpose: Purpose<'_>,
     ) -> Result<Result<Report, NoTarget>, OpError> {
-        Ok(self.run_quietly(drill, start, seed, purpose).await?.inspect(|report| self.publish(report)))
-    }
-
-    /// Like `run`, but the caller must [`publish`](Self::publish) a report that it gets.
-    pub async fn run_quietly(
-        &mut self,
-        drill: &Drill,
-        start: Option<&Name>,
-        seed: u64,
-        purpose: Purpose<'_>,
-    ) -> Result<Result<Report, NoTarget>, OpError> {
-        self.last_trial = None;
+        self.last_result = None;
         if let Some(start) = start {
             self.restore(start).await?;
         }
@@ -199,10 +188,10 @@ impl<'a> Runner<'a> {
     }
 
     /// Shows, saves and counts a report.
-    pub fn publish(&mut self, report: &Report) {
+    pub(crate) fn publish(&mut self, report: &Report) {
         let summary = judged(self.env, self.observer, &self.cluster.session.dir, report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));
-        self.last_trial = Some(Trial::of(report));
+        self.last_result = Some(RunResult::of(report));
     }
 }
 

@@ -18,11 +18,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const PROGRESS_FILE: &str = "search.json";
+/// The file in the search's directory that shows its results. It is rewritten after each run.
 pub const PAGE: &str = "search.html";
 
+/// What a search may try, and when it stops.
 pub struct SearchRequest {
     /// Default: that of the search in `directory`, the drill's, or a random one.
     pub seed: Option<u64>,
+    /// The share of the schedules to run, if several searches with the same seed divide the work.
     pub shard: Shard,
     /// Names from `PRESETS`. Empty: all.
     pub faults: Vec<String>,
@@ -30,18 +33,25 @@ pub struct SearchRequest {
     pub budget: Duration,
     /// The search also stops when this many schedules have run, including those of earlier calls.
     pub schedules: Option<usize>,
+    /// Gets the progress, the [`PAGE`], and a drill file for each failure.
     pub directory: PathBuf,
     /// Run the setup even if its snapshot looks current.
     pub fresh_setup: bool,
 }
 
+/// A search for schedules of faults that make one drill fail.
 pub struct Searcher {
     request: SearchRequest,
+    /// Includes the runs of earlier calls with the same directory.
     pub progress: Progress,
 }
 
 impl Searcher {
     /// Continues the search in the directory, if there is one. Needs no cluster.
+    ///
+    /// # Errors
+    /// `Kind::Usage` if the drill has neither a probe nor a client, a shard has no seed, or the saved search is unreadable, has another
+    /// seed or shard, or would lose its setup to `fresh_setup`. Nothing is written.
     pub fn open(drill: Drill, mut request: SearchRequest) -> Result<Searcher, OpError> {
         let progress = Progress::open("search", drill, request.directory.join(PROGRESS_FILE))?;
         let begun = progress.begun().map(|saved| &saved.search);
@@ -63,7 +73,13 @@ impl Searcher {
         Some(Summary::of(&self.progress.begun()?.search, &self.progress.drill, &self.request.directory))
     }
 
-    /// Stays quiet about a control run that does not pass: see [`Progress::failed_control`].
+    /// Runs schedules up to the limits of the request. A control run that does not pass ends it without an error: see
+    /// [`Progress::failed_control`].
+    ///
+    /// # Errors
+    /// `Kind::Usage` if the saved search has another drill, installation or set of faults. `Kind::Failed` if no schedule fits, or too many
+    /// runs in a row are invalid. A failed setup, restore or repair ends it too. Earlier runs stay saved. See also the
+    /// [common errors](crate#errors).
     pub async fn run(&mut self, env: &Env, observer: &mut dyn RunObserver) -> Result<(), OpError> {
         let end = host_time::now() + self.request.budget;
         let time_left = || end.saturating_duration_since(host_time::now());
@@ -85,7 +101,7 @@ impl Searcher {
     ) -> Result<(), OpError> {
         let (space, mut is_first) = (Box::pin(self.prepare(runner, start)).await?, true);
         while let (Some(Saved { search, .. }), None) = (&self.progress.saved, &self.progress.failed_control) {
-            if self.request.schedules.is_some_and(|wanted| search.tried.len() >= wanted) {
+            if self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted) {
                 runner.env.status("the schedules are done; the same command with a higher --schedules continues the search");
                 break;
             }

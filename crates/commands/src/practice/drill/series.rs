@@ -10,7 +10,7 @@ use ktcw_clients::kube::{Api, ApiError, retry_read};
 use ktcw_drill::access::pods::owner;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::search::trial::Trial;
+use ktcw_drill::search::result::RunResult;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::{Kind, OpError};
@@ -94,19 +94,26 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// Ctrl-C, or the cluster cannot be brought back to `start`.
-    pub(super) async fn trial(&mut self, drill: &Drill, start: &Name, control: &mut ControlRun) -> Result<Trial, OpError> {
+    pub(super) async fn run_schedule(
+        &mut self,
+        drill: &Drill,
+        start: &Name,
+        control: &mut ControlRun,
+    ) -> Result<RunResult, OpError> {
         self.context()?.repair_active_fault().await?;
         self.restore(start).await?;
         let ended = self.run_against(control, drill, Some(start), drill.seed.unwrap_or_default()).await;
         self.runs.clear();
-        match (ended, self.last_trial.take()) {
-            (Ok(Ok(report)), _) => Ok(Trial::of(&report)),
-            (Ok(Err(no_target)), _) => Ok(Trial::invalid(&no_target.to_string())),
+        match (ended, self.last_result.take()) {
+            (Ok(Ok(report)), _) => Ok(RunResult::of(&report)),
+            (Ok(Err(no_target)), _) => Ok(RunResult::invalid(&no_target.to_string())),
             (Err(error), _) if error.kind == Kind::Interrupted => Err(error),
             (Err(error), judged) => {
                 self.env.status(&error.text());
                 // A failed repair does not undo a finding.
-                Ok(judged.filter(|trial| trial.result == DrillOutcome::Fail).unwrap_or_else(|| Trial::invalid(&error.message)))
+                Ok(judged
+                    .filter(|result| result.verdict == DrillOutcome::Fail)
+                    .unwrap_or_else(|| RunResult::invalid(&error.message)))
             }
         }
     }

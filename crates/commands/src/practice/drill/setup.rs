@@ -47,6 +47,9 @@ pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
 }
 
 /// Writes a commented example. Never overwrites a file.
+///
+/// # Errors
+/// `Kind::Usage` if the name does not end with `.toml`, or the file exists or cannot be written.
 pub fn create_file(path: &Path) -> Result<(), OpError> {
     if path.extension().is_none_or(|extension| extension != "toml") {
         return Err(OpError::usage(format!("{}: the name of a drill file must end with .toml", path.display())));
@@ -57,7 +60,10 @@ pub fn create_file(path: &Path) -> Result<(), OpError> {
     written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
 }
 
-/// Fails if a manifest, an input or an image archive of the setup cannot be read, or a manifest is malformed. Needs no cluster.
+/// Checks the files that the drill's setup names. Needs no cluster.
+///
+/// # Errors
+/// `Kind::Usage` if a manifest, an input or an image archive is missing, or a manifest is malformed, a URL or a Helm chart.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     let Some(setup) = &drill.setup else { return Ok(()) };
     if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {

@@ -16,6 +16,9 @@ use std::path::Path;
 use std::time::Duration;
 
 /// See [`Shrinker::new`]. `file`: for the result. Needs no cluster.
+///
+/// # Errors
+/// `Kind::Usage` if the drill has no steps, or neither a probe nor a client, or if `file` exists or does not end with `.toml`.
 pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
     check_watches_application("shrinker", &drill)?;
     check_has_steps(&drill)?;
@@ -28,6 +31,11 @@ pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Pa
 }
 
 /// Stops after the run during which `budget` (real time) is spent. Returns whether the shrinker is done.
+///
+/// # Errors
+/// `Kind::Failed` if a control run does not pass, the drill does not fail the wanted check, or too many runs in a row are invalid. A failed
+/// setup, restore or repair ends it too. `file` keeps the smallest failure so far, if there was one. See also the
+/// [common errors](crate#errors).
 pub async fn run(
     env: &Env,
     shrinker: &mut Shrinker,
@@ -65,7 +73,7 @@ async fn shrink_from(
     while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
         let steps: String = drill.schedule().iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{} left; trying:{steps}", human(time_left())));
-        if shrinker.record(&runner.trial(&drill, start, &mut control).await?) {
+        if shrinker.record(&runner.run_schedule(&drill, start, &mut control).await?) {
             runner.env.status("that is the smallest failure so far");
         }
         shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;

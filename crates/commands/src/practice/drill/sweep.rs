@@ -17,10 +17,11 @@ use ktcw_model::plural::counted;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Which faults a sweep tries, how often, and for how long.
 pub struct SweepRequest {
     /// Names from `PRESETS`. Empty: all.
     pub faults: Vec<String>,
-    /// For each cell.
+    /// The number of runs for each cell of the matrix.
     pub runs: usize,
     /// Real time. The sweep stops after the run during which it is spent.
     pub budget: Duration,
@@ -30,6 +31,7 @@ pub struct SweepRequest {
     pub fresh_setup: bool,
 }
 
+/// A matrix of single faults and drills, with its results so far.
 pub struct Sweep {
     request: SweepRequest,
     /// One for each drill.
@@ -37,9 +39,9 @@ pub struct Sweep {
 }
 
 impl SweepRequest {
-    /// The cells of a drill that the user has asked for. None if its control run has not passed.
+    /// The cells of a drill that the user has asked for.
     fn entries<'a>(&self, column: &'a Progress) -> Vec<Entry<'a>> {
-        let Progress { drill, saved: Some(Saved { search, cells, .. }), failed_control: None, .. } = column else {
+        let Progress { drill, saved: Some(Saved { search, cells, .. }), .. } = column else {
             return Vec::new();
         };
         let wanted = cells.iter().filter(|cell| self.faults.is_empty() || self.faults.contains(&cell.fault));
@@ -67,6 +69,9 @@ impl SweepRequest {
 
 impl Sweep {
     /// Continues the sweep in the directory, if there is one. Needs no cluster.
+    ///
+    /// # Errors
+    /// `Kind::Usage` if two drills have the same name, one has neither a probe nor a client, or the saved progress is unreadable.
     pub fn open(drills: Vec<Drill>, request: SweepRequest) -> Result<Sweep, OpError> {
         let mut columns: Vec<Progress> = Vec::new();
         for drill in drills {
@@ -84,11 +89,25 @@ impl Sweep {
         self.columns.iter().flat_map(|column| self.request.entries(column)).collect()
     }
 
-    pub fn runs_left(&self) -> usize {
-        self.entries().into_iter().map(|entry| entry.runs_left(self.request.runs)).sum()
+    /// Without the drills whose control run has not passed. Their earlier results stay in the matrix.
+    fn runnable_entries(&self) -> Vec<Entry<'_>> {
+        self.columns
+            .iter()
+            .filter(|column| column.failed_control.is_none())
+            .flat_map(|column| self.request.entries(column))
+            .collect()
     }
 
-    /// Leaves out a drill whose control run does not pass.
+    /// The runs that the requested cells still need. Does not count drills that are not planned yet, or whose control run did not pass.
+    pub fn runs_left(&self) -> usize {
+        self.runnable_entries().into_iter().map(|entry| entry.runs_left(self.request.runs)).sum()
+    }
+
+    /// Runs the cells until all are done or the budget is spent. Leaves out a drill whose control run does not pass.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if too many runs in a row are invalid. A failed setup, restore or repair ends it too. Earlier runs stay saved. See
+    /// also the [common errors](crate#errors).
     pub async fn run(&mut self, env: &Env, observer: &mut dyn RunObserver) -> Result<(), OpError> {
         let end = host_time::now() + self.request.budget;
         let time_left = || end.saturating_duration_since(host_time::now());
@@ -126,13 +145,13 @@ impl Sweep {
             Box::pin(self.request.prepare(runner, column, &start)).await?;
             starts.push(start);
         }
-        if self.runs_left() == 0 && self.entries().iter().any(|entry| entry.worst_run().is_some()) {
+        if self.runs_left() == 0 && self.runnable_entries().iter().any(|entry| entry.worst_run().is_some()) {
             let directory = self.request.directory.display();
             runner.env.status(&format!(
                 "nothing has changed, so these are the earlier results; to repeat all runs, delete {directory}"
             ));
         }
-        while let Some(entry) = next(&self.entries(), self.request.runs)
+        while let Some(entry) = next(&self.runnable_entries(), self.request.runs)
             && let Some(index) = self.columns.iter().position(|column| column.drill.name == entry.drill.name)
         {
             let schedule = entry.next_schedule();

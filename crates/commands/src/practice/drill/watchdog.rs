@@ -32,7 +32,7 @@ const BUSY: Duration = Duration::from_secs(1800);
 const LOG: &str = "drill-watch.log";
 
 /// Fault log that starts a watchdog before the first fault that needs one.
-pub struct WatchdogLog<'a> {
+pub(crate) struct WatchdogLog<'a> {
     pub env: &'a Env,
     pub log: &'a JournalLog,
     pub dir: &'a ClusterDir,
@@ -54,7 +54,7 @@ impl WatchdogLog<'_> {
     }
 
     /// Ends the watchdog after a run that left no fault.
-    pub fn dismiss(&self) {
+    pub(crate) fn dismiss(&self) {
         let child = self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
         let Some(mut child) = child else { return };
         if let Some(mut stdin) = child.stdin.take() {
@@ -114,7 +114,11 @@ fn abandoned(mut words: impl Read) -> bool {
 
 /// `drill watch`: waits for the end of the run that started it, and repairs if that run died.
 ///
-/// `run`: the run to watch. `after`: seconds to wait before repairing.
+/// `run`: the run to watch. `after`: seconds of real time to wait before repairing.
+///
+/// # Errors
+/// `Kind::Failed` if the cluster stays locked or the repair fails, `Reason::Unreachable` if libvirt does not answer. The fault then stays
+/// in the journal, for `fault repair`.
 pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
     // A new session, so that Ctrl-C and the end of the terminal do not kill the watchdog.
     let _ = nix::unistd::setsid();

@@ -12,7 +12,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
-use ktcw_fault::choose::{Request, choose};
+use ktcw_fault::choose::{TargetRequest, choose};
 use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::harm;
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
@@ -42,33 +42,43 @@ const TIMER_MARGIN: Duration = Duration::from_secs(60);
 /// The output of all `fault expire` processes, in the cluster's directory.
 const LOG: &str = "fault-expire.log";
 
+/// A fault as the command line describes it. [`inject`] validates it.
 pub struct InjectRequest {
-    /// The fault's type, such as `power-off`, and its options, such as `from=api`.
+    /// The fault's type, such as `power-off`.
     pub kind: String,
+    /// The options of that type, such as `from=api`.
     pub options: Vec<String>,
+    /// The rule that chooses what the fault hits, as in a drill.
     pub target: FaultTarget,
-    /// In which the target's pods are. Empty: `default`.
+    /// The namespaces of the target's pods. Empty: `default`.
     pub namespaces: Vec<String>,
-    /// Real time, from the proof.
+    /// How long the fault lasts after its proof: 1 s to 24 h of real time.
     pub duration: Duration,
     /// Chooses among several candidates. `None`: random.
     pub seed: Option<u64>,
 }
 
+/// A fault that is proven to have taken effect.
 #[derive(Debug, Serialize)]
 pub struct Injected {
+    /// What `fault repair` accepts: the type and six random hex digits, such as `power-off-3f1c9a`.
     pub id: String,
-    pub description: String,
-    pub nodes: Vec<NodeName>,
+    pub(crate) description: String,
+    pub(crate) nodes: Vec<NodeName>,
     /// Those that the target has selected, also if the fault hits their nodes.
-    pub pods: Vec<String>,
+    pub(crate) pods: Vec<String>,
     /// What was observed.
     pub proofs: Vec<String>,
-    /// `None`: it needs no repair, like a killed pod.
+    /// When its repair is due, by the host's clock. `None`: it needs no repair, like a killed pod.
     pub until: Option<Timestamp>,
 }
 
-/// Returns when the fault is proven. One that cannot be injected or proven is repaired again.
+/// Injects a fault, and returns when it is proven.
+///
+/// # Errors
+/// `Kind::Usage` if the request is invalid or does not suit its target, `Reason::ActiveFault` if it conflicts with another fault; nothing
+/// is injected then. `Kind::Failed` if the fault cannot be injected or proven. It is then repaired, as after Ctrl-C; if that fails too, it
+/// may stay active. See also the [common errors](crate#errors).
 pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpError> {
     let fault = validate(request)?;
     let (LockedCluster { lock, stop, .. }, context) = open(env, Command::InjectFault, Command::InjectFault.words()).await?;
@@ -161,7 +171,7 @@ async fn plan(
         view.foreign_claims = foreign_claims(api).await.map_err(OpError::failed)?;
     }
     let (name, target) = (request.kind.clone(), target.clone());
-    let wanted = Request { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
+    let wanted = TargetRequest { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
     let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
     let refuse = |why: FaultError| {
         OpError::new(if why.cause == Cause::Ours { Kind::Failed } else { Kind::Usage }, format!("no fault was injected: {why}"))
@@ -200,7 +210,6 @@ async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<Cluster
         workers: plan.workers().map(|node| WorkerView { node: node.name.clone(), ready: true, pods: 0 }).collect(),
         hosts: vms.hosts(),
         controller_kubelets: plan.spec.settings.controller_kubelet,
-        has_old_disks: plan.spec.vms.volume_disk_gib.is_none(),
         ..ClusterView::default()
     };
     match target.lease().is_some() || matches!(target, Worker | BusiestWorker | VipHolder | HostOfVip) {

@@ -14,6 +14,9 @@ use ktcw_fault::injected::ActiveFault;
 use ktcw_state::ClusterDir;
 
 /// The active faults, the oldest first. Needs no lock.
+///
+/// # Errors
+/// `Reason::NotFound` if the cluster does not exist, `Kind::Failed` if its directory or journal cannot be read.
 pub fn list(env: &Env) -> Result<Vec<ActiveFault>, OpError> {
     let history = ClusterDir::open(&env.state_dir, &env.cluster)?.history()?;
     Ok(ktcw_fault::journal::open(&history).map_err(OpError::failed)?.iter().map(ActiveFault::from).collect())

@@ -45,6 +45,10 @@ pub(super) async fn open(env: &Env, command: Command, verb: &str) -> Result<(Loc
 
 /// Repairs the faults with these IDs, or without any ID everything that faults have left behind. Returns what was repaired.
 /// An ID that is not active is no error, because its time may be over.
+///
+/// # Errors
+/// `Kind::Failed` if a repair fails. That fault stays in the journal for another attempt, and later IDs are not tried. See also the
+/// [common errors](crate#errors).
 pub async fn repair(env: &Env, ids: &[String]) -> Result<Vec<String>, OpError> {
     let (_cluster, context) = open(env, Command::RepairFault, Command::RepairFault.words()).await?;
     if ids.is_empty() {
@@ -86,6 +90,9 @@ fn time_left(env: &Env, id: &str) -> Result<Option<Duration>, OpError> {
 }
 
 /// `fault expire`: repairs a fault when its time is over. Ends early if another command repairs it.
+///
+/// # Errors
+/// The last error of [`repair`] after ten retries, or `Kind::Failed` if the journal cannot be read. The fault may still be active.
 pub async fn expire(env: &Env, id: &str) -> Result<(), OpError> {
     let mut failures = 0;
     while let Some(left) = time_left(env, id)? {

@@ -17,11 +17,18 @@ use ktcw_model::suggest::did_you_mean;
 use ktcw_state::ClusterDir;
 use std::path::Path;
 
+/// The built-in labs, followed by the `*.toml` files in the directory `labs`.
+///
+/// # Errors
+/// `Kind::Usage` with a list of all problems: unreadable or invalid files, duplicate names, or a directory without labs.
 pub fn all(labs: Option<&Path>) -> Result<Vec<Lab>, OpError> {
     catalogue::labs(labs).map_err(|error| OpError::usage(error.to_string()).hint("ktcw-vm lab list --schema"))
 }
 
-/// The lab of that name, or an error that lists the existing ones.
+/// The lab of that name among [`all`].
+///
+/// # Errors
+/// `Reason::NotFound`, with a list of the existing labs, or the errors of [`all`].
 pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
     let all = all(labs)?;
     let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
@@ -34,6 +41,9 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
 }
 
 /// The lab of that name, also if it was started from a file that is not in `labs` now: the cluster's records have a copy.
+///
+/// # Errors
+/// Those of [`found`], unless the open lab has that name. `Kind::Failed` if the cluster's records are needed and cannot be read.
 pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
     found(labs, name).or_else(|error| {
         if !ClusterDir::exists(&env.state_dir, &env.cluster) {
@@ -44,6 +54,7 @@ pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, 
     })
 }
 
+/// For `map_err`: turns a refusal into an error with a hint for this cluster. It is `Kind::Usage` only if no lab is open.
 pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
     let cluster = dir.name().to_string();
     move |refused| {
@@ -54,12 +65,12 @@ pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
 }
 
 /// The snapshot that `lab reset` restores.
-pub fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
+pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
     Name::parse(&lab.snapshot()).map_err(OpError::failed)
 }
 
 /// Runner for the scripts of the open lab.
-pub fn script_runner<'a>(
+pub(crate) fn script_runner<'a>(
     session: &'a Session,
     open: &'a Open,
     guest: &'a dyn ktcw_clients::ssh::Guest,
@@ -69,6 +80,9 @@ pub fn script_runner<'a>(
 }
 
 /// The lab records, and how many etcd members and workers the cluster has. `None` without a cluster, so that labs can be listed anyway.
+///
+/// # Errors
+/// `Kind::Failed` if the cluster exists, but its directory or lab records cannot be read.
 pub fn known(env: &Env) -> Result<(LabRecords, Option<(usize, usize)>), OpError> {
     if !ClusterDir::exists(&env.state_dir, &env.cluster) {
         return Ok((LabRecords::default(), None));
@@ -78,6 +92,10 @@ pub fn known(env: &Env) -> Result<(LabRecords, Option<(usize, usize)>), OpError>
 }
 
 /// Runs the checks of the open lab and records the score.
+///
+/// # Errors
+/// `Reason::NotFound` if no lab is open, `Reason::Unfinished` if its start or reset was interrupted. A check that fails only lowers the
+/// score. See also the [common errors](crate#errors).
 pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
     let (session, lock) = Session::open(env)?.lock(Command::CheckLab.words(), |session| {
         load_lab_records(&session.dir)?.running().map_err(refused(&session.dir))?;
@@ -97,6 +115,10 @@ pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
 }
 
 /// The next hint with its number, and the number of all hints. `None`: all were shown. Records that it was shown.
+///
+/// # Errors
+/// `Reason::NotFound` if no lab is open, `Reason::Unfinished` if its start or reset was interrupted. See also the
+/// [common errors](crate#errors).
 pub fn hint(env: &Env) -> Result<(Option<(usize, String)>, usize), OpError> {
     let open = |session: &Session| load_lab_records(&session.dir)?.running().map(drop).map_err(refused(&session.dir));
     let (session, lock) = Session::open(env)?.lock("lab hint", open)?;

@@ -3,5 +3,5 @@
 
 pub mod check_and_hint;
 pub mod reset;
-pub mod scripts;
+pub(crate) mod scripts;
 pub mod start;

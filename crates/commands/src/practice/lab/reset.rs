@@ -20,14 +20,21 @@ use ktcw_state::ClusterDir;
 
 /// How a lab was closed.
 pub struct Closed {
+    /// The cluster in which the lab was open.
     pub cluster: ClusterName,
+    /// The lab's name.
     pub lab: String,
+    /// Whether the cluster was restored, kept as it was, or needed no restore.
     pub rewind: ResetAction,
     /// Result of the restore, if there was one.
     pub restored: Option<Restored>,
 }
 
 /// Closes the open lab. `keep`: does not restore the cluster.
+///
+/// # Errors
+/// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.
+/// Otherwise those of [`restore`](crate::state::snapshot::restore::restore). The lab is not closed then, and the reset can be repeated.
 pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpError> {
     // Set below if a restore of the lab's snapshot was interrupted.
     let mut mixed = false;

@@ -5,7 +5,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_engine::lab_format::catalogue::{Check, Lab, RunOn};
-use ktcw_engine::lab_format::grade::{Outcome, judge, one_line};
+use ktcw_engine::lab_format::grade::{CheckOutcome, judge, one_line};
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_model::cluster_time;
 use ktcw_model::event::Verdict;
@@ -23,14 +23,14 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// Result of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScriptOutput {
+pub(crate) struct ScriptOutput {
     pub ok: bool,
     pub stdout: String,
     pub stderr: String,
 }
 
 /// Runs scripts.
-pub struct ScriptRunner<'a> {
+pub(crate) struct ScriptRunner<'a> {
     pub placeholders: Placeholders<'a>,
     pub guest: &'a dyn Guest,
     /// Environment variables of scripts on the host: paths of the tools and their keys.
@@ -40,7 +40,7 @@ pub struct ScriptRunner<'a> {
 
 impl ScriptRunner<'_> {
     /// Runs a script on all VMs that `on` selects, in parallel. `Err`: it could not be run, or timed out.
-    pub async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
+    pub(crate) async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
         match on {
             RunOn::Here => vec![(None, self.run_on_host(body, seconds).await)],
             on => {
@@ -90,7 +90,7 @@ impl ScriptRunner<'_> {
     }
 
     /// Runs all checks, one after the other to spare VMs with a single CPU.
-    pub async fn run_checks(&self, lab: &Lab) -> Vec<Vec<Outcome>> {
+    pub(crate) async fn run_checks(&self, lab: &Lab) -> Vec<Vec<CheckOutcome>> {
         let mut all = Vec::new();
         for check in &lab.checks {
             let answers = self.run(check.on, &check.run, check.seconds).await;
@@ -118,12 +118,12 @@ fn unless_timed_out(message: ScriptOutput, timed_out: bool, seconds: u16) -> Res
     if timed_out { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
 }
 
-fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> Outcome {
+fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> CheckOutcome {
     let (verdict, evidence) = match answer {
         Ok(message) => judge(check, message.ok, &message.stdout, &message.stderr),
         Err(why) => (Verdict::Unknown, why),
     };
-    Outcome { node, verdict, evidence }
+    CheckOutcome { node, verdict, evidence }
 }
 
 #[cfg(test)]

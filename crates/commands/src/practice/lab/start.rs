@@ -12,7 +12,7 @@ use ktcw_engine::cluster::{preconditions, tools};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
-use ktcw_engine::lab_format::catalogue::{Lab, RunOn, Step, request};
+use ktcw_engine::lab_format::catalogue::{Lab, LabFault, RunOn, request};
 use ktcw_engine::lab_format::grade;
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::power;
@@ -42,6 +42,11 @@ use serde_json::json;
 use std::time::Duration;
 
 /// Saves a snapshot and injects the faults of a lab.
+///
+/// # Errors
+/// `Kind::Usage` if the cluster is too small, has no target, or has a snapshot with the name that the lab needs. `Reason::LabOpen` if a lab
+/// is open already. Also those of [`save`](crate::state::snapshot::save::save). If a fault cannot be injected, the lab stays partly
+/// started: another start or `lab reset` restores the snapshot.
 pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
     let name = &lab.name;
     let snapshot = snapshot_of(lab)?;
@@ -147,7 +152,7 @@ fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
 }
 
 /// After an interrupted save: resumes paused VMs, syncs their clocks, and returns whether the lab's snapshot is complete.
-pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
+pub(crate) async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
     let (journal, history) = opened.journal("lab")?;
     let late = !power::pending_clock_sync(&history).is_empty();
     let power = opened.vms.power().await?;
@@ -172,7 +177,7 @@ pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool
 }
 
 /// Whether the lab's snapshot exists and is complete.
-pub fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
+pub(crate) fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
     let name = snapshot_of(lab)?;
     let records = opened.session.dir.load_snapshots::<Record>()?;
     Ok(records
@@ -252,7 +257,7 @@ async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
     Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
 }
 
-async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, view: &ClusterView) -> Result<(), String> {
+async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &LabFault, view: &ClusterView) -> Result<(), String> {
     if let Some(run) = &fault.run {
         return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
     }

@@ -26,7 +26,7 @@ const RESERVE_MIB: u64 = 1024;
 const MERGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Refuses a cluster on other hosts: a fork copies disk files on this computer.
-pub fn is_local(plan: &Plan) -> Result<(), OpError> {
+pub(crate) fn is_local(plan: &Plan) -> Result<(), OpError> {
     if plan.spec.placement.is_none() {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub fn is_local(plan: &Plan) -> Result<(), OpError> {
 }
 
 /// Refuses a snapshot that does not exist or has only etcd's data.
-pub fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
+pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     let of_vms = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
     if !of_vms && etcd_snapshot::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
@@ -47,7 +47,7 @@ pub fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
 }
 
 /// Checks that this host can run `plan` from the snapshot.
-pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Result<(), OpError> {
+pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Result<(), OpError> {
     let mut missing = netns::missing_requirements();
     if !ktcw_image::installed("qemu-img") {
         missing.push("the program qemu-img (package qemu-utils)".to_owned());
@@ -116,7 +116,7 @@ async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpErr
 }
 
 /// The saved memory also takes disk space until it is loaded.
-pub fn capacity(plan: &Plan, sizes: &[SnapshotSize], free_memory_mib: u64, free_disk_mib: Option<u64>) -> Vec<Refusal> {
+pub(crate) fn capacity(plan: &Plan, sizes: &[SnapshotSize], free_memory_mib: u64, free_disk_mib: Option<u64>) -> Vec<Refusal> {
     let (guests, disks) = sizes.iter().fold((0, 0), |sum, size| (sum.0 + (size.memory >> 20), sum.1 + (size.disk >> 20)));
     let qemu: u64 = plan.nodes.iter().map(|node| QEMU_OVERHEAD_MIB + node.domain.translations_mib.map_or(0, u64::from)).sum();
     let refusal = |(about, need, free): (Subject, u64, Option<u64>)| {

@@ -19,7 +19,7 @@ use ktcw_state::journal::{Entry, History};
 use serde_json::{Value, json};
 
 /// Plan of a fork: the same VMs under another cluster name, on a separate network.
-pub fn forked(of: &Plan, name: &ClusterName) -> Plan {
+pub(crate) fn forked(of: &Plan, name: &ClusterName) -> Plan {
     let spec = ClusterSpec { name: name.clone(), ..of.spec.clone() };
     let origin = of.resolved.fork_of.clone().unwrap_or_else(|| of.cluster.clone());
     plan(&spec, &Resolved { fork_of: Some(origin), ..of.resolved.clone() })
@@ -30,7 +30,7 @@ fn source(origin: &ClusterName, snapshot: &Record) -> Value {
     json!({ "of": origin, "snapshot": snapshot.name, "taken": snapshot.taken })
 }
 
-pub fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &Record) -> bool {
+pub(crate) fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &Record) -> bool {
     let source = source(origin, snapshot);
     history.records.iter().any(
         |record| matches!(&record.entry, Entry::Step { step, detail, .. } if *step == ClusterStep::Fork && *detail == source),
@@ -38,7 +38,7 @@ pub fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &Record)
 }
 
 /// `env` is that of the fork.
-pub fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Record) -> Result<LockedCluster, OpError> {
+pub(crate) fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Record) -> Result<LockedCluster, OpError> {
     let (mut dir, lock) = ClusterDir::create(&env.state_dir, &plan.spec, "fork", Timestamp::now())?;
     let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "fork")?;
     journal.begin_with(ClusterStep::Fork, None, source(&origin.session.plan.cluster, snapshot))?;
@@ -56,7 +56,7 @@ pub fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Reco
 }
 
 /// Creates the network, disks and VMs. Returns `true` if all VMs are paused with the snapshot's memory, and `false` if all are off.
-pub async fn vms(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with_memory: bool) -> Result<bool, OpError> {
+pub(crate) async fn vms(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with_memory: bool) -> Result<bool, OpError> {
     let (vms, env) = (&fork.vms, &fork.session.env);
     let Vms { plan, host, owner } = vms.clone();
     blocking(move || ensure_pools_and_network(&*host, &plan, &owner)).await?;

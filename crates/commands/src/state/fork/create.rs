@@ -25,23 +25,31 @@ use std::time::Duration;
 /// How long to wait for the original's lock. Each fork holds it for some seconds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// How a fork is started.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     /// Do not use the snapshot's memory.
     pub boot: bool,
+    /// Run the health checks once its VMs run.
     pub verify: bool,
     /// Pause the fork at the end.
     pub pause: bool,
-    /// Switch on KSM.
+    /// Switch on KSM, with which the host's kernel merges equal memory pages of VMs.
     pub share_memory: bool,
 }
 
+/// A complete fork. It is kept even if its health checks have failed.
 pub struct Forked {
+    /// Whether the VMs resumed from the snapshot's memory instead of booting.
     pub from_memory: bool,
+    /// The health checks; `None` without [`Options::verify`].
     pub report: Option<Report>,
 }
 
 /// `prefix` with the numbers from 1 to `count`.
+///
+/// # Errors
+/// `Kind::Usage` if one of the results is not a valid cluster name.
 pub fn numbered(prefix: &str, count: u8) -> Result<Vec<ClusterName>, OpError> {
     let names = (1..=count).map(|number| ClusterName::parse(&format!("{prefix}{number}")));
     names.collect::<Result<_, _>>().map_err(|problem| OpError::usage(format!("--prefix: {problem}")))
@@ -58,7 +66,10 @@ pub fn is_fork_of(env: &Env, snapshot: &Name, name: &ClusterName) -> bool {
     compare().unwrap_or(false)
 }
 
-/// Refuses the name of an existing cluster, unless it is an incomplete fork.
+/// Checks that a new fork may take this name: it is unused, or that of an incomplete fork.
+///
+/// # Errors
+/// `Reason::AlreadyExists` if another cluster has it, `Kind::Failed` if that cluster cannot be read.
 pub fn check_name(env: &Env, name: &ClusterName) -> Result<(), OpError> {
     if !ClusterDir::exists(&env.state_dir, name) || is_leftover(&ClusterDir::open(&env.state_dir, name)?)? {
         return Ok(());
@@ -76,6 +87,11 @@ fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
 }
 
 /// Creates cluster `name` from a snapshot of the cluster of `env`.
+///
+/// # Errors
+/// Those of [`check_name`]. `Reason::NotFound` for an unknown snapshot. `Reason::Incompatible` if it has only etcd's data or no longer
+/// fits, or the cluster runs on other hosts. `Kind::Host` if privileges, programs, memory or disk space are missing. A fork that fails
+/// later is deleted; the error says so if that fails too. See also the [common errors](crate#errors).
 pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Options) -> Result<Forked, OpError> {
     check_name(env, name)?;
     let origin = lock_origin(env, snapshot).await?;

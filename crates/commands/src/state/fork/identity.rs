@@ -34,7 +34,7 @@ sync
 "#;
 
 /// `guests` expects the original's host keys, and cannot open new connections afterwards.
-pub async fn renew(fork: &mut LockedCluster, guests: &dyn Guest) -> Result<(), OpError> {
+pub(crate) async fn renew(fork: &mut LockedCluster, guests: &dyn Guest) -> Result<(), OpError> {
     let session = &mut fork.session;
     session.dir.remove_host_keys(&fork.lock, session.ssh.hosts.keys())?;
     (session.ssh, _) = ensure_ssh(&session.dir, &fork.lock, &session.plan)?;

@@ -25,14 +25,23 @@ use tokio::process::{Child, Command};
 /// How long the command may take to exit after SIGTERM.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
+/// A command, and the temporary fork to run it against.
 pub struct RunRequest {
+    /// The snapshot to fork. It must have the VMs, not only etcd's data.
     pub snapshot: Name,
+    /// A path, or a name on `PATH`, which also has the cluster's `kubectl` and `etcdctl`.
     pub program: OsString,
+    /// Passed to the program as they are, without a shell.
     pub args: Vec<OsString>,
+    /// With `verify`, the command runs only if the fork is healthy.
     pub options: Options,
 }
 
 /// Creates a fork, runs the command in its network namespace, and deletes the fork.
+///
+/// # Errors
+/// `Reason::NotFound` if the program is missing or not executable, `Kind::CheckFailed` if the fork is not healthy, and those of
+/// [`create::fork`]. The fork is deleted after an error too. A command that fails is no error.
 pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> {
     let name = ClusterName::parse(&format!("run-{:08x}", ktcw_state::random_id().as_fields().0)).map_err(OpError::failed)?;
     check_program(&Session::open(env)?, Path::new(&request.program))?;

@@ -16,6 +16,10 @@ use ktcw_engine::snapshot::vms::{self, remove_incomplete};
 use ktcw_state::ClusterDir;
 
 /// Deletes a snapshot of all VMs, or of etcd alone. Returns a message for the user.
+///
+/// # Errors
+/// `Reason::NotFound` for an unknown snapshot, `Reason::Unfinished` or `Reason::LabOpen` if an upgrade, a restore or a lab needs it. If
+/// libvirt fails, the snapshot may be partly deleted, and another call deletes the rest. See also the [common errors](crate#errors).
 pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     // Unreadable and incomplete snapshots can be deleted too.
     let exists = |dir: &ClusterDir| -> Result<bool, OpError> {

@@ -11,10 +11,11 @@ use ktcw_state::ClusterDir;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// A cluster's snapshots of both kinds.
 pub struct Listing {
-    /// All VMs at one moment.
+    /// Snapshots of all VMs, including incomplete ones.
     pub records: Vec<Record>,
-    /// etcd alone.
+    /// Snapshots of etcd's data alone.
     pub stores: Vec<etcd_snapshot::EtcdSnapshot>,
     /// The one that was saved or restored last.
     pub current: Option<String>,
@@ -24,6 +25,11 @@ pub struct Listing {
     pub unreadable: Vec<(String, String)>,
 }
 
+/// Reads the records, and asks libvirt whether the snapshots of VMs can be restored. Needs no lock.
+///
+/// # Errors
+/// `Reason::NotFound` if the cluster does not exist, `Kind::Failed` if its directory cannot be read. A damaged record of a snapshot goes
+/// into [`Listing::unreadable`].
 pub async fn list(env: &Env) -> Result<Listing, OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let (mut records, mut unreadable) = (Vec::new(), Vec::new());

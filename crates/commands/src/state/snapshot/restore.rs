@@ -12,6 +12,9 @@ use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
 use ktcw_state::ClusterDir;
 
 /// The snapshot of that name, if it has only etcd's data.
+///
+/// # Errors
+/// The [common errors](crate#errors) of opening a cluster and, if there is such a snapshot, of a state that forbids restoring it.
 pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnapshot>, OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let found = etcd_snapshot::named(&dir, name)?;
@@ -23,6 +26,11 @@ pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnaps
 }
 
 /// Restores a snapshot of all VMs.
+///
+/// # Errors
+/// `Reason::NotFound` for an unknown snapshot, `Reason::Incompatible` if it no longer fits the cluster or QEMU, `Reason::HostUnfit` if the
+/// host cannot run the VMs; nothing is changed then. If the restore itself fails, VMs may be paused at different states until it is
+/// repeated. See also the [common errors](crate#errors).
 pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, OpError> {
     let precheck = |session: &Session| {
         named(&session.dir, name)?;

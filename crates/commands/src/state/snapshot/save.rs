@@ -7,6 +7,11 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
 
 /// Locks the cluster and saves it.
+///
+/// # Errors
+/// `Reason::AlreadyExists` if the name is in use, `Kind::Host` if disk space is short, `Reason::Unhealthy` if a required check fails. If
+/// the save itself fails, VMs may stay paused, and the error says whether the snapshot is complete. See also the
+/// [common errors](crate#errors).
 pub async fn save(env: &Env, args: &SaveRequest) -> Result<Saved, OpError> {
     let opened = LockedCluster::new(env, &format!("snapshot save {}", args.name), |session| {
         preconditions::check(Command::SaveSnapshot, &session.dir)

@@ -24,8 +24,7 @@ use std::time::Duration;
 
 /// Availability of the API through one endpoint, for one kind of probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ApiWindow {
-    #[serde(alias = "door")] // in older reports
+pub(crate) struct ApiWindow {
     pub endpoint: ApiEndpoint,
     /// A new connection for each probe, or one that is kept open.
     pub fresh: bool,
@@ -42,21 +41,22 @@ pub struct ApiWindow {
 }
 
 /// One window for each endpoint and kind of probe in `probes`.
-pub fn windows(probes: &[ApiProbe], marks: Marks) -> Vec<ApiWindow> {
+pub(crate) fn windows(probes: &[ApiProbe], marks: Marks) -> Vec<ApiWindow> {
     let kinds: BTreeSet<(ApiEndpoint, bool, bool)> = probes.iter().map(|p| (p.endpoint.clone(), !p.fresh, p.write)).collect();
+    let (fault, end) = (marks.fault(), marks.measured().to);
     let window = |(endpoint, kept, write): (ApiEndpoint, bool, bool)| {
         let own = || probes.iter().filter(|p| p.endpoint == endpoint && p.fresh != kept && p.write == write);
         let mut answers: Vec<At> = own().filter(|p| p.error.is_none()).map(|p| p.at).collect();
         answers.sort();
-        let before = own().filter(|p| p.error.is_none() && p.at < marks.inject);
+        let before = own().filter(|p| p.error.is_none() && p.at < fault.from);
         let mut times: Vec<Duration> = before.map(|p| p.at.since(p.sent)).collect();
         ApiWindow {
             fresh: !kept,
             write,
-            gap: longest_gap(&answers, marks.inject, marks.end),
+            gap: longest_gap(&answers, fault.from, end),
             answered: answers.len(),
             failed: own().filter(|p| p.error.is_some()).count(),
-            back: own().any(|p| p.error.is_none() && p.sent >= marks.repair),
+            back: own().any(|p| p.error.is_none() && p.sent >= fault.to),
             median_us: micros(percentile(&mut times, 50.0)),
             endpoint,
         }
@@ -65,7 +65,7 @@ pub fn windows(probes: &[ApiProbe], marks: Marks) -> Vec<ApiWindow> {
 }
 
 /// The drill's own checks that concern the API, nodes and pods.
-pub fn gates(record: &Record) -> Vec<Check> {
+pub(crate) fn gates(record: &Record) -> Vec<Check> {
     let expect = &record.drill.expect;
     let timing = &record.environment.timing;
     let mut checks = Vec::new();
@@ -104,7 +104,9 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
         }
         Some(window) => {
             let check = limit.check("api-gap", title, &[window.gap]);
-            if check.verdict != Verdict::Unknown && ended_by_repair_only(window.gap, record.marks) && api_server_remained(record)
+            if check.verdict != Verdict::Unknown
+                && ended_by_repair_only(window.gap, record.marks.fault())
+                && api_server_remained(record)
             {
                 let seen = format!("it did not recover before the repair; it was down for {}", check.seen);
                 return Check::new("api-gap", title, Verdict::Fail, seen);
@@ -115,8 +117,8 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
 }
 
 /// Whether the API was down for the whole fault and recovered only because the fault was repaired.
-fn ended_by_repair_only(gap: Gap, marks: Marks) -> bool {
-    gap.from < marks.repair && gap.to > marks.repair && gap.length() >= marks.repair.since(marks.inject)
+fn ended_by_repair_only(gap: Gap, fault: Gap) -> bool {
+    gap.from < fault.to && gap.to > fault.to && gap.length() >= fault.length()
 }
 
 /// Whether an API server could still work: it runs on a node that was not a target, and its etcd member has a quorum. Otherwise
@@ -144,7 +146,7 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
         return unknown("the drill does not target the holder of a lease".to_owned());
     };
     let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
-    let inject = record.marks.inject;
+    let inject = record.marks.fault().from;
     let before = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
     let Some(before) = before else { return unknown(format!("the holder of the lease {lease} before the fault is unknown")) };
     let elsewhere = |holder: &str| lease_holder(holder) != lease_holder(&before.holder);
@@ -165,7 +167,7 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
     let title = "time until Kubernetes notices that the node is not Ready";
     let node = record.first_step().chosen.nodes.first().map(|node| node.to_string()).unwrap_or_default();
     let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
-    let inject = record.marks.inject;
+    let inject = record.marks.fault().from;
     let was_ready = samples.iter().any(|s| s.at <= inject && s.nodes.get(&node).is_some_and(|ready| ready == "True"));
     if !was_ready {
         return Check::new(
@@ -230,5 +232,5 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
 
 /// Whether a sample is late enough to prove that something did not happen within `limit` of the fault, or before its repair.
 fn is_conclusive(record: &Record, sample: At, limit: Duration) -> bool {
-    sample.since(record.marks.inject) > limit || sample >= record.first_marks().repair
+    sample.since(record.marks.fault().from) > limit || sample >= record.first_marks().fault().to
 }

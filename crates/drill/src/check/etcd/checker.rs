@@ -2,7 +2,7 @@
 //! revision, so the check takes O(n log n). It is stricter than linearizability of a register, because it requires the order of
 //! the revisions.
 
-use crate::history::ops::{Answer, Change, Kind, Member, Op, Outcome, Restored};
+use crate::history::ops::{Answer, Change, Member, Op, OpKind, Outcome, Restored};
 use ktcw_fault::model::clock::At;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,32 +14,103 @@ use std::fmt;
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum Violation {
     /// Acknowledged, but not in the final log.
-    LostWrite { key: String, value: u64, revision: i64 },
+    LostWrite {
+        /// The key, without the run's prefix.
+        key: String,
+        /// Identifies the write, because each value is written only once.
+        value: u64,
+        /// The revision in the acknowledgement.
+        revision: i64,
+    },
     /// Acknowledged with one revision, but logged with another.
-    WrongRevision { value: u64, message: i64, logged: i64 },
+    WrongRevision {
+        /// Identifies the write, because each value is written only once.
+        value: u64,
+        /// The revision in the acknowledgement.
+        message: i64,
+        /// The revision in the final log.
+        logged: i64,
+    },
     /// One write, logged more than once.
-    Duplicate { value: u64, revisions: Vec<i64> },
+    Duplicate {
+        /// Identifies the write, because each value is written only once.
+        value: u64,
+        /// Where the final log has it. At least two.
+        revisions: Vec<i64>,
+    },
     /// Logged, but never written by the drill; or two changes with the same revision.
-    Phantom { key: String, value: u64, revision: i64 },
+    Phantom {
+        /// The key, without the run's prefix.
+        key: String,
+        /// The value in the final log.
+        value: u64,
+        /// Where the final log has it.
+        revision: i64,
+    },
     /// Definitely rejected, but logged.
-    RefusedYetApplied { value: u64, revision: i64 },
+    RefusedYetApplied {
+        /// Identifies the write, because each value is written only once.
+        value: u64,
+        /// Where the final log has it.
+        revision: i64,
+    },
     /// A write with a revision that had already been returned when the write began.
-    OutOfOrder { value: u64, revision: i64, floor: i64 },
+    OutOfOrder {
+        /// Identifies the write, because each value is written only once.
+        value: u64,
+        /// From its acknowledgement, or else from the final log.
+        revision: i64,
+        /// The highest revision returned before it began. Its own must be higher.
+        floor: i64,
+    },
     /// A linearizable read with a lower revision than one that had already been returned when the read began.
-    StaleRead { key: String, member: Member, revision: i64, floor: i64, at: At },
+    StaleRead {
+        /// The key, without the run's prefix.
+        key: String,
+        /// The member that answered, as an index into the run's members.
+        member: Member,
+        /// The revision in the response header.
+        revision: i64,
+        /// The highest revision returned before it began.
+        floor: i64,
+        /// When the read was sent.
+        at: At,
+    },
     /// Returned a value that the key did not have at the read's revision, according to the log.
-    WrongRead { key: String, member: Member, revision: i64, read: Option<u64>, logged: Option<u64> },
+    WrongRead {
+        /// The key, without the run's prefix.
+        key: String,
+        /// The member that answered, as an index into the run's members.
+        member: Member,
+        /// The revision in the response header.
+        revision: i64,
+        /// The returned value. `None`: the key was not found.
+        read: Option<u64>,
+        /// The value at that revision in the final log. `None`: the key did not exist yet.
+        logged: Option<u64>,
+    },
     /// A member's revision or term decreased.
-    Backwards { member: Member, what: String, from: i64, to: i64, at: At },
+    Backwards {
+        /// The member that answered, as an index into the run's members.
+        member: Member,
+        /// `revision` or `term`.
+        what: String,
+        /// The highest value that it had reported since its last restart.
+        from: i64,
+        /// The lower value that it reported afterwards.
+        to: i64,
+        /// When the request for the lower value was sent.
+        at: At,
+    },
 }
 
 impl Violation {
     /// Whether responses alone prove it, without the final log.
-    pub fn needs_no_log(&self) -> bool {
+    pub(crate) fn needs_no_log(&self) -> bool {
         matches!(self, Violation::OutOfOrder { .. } | Violation::StaleRead { .. } | Violation::Backwards { .. })
     }
     /// Id of the violated invariant.
-    pub fn invariant(&self) -> &'static str {
+    pub(crate) fn invariant(&self) -> &'static str {
         match self {
             Violation::LostWrite { .. } | Violation::WrongRevision { .. } | Violation::Duplicate { .. } => "I1",
             Violation::Backwards { .. } => "I3",
@@ -90,18 +161,19 @@ impl fmt::Display for Violation {
 /// What was checked, and the violations found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Checked {
-    pub acked_writes: usize,
-    pub reads: usize,
+    pub(crate) acked_writes: usize,
+    pub(crate) reads: usize,
     /// Writes of unknown outcome that were applied according to the log, and those that were not.
-    pub unknown_applied: usize,
-    pub unknown_not_applied: usize,
+    pub(crate) unknown_applied: usize,
+    pub(crate) unknown_not_applied: usize,
     /// Acknowledged writes that are lost because they came after the restored snapshot.
-    pub beyond_snapshot: usize,
+    pub(crate) beyond_snapshot: usize,
+    /// Sorted by their type, and without duplicates.
     pub violations: Vec<Violation>,
 }
 
 impl Checked {
-    pub fn lost(&self) -> usize {
+    pub(crate) fn lost(&self) -> usize {
         self.violations.iter().filter(|v| matches!(v, Violation::LostWrite { .. })).count()
     }
 }
@@ -109,11 +181,11 @@ impl Checked {
 /// When each member may have restarted. After a restart a member may report a lower revision or term than before, because it
 /// remembers only what was on its disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Restarts(pub BTreeMap<Member, Vec<At>>);
+pub(crate) struct Restarts(pub BTreeMap<Member, Vec<At>>);
 
 impl Restarts {
     /// Number of restarts of a member up to a moment.
-    pub fn of(&self, member: Member, at: At) -> usize {
+    pub(crate) fn of(&self, member: Member, at: At) -> usize {
         self.0.get(&member).map_or(0, |starts| starts.iter().filter(|start| **start <= at).count())
     }
 }
@@ -123,7 +195,7 @@ impl Restarts {
 ///
 /// A write of unknown outcome that is not in the log may still be applied later. That cannot contradict this check, because its
 /// revision would be higher than all revisions checked here.
-pub fn check(ops: &[Op], log: &[Change], restored: Option<Restored>, restarts: &Restarts) -> Checked {
+pub(crate) fn check(ops: &[Op], log: &[Change], restored: Option<Restored>, restarts: &Restarts) -> Checked {
     let mut checked = Checked::default();
     let index = Index::new(log, &mut checked.violations);
     let complete_to = |op: &Op| match restored {
@@ -244,12 +316,12 @@ fn check_read(op: &Op, index: &Index) -> Option<Violation> {
 /// Checks the order in real time: a request must not get a lower revision than one that was returned before the request began. A
 /// write must get a higher one.
 fn check_order(ops: &[&Op], index: &Index, violations: &mut Vec<Violation>) {
-    let acked = |op: &&&Op| op.acked() && op.kind != Kind::SerialRead;
+    let acked = |op: &&&Op| op.acked() && op.kind != OpKind::SerialRead;
     let mut ended: Vec<(At, i64)> = ops.iter().filter(acked).filter_map(|op| Some((op.ret, op.answer?.revision))).collect();
     ended.sort_unstable();
     let mut begun: Vec<(&Op, i64)> = ops
         .iter()
-        .filter(|op| op.kind != Kind::SerialRead)
+        .filter(|op| op.kind != OpKind::SerialRead)
         .filter_map(|op| {
             let revision = if op.is_write() { index.effect(op) } else { op.answer.map(|a| a.revision) };
             Some((*op, revision?))
@@ -272,7 +344,7 @@ fn check_order(ops: &[&Op], index: &Index, violations: &mut Vec<Violation>) {
 
 /// Revision and term that a member reported, and when.
 #[derive(Debug, Clone, Copy)]
-pub struct Reported {
+pub(crate) struct Reported {
     pub member: Member,
     pub asked: At,
     pub answered: At,
@@ -289,7 +361,7 @@ fn check_members(ops: &[Op], restarts: &Restarts) -> Vec<Violation> {
 }
 
 /// Checks that revision and term of a member never decrease between two restarts.
-pub fn monotonic(shown: Vec<Reported>, restarts: &Restarts) -> Vec<Violation> {
+pub(crate) fn monotonic(shown: Vec<Reported>, restarts: &Restarts) -> Vec<Violation> {
     let mut by_restarts: BTreeMap<(Member, usize), Vec<Reported>> = BTreeMap::new();
     for one in shown {
         let restart_count = restarts.of(one.member, one.asked);

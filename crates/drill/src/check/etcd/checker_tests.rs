@@ -2,7 +2,7 @@
 
 use crate::check::etcd::checker::{Checked, Restarts, Violation};
 use crate::check::etcd::linearizability::linearizable;
-use crate::history::ops::{Answer, Change, Kind, Op, Outcome, Restored, Session};
+use crate::history::ops::{Answer, Change, Op, OpKind, Outcome, Restored, Session};
 use ktcw_fault::model::clock::At;
 use proptest::prelude::*;
 
@@ -13,7 +13,7 @@ fn check(ops: &[Op], log: &[Change], restored: Option<Restored>) -> Checked {
 fn write(value: u64, inv: u64, ret: u64, revision: Option<i64>) -> Op {
     Op {
         session: Session::Pinned(0),
-        kind: Kind::Write,
+        kind: OpKind::Write,
         key: "k".to_owned(),
         value: Some(value),
         member: 0,
@@ -28,7 +28,7 @@ fn write(value: u64, inv: u64, ret: u64, revision: Option<i64>) -> Op {
 fn read(value: Option<u64>, inv: u64, ret: u64, revision: i64, mod_revision: i64) -> Op {
     Op {
         session: Session::Reader(0),
-        kind: Kind::Read,
+        kind: OpKind::Read,
         value,
         answer: Some(Answer { revision, mod_revision, term: 2 }),
         ..write(0, inv, ret, Some(revision))
@@ -178,7 +178,7 @@ proptest! {
         let (mut ops, log) = served(&steps);
         let end = ops.iter().map(|op| op.ret.0).max().unwrap_or(0);
         let newest = ops.iter().filter(|op| op.acked()).filter_map(|op| op.answer).map(|a| a.revision).max().unwrap_or(0);
-        let Some(read) = ops.iter_mut().find(|op| op.kind == Kind::Read && op.answer.is_some_and(|a| a.revision < newest)) else {
+        let Some(read) = ops.iter_mut().find(|op| op.kind == OpKind::Read && op.answer.is_some_and(|a| a.revision < newest)) else {
             return Ok(());
         };
         (read.inv, read.ret) = (At(end + 10), At(end + 20));
@@ -190,7 +190,7 @@ proptest! {
     #[test]
     fn the_checker_rejects_everything_that_the_search_rejects(steps in steps(), a in any::<prop::sample::Index>(), b in any::<prop::sample::Index>()) {
         let (mut ops, log) = served(&steps);
-        let reads: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].kind == Kind::Read).collect();
+        let reads: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].kind == OpKind::Read).collect();
         prop_assume!(reads.len() > 1);
         let (a, b) = (reads[a.index(reads.len())], reads[b.index(reads.len())]);
         let other = (ops[a].value, ops[a].answer);
@@ -270,7 +270,7 @@ proptest! {
     #[test]
     fn both_reject_a_value_that_was_never_written(steps in steps(), which in any::<prop::sample::Index>()) {
         let (mut ops, log, _) = served_until(&steps);
-        let reads: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].kind == Kind::Read).collect();
+        let reads: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].kind == OpKind::Read).collect();
         prop_assume!(!reads.is_empty());
         ops[reads[which.index(reads.len())]].value = Some(999_999);
         prop_assert!(!check(&ops, &log, None).violations.is_empty());
@@ -288,7 +288,7 @@ proptest! {
             // The newest write started after the one that was read had ended, so no order explains the read.
             write(newest).is_some_and(|new| write(op.value).is_none_or(|old| old.ret < new.inv))
         };
-        let stale = ops.iter().position(|op| op.kind == Kind::Read && op.value != newest && apart(op));
+        let stale = ops.iter().position(|op| op.kind == OpKind::Read && op.value != newest && apart(op));
         prop_assume!(stale.is_some());
         let stale = stale.unwrap_or_default();
         (ops[stale].inv, ops[stale].ret) = (At(end + 10), At(end + 20));
@@ -347,7 +347,7 @@ fn a_rejected_write_must_not_be_applied() {
 
 #[test]
 fn revisions_of_a_member_must_not_decrease_even_for_serializable_reads() {
-    let serial = |inv, ret, revision| Op { kind: Kind::SerialRead, ..read(None, inv, ret, revision, 0) };
+    let serial = |inv, ret, revision| Op { kind: OpKind::SerialRead, ..read(None, inv, ret, revision, 0) };
     let back = check(&[serial(0, 10, 9), serial(20, 30, 8)], &[], None).violations;
     assert!(matches!(back[..], [Violation::Backwards { from: 9, to: 8, .. }]), "{back:?}");
     // A member that restarted in between may report a lower revision.

@@ -5,7 +5,7 @@ use crate::check::etcd::api_windows::ApiWindow;
 use crate::check::etcd::upgrade::UpgradeFigures;
 use crate::check::etcd::windows::{Leader, Leadership, gaps_longer_than, leaderships};
 use crate::history::ops::Session;
-use crate::history::record::{Marks, Record, StepRecord};
+use crate::history::record::{Record, StepRecord};
 use ktcw_clients::etcd::Id;
 use ktcw_fault::etcd::has_alarm;
 use ktcw_fault::model::claim::Claim;
@@ -17,48 +17,53 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The measurements of a run. Fields ending in `_us` are in microseconds. `None`: it did not happen or was not observed.
+/// The measurements of a run. Fields ending in `_us` are in microseconds of cluster time.
+/// `None`: it did not happen or was not observed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Figures {
+    /// The longest time in which no client got a write acknowledged, from the fault to the end of the load.
     pub longest_write_gap: Gap,
     /// Longest gap of the client that switches members when one fails.
     pub client_gap: Gap,
     /// Number of gaps longer than five times the 99th percentile of write latency before the fault.
-    pub gaps: usize,
+    pub(crate) gaps: usize,
     /// Total length of these gaps.
-    #[serde(default)]
-    pub gap_total_us: u64,
-    pub new_leader: Option<At>,
-    pub new_leader_is: Option<String>,
+    pub(crate) gap_total_us: u64,
+    pub(crate) new_leader: Option<At>,
+    pub(crate) new_leader_is: Option<String>,
+    /// From the start of the injection until a status sample shows a new leader.
     pub time_to_new_leader_us: Option<u64>,
+    /// From the start of the repair until every member follows one leader and has acknowledged a write.
     pub time_to_full_membership_us: Option<u64>,
     /// `None`: unknown, because the final log is missing.
     pub lost_acknowledged_writes: Option<usize>,
     /// Writes acknowledged after the snapshot that the drill restored. Losing them is expected.
-    #[serde(default)]
-    pub lost_after_snapshot: usize,
-    pub checker: Verdict,
+    pub(crate) lost_after_snapshot: usize,
+    pub(crate) checker: Verdict,
+    /// The acknowledged writes of all clients in the whole run.
     pub acked_writes: usize,
+    /// The writes that were definitely rejected.
     pub failed_writes: usize,
+    /// The writes without a clear response, which may or may not have been applied.
     pub unknown_writes: usize,
-    pub client_failures: usize,
+    pub(crate) client_failures: usize,
     /// 99th percentile of the latency of acknowledged writes after the repair.
-    pub p99_after_us: u64,
+    pub(crate) p99_after_us: u64,
     /// Availability of the Kubernetes API, one entry for each endpoint and kind of probe. Empty if the API was not probed.
-    pub api: Vec<ApiWindow>,
+    pub(crate) api: Vec<ApiWindow>,
     /// Only in runs of `ktcw-vm upgrade`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub upgrade: Option<UpgradeFigures>,
+    pub(crate) upgrade: Option<UpgradeFigures>,
 }
 
 /// A member that has not responded for this long counts as down: a few samples, or what a slow cluster needs for a response.
-pub fn silence(record: &Record) -> Duration {
+pub(crate) fn silence(record: &Record) -> Duration {
     Duration::from_millis(400).max(record.baseline.p99 * 3).max(record.baseline.sampling * 4)
 }
 
 /// The leader just before the fault.
 pub(super) fn old_leader(record: &Record) -> Option<Leader> {
-    let before = |sample: &&crate::history::record::Sample| sample.at <= record.marks.inject;
+    let before = |sample: &&crate::history::record::Sample| sample.at <= record.marks.fault().from;
     record.samples.iter().filter(before).filter_map(Leader::of).next_back()
 }
 
@@ -69,33 +74,33 @@ pub(super) fn acks(record: &Record) -> Vec<At> {
 
 /// End of the load, or the last sample if the run ended early.
 pub(super) fn end(record: &Record) -> At {
-    if record.marks.end == At::ZERO { record.samples.last().map_or(At::ZERO, |s| s.at) } else { record.marks.end }
+    record.marks.end.or(record.samples.last().map(|sample| sample.at)).unwrap_or(At::ZERO)
 }
 
 /// The gaps between acknowledgements that are longer than five times the 99th percentile of the latency before the fault.
 pub(super) fn long_gaps(record: &Record) -> Vec<Gap> {
     // The writers of an upgrade pause for longer than that.
     let pause = if record.upgrade.is_some() { record.baseline.interval } else { Duration::ZERO };
-    gaps_longer_than(&acks(record), record.marks.inject, end(record), (record.baseline.p99 * 5).max(pause))
+    gaps_longer_than(&acks(record), record.marks.fault().from, end(record), (record.baseline.p99 * 5).max(pause))
 }
 
 /// Failed requests of the fail-over client since the fault began.
 pub(super) fn client_failures(record: &Record) -> impl Iterator<Item = &crate::history::ops::Op> {
-    record.ops.iter().filter(|op| op.inv >= record.marks.inject && op.session == Session::Failover && !op.acked())
+    record.ops.iter().filter(|op| op.inv >= record.marks.fault().from && op.session == Session::Failover && !op.acked())
 }
 
 /// Whether status samples show an effect of the fault, and the evidence.
-pub fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, String) {
-    let marks = Marks { inject: step.inject, injected: step.injected, repair: step.active().to, ..record.marks };
+pub(crate) fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, String) {
+    let active = step.active();
     let member = |node: &NodeName| record.members.iter().position(|member| member.node == *node);
     match claim {
         Claim::Silent { node } => {
             let Some(member) = member(node) else { return (false, "it is not an etcd member".to_owned()) };
             // A response may have been in flight when the fault began.
-            let from = marks.injected.plus(Duration::from_millis(200));
-            let own = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.at < marks.repair);
+            let from = active.from.plus(Duration::from_millis(200));
+            let own = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.at < active.to);
             let answers = own.clone().filter(|sample| sample.status.is_some()).count();
-            let asked = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.sent < marks.repair).count();
+            let asked = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.sent < active.to).count();
             (answers == 0 && asked > 0, format!("{answers} of {asked} status requests answered"))
         }
         Claim::LeaderMoved { from } => {
@@ -109,7 +114,7 @@ pub fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, Str
             let raised = record
                 .samples
                 .iter()
-                .filter(|sample| sample.at > marks.inject && sample.at < marks.repair)
+                .filter(|sample| sample.at > step.injection().from && sample.at < active.to)
                 .any(|sample| sample.status.as_ref().is_some_and(|status| has_alarm(&status.errors, name)));
             (raised, if raised { "reported by the members".to_owned() } else { "no member reported it".to_owned() })
         }
@@ -154,8 +159,8 @@ pub fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, Str
 }
 
 /// Leaders elected between the fault and the repair. Excludes members that still reported an old term.
-pub fn leaders_during_fault(record: &Record, step: &StepRecord) -> Vec<Leadership> {
-    let (inject, repair) = (step.inject, step.repair);
+pub(crate) fn leaders_during_fault(record: &Record, step: &StepRecord) -> Vec<Leadership> {
+    let (inject, Some(repair)) = (step.injection().from, step.repair) else { return Vec::new() };
     let mut led = leaderships(&record.samples, silence(record));
     led.retain(|led| led.from > inject && led.from < repair && !led.term_behind);
     led

@@ -11,29 +11,29 @@ use crate::history::ops::{Member, Session};
 use crate::history::record::Record;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 use std::time::Duration;
 
 /// Runs the checks in the `expect` table of the drill.
-pub fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check> {
+pub(crate) fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check> {
     let expect = &record.drill.expect;
-    let marks = record.marks;
+    let (fault, active) = (record.marks.fault(), record.marks.active());
     let mut checks = Vec::new();
-    let mut within = |id: &str, title: &str, bound: &Option<Bound>, periods: &[Gap]| {
+    let mut within = |id: &str, title: &str, bound: &Option<DurationExpr>, periods: &[Gap]| {
         checks.extend(bound.iter().map(|bound| Limit::of(bound, record).check(id, title, periods)));
     };
     let since = |from: At, to: Option<At>| Vec::from_iter(to.map(|to| Gap { from, to }));
-    let write_gaps = gaps(&acks(record), marks.inject, end(record));
+    let write_gaps = gaps(&acks(record), fault.from, end(record));
     within("write-gap", "longest time without a successful write", &expect.write_gap, &write_gaps);
-    within("new-leader", "time to new leader", &expect.new_leader, &since(marks.inject, figures.new_leader));
+    within("new-leader", "time to new leader", &expect.new_leader, &since(fault.from, figures.new_leader));
     let title = "time from the repair until all members follow one leader";
-    let complete = figures.time_to_full_membership_us.map(|us| marks.repair.plus(Duration::from_micros(us)));
-    within("membership", title, &expect.full_membership, &since(marks.repair, complete));
+    let complete = figures.time_to_full_membership_us.map(|us| fault.to.plus(Duration::from_micros(us)));
+    within("membership", title, &expect.full_membership, &since(fault.to, complete));
     let title = "time from the repair to the first successful write";
-    let first = record.acked_writes().iter().find(|op| op.ret > marks.repair && op.inv > marks.injected).map(|op| op.ret);
-    within("first-write", title, &expect.first_write, &since(marks.repair, first));
+    let first = record.acked_writes().iter().find(|op| op.ret > fault.to && op.inv > active.from).map(|op| op.ret);
+    within("first-write", title, &expect.first_write, &since(fault.to, first));
     let title = "total time without successful writes";
     checks
         .extend(expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum("gap-total", title, &long_gaps(record))));
@@ -83,12 +83,12 @@ fn failed_writes(record: &Record, figures: &Figures, most: usize) -> Check {
 }
 
 fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duration) -> Check {
-    let marks = record.first_marks();
+    let fault = record.first_marks().fault();
     let old = old_leader(record);
     let led = leaderships(&record.samples, silence);
     let another = |to: At| {
         let differs = |led: &crate::check::etcd::windows::Leadership| old.is_none_or(|old| led.leader().is_after(&old));
-        led.iter().find(|l| l.to > marks.inject && l.from < to && differs(l))
+        led.iter().find(|l| l.to > fault.from && l.from < to && differs(l))
     };
     let shown = |led: Option<&crate::check::etcd::windows::Leadership>| match led {
         Some(led) => format!("{} became leader in term {} at {}", record.member_name(led.member), led.term, led.from),
@@ -96,12 +96,12 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
     };
     let (title, expected, verdict, seen) = match fate {
         LeaderExpectation::Changes => {
-            let found = another(marks.repair.plus(silence));
+            let found = another(fault.to.plus(silence));
             let verdict = if found.is_some() { Verdict::Pass } else { Verdict::Fail };
             ("another member becomes leader before the repair", "another leader", verdict, shown(found))
         }
         LeaderExpectation::Stays => {
-            let found = another(marks.end);
+            let found = another(record.marks.measured().to);
             let (verdict, seen) = match (old, found) {
                 (None, _) => (Verdict::Unknown, "the leader before the fault is unknown".to_owned()),
                 (Some(_), None) => (Verdict::Pass, shown(found)),
@@ -111,12 +111,12 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
         }
         LeaderExpectation::Lost => {
             // The last status of each member before the repair. Members that have not responded recently cannot lead.
-            let late = marks.repair.minus(silence);
+            let late = fault.to.minus(silence);
             let leads = |sample: &&crate::history::record::Sample| {
-                sample.at > late && sample.at <= marks.repair && sample.status.as_ref().is_some_and(|s| s.leader.0 != 0)
+                sample.at > late && sample.at <= fault.to && sample.status.as_ref().is_some_and(|s| s.leader.0 != 0)
             };
             let found = record.samples.iter().find(leads);
-            let asked = record.samples.iter().filter(|sample| sample.at > late && sample.at <= marks.repair).count();
+            let asked = record.samples.iter().filter(|sample| sample.at > late && sample.at <= fault.to).count();
             let (verdict, seen) = match found {
                 Some(s) => (Verdict::Fail, format!("{} still had a leader at {}", record.member_name(s.member), s.at)),
                 None if asked == 0 => (Verdict::Unknown, "no member was asked".to_owned()),
@@ -131,22 +131,21 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
 /// Checks that the expected members answered serializable reads while the fault was active.
 fn serial_reads(record: &Record, scope: MemberScope) -> Check {
     let title = "serializable reads still work (they may return old data)";
-    let marks = record.first_marks();
+    let active = record.first_marks().active();
     let targets = record.target_members();
     let members: Vec<Member> =
         (0..record.members.len()).filter(|member| scope == MemberScope::Everywhere || !targets.contains(member)).collect();
     // Connections that the fault broke are reestablished within an election timeout.
     let settling = record.environment.timing.election().max(silence(record));
-    let from = marks.injected.plus(settling);
+    let from = active.from.plus(settling);
     let mut failing = Vec::new();
     let (mut answered, mut tried) = (0, 0);
     for member in &members {
-        let own =
-            record.ops.iter().filter(|op| op.session == Session::Serial(*member) && op.inv >= from && op.inv < marks.repair);
+        let own = record.ops.iter().filter(|op| op.session == Session::Serial(*member) && op.inv >= from && op.inv < active.to);
         let (mut of_member, mut all) = (0usize, 0usize);
         for op in own {
             all += 1;
-            of_member += usize::from(op.acked() && op.ret < marks.repair.plus(settling));
+            of_member += usize::from(op.acked() && op.ret < active.to.plus(settling));
         }
         // Allow a few failures, because the repair itself may break some reads.
         if of_member * 10 < all * 9 || all == 0 {
@@ -185,7 +184,7 @@ mod tests {
         assert_eq!(gated(bound, 160).0, DrillOutcome::Fail, "even the uncapped limit, 1.20 s, is exceeded");
         let (result, reasons) = gated(bound, 200);
         assert_eq!(result, DrillOutcome::Invalid, "{reasons:?}");
-        assert!(reasons[0].starts_with("write-gap ") && reasons[0].ends_with(TOO_SLOW), "{reasons:?}");
+        assert!(reasons[0].ends_with(&format!("{TOO_SLOW} [check: write-gap]")), "{reasons:?}");
         insta::assert_snapshot!(reasons[0]);
         assert_eq!(gated(bound, 90).0, DrillOutcome::Fail, "a latency below the cap is part of the limit");
         assert_eq!(gated("1 election", 400).0, DrillOutcome::Fail, "a limit without latency is never relaxed");

@@ -6,12 +6,12 @@ use crate::check::etcd::windows::leaderships;
 use crate::check::result::Check;
 use crate::file::drill::NoAcks;
 use crate::history::host::overlap;
-use crate::history::ops::{Change, Kind, Member, Op};
+use crate::history::ops::{Change, Member, Op, OpKind};
 use crate::history::record::{LogSource, Record, StepRecord};
 use ktcw_clients::etcd::Id;
 use ktcw_fault::kube::ObservedPod;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::clock::Gap;
 use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::fault::Fault;
 use ktcw_model::event::Verdict;
@@ -30,7 +30,7 @@ fn with_log(record: &Record, check: Check) -> Check {
     }
 }
 
-pub fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
+pub(crate) fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
     let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == "I1").collect();
     let after_snapshot = match checked.beyond_snapshot {
         0 => String::new(),
@@ -44,7 +44,7 @@ pub fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
     with_log(record, Check::new("I1", "no acknowledged write is lost, duplicated or changed", verdict, seen))
 }
 
-pub fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Check {
+pub(crate) fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Check {
     // A restored cluster has a new ID and its own terms.
     let mut leaders: BTreeMap<(Id, u64), BTreeSet<Member>> = BTreeMap::new();
     let all = leaderships(&record.samples, silence);
@@ -73,7 +73,11 @@ pub fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Check {
     }
 }
 
-pub fn i3_nothing_goes_back(record: &Record, checked: &Checked, restarts: &crate::check::etcd::checker::Restarts) -> Check {
+pub(crate) fn i3_nothing_goes_back(
+    record: &Record,
+    checked: &Checked,
+    restarts: &crate::check::etcd::checker::Restarts,
+) -> Check {
     let shown = record.samples.iter().filter_map(|sample| {
         let status = sample.status.as_ref()?;
         let (revision, term) = (status.revision, status.term);
@@ -100,7 +104,7 @@ pub fn i3_nothing_goes_back(record: &Record, checked: &Checked, restarts: &crate
     }
 }
 
-pub fn i4_in_order(record: &Record, checked: &Checked) -> Check {
+pub(crate) fn i4_in_order(record: &Record, checked: &Checked) -> Check {
     let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == "I4").collect();
     let (verdict, seen) = if broken.is_empty() {
         let unknown = checked.unknown_applied + checked.unknown_not_applied;
@@ -115,7 +119,7 @@ pub fn i4_in_order(record: &Record, checked: &Checked) -> Check {
     with_log(record, Check::new("I4", "reads and writes happen in a consistent order (linearizable)", verdict, seen))
 }
 
-pub fn i5_equal_hashes(record: &Record) -> Check {
+pub(crate) fn i5_equal_hashes(record: &Record) -> Check {
     let title = "all members have the same data";
     let hashes: Result<BTreeSet<(u32, i64)>, String> = record.after.hashes.iter().map(|hashed| hashed.hash.clone()).collect();
     match hashes {
@@ -141,7 +145,7 @@ pub fn i5_equal_hashes(record: &Record) -> Check {
     }
 }
 
-pub fn i6_same_members(record: &Record) -> Check {
+pub(crate) fn i6_same_members(record: &Record) -> Check {
     let title = "all members agree on the expected member list";
     let lists: Result<BTreeSet<_>, String> = record.after.lists.iter().cloned().collect();
     let lists = match lists {
@@ -190,7 +194,7 @@ pub fn i6_same_members(record: &Record) -> Check {
     }
 }
 
-pub fn i7_no_alarm(record: &Record) -> Check {
+pub(crate) fn i7_no_alarm(record: &Record) -> Check {
     let title = "no etcd alarms, and no panics or fatal errors in the logs";
     // etcd exits by design when it cannot write its log.
     let excused = || {
@@ -216,12 +220,11 @@ pub fn i7_no_alarm(record: &Record) -> Check {
     }
 }
 
-pub fn i8_alive(record: &Record) -> Check {
+pub(crate) fn i8_alive(record: &Record) -> Check {
     let title = "every member accepts writes again after the repair";
-    let settled = record.marks.settled;
-    if settled == At::ZERO {
+    let Some(settled) = record.marks.settled else {
         return Check::new("I8", title, Verdict::Fail, "the members did not agree on a leader again");
-    }
+    };
     let dead: Vec<String> = (0..record.members.len())
         .filter(|member| !record.ops.iter().any(|op| op.is_write() && op.acked() && op.member == *member && op.inv >= settled))
         .map(|member| record.member_name(member))
@@ -236,7 +239,7 @@ pub fn i8_alive(record: &Record) -> Check {
 /// While the fault is active, members without a quorum must not acknowledge writes or answer linearizable reads. The drill may
 /// name more members that must not acknowledge writes. Requests that were already in flight when the fault began may still
 /// complete shortly after. `None`: this does not apply to any member.
-pub fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
+pub(crate) fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
     let nodes: Vec<NodeName> = record.members.iter().map(|member| member.node.clone()).collect();
     let no_quorum = without_quorum(&step.script, &nodes);
     let mut concerned = no_quorum.clone();
@@ -264,7 +267,7 @@ pub fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
         .filter(wrong)
         .map(|op| describe(&format!("acknowledged write {}", op.value.unwrap_or(0)), op))
         .collect();
-    let reads = || record.ops.iter().filter(|op| op.kind == Kind::Read && no_quorum.contains(&op.member));
+    let reads = || record.ops.iter().filter(|op| op.kind == OpKind::Read && no_quorum.contains(&op.member));
     acked.extend(reads().filter(wrong).map(|op| describe(&format!("answered a linearizable read of {}", op.key), op)));
     let asked = reads().filter(|op| op.inv > from && op.inv < to).count();
     let title = if no_quorum.len() == nodes.len() {
@@ -286,7 +289,7 @@ pub fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
     })
 }
 
-pub fn i10_watches(record: &Record) -> Check {
+pub(crate) fn i10_watches(record: &Record) -> Check {
     let title = "watches deliver every change once and in order";
     // Watches continue for a while after the log was read. Compare only changes up to the revision at which it was read.
     let newest = record.after.log.iter().map(|change| change.revision).max().unwrap_or(0);
@@ -352,7 +355,7 @@ pub fn i10_watches(record: &Record) -> Check {
 
 /// On nodes that the fault did not touch, no process or pod may restart, disappear or be added. `None`: there is nothing to
 /// check.
-pub fn i11_bystanders(record: &Record) -> Option<Check> {
+pub(crate) fn i11_bystanders(record: &Record) -> Option<Check> {
     let title = "processes and pods on unaffected nodes keep running";
     let touched = record.touched();
     let mut wrong = Vec::new();
@@ -421,7 +424,7 @@ pub fn i11_bystanders(record: &Record) -> Option<Check> {
 }
 
 /// Suffix for a message that lists the pods that were not checked; empty if there are none.
-pub fn unchecked_pods_suffix(unhealthy: &[ObservedPod]) -> String {
+pub(crate) fn unchecked_pods_suffix(unhealthy: &[ObservedPod]) -> String {
     let names: Vec<&str> = unhealthy.iter().map(|pod| pod.name.as_str()).collect();
     if names.is_empty() {
         String::new()
@@ -431,7 +434,7 @@ pub fn unchecked_pods_suffix(unhealthy: &[ObservedPod]) -> String {
 }
 
 /// Lists pods that are gone or were restarted.
-pub fn changed_pods(before: &[ObservedPod], after: &[ObservedPod]) -> Vec<String> {
+pub(crate) fn changed_pods(before: &[ObservedPod], after: &[ObservedPod]) -> Vec<String> {
     let changed = |pod: &ObservedPod| match after.iter().find(|now| now.uid == pod.uid) {
         None => Some(format!("pod {} is gone", pod.name)),
         Some(now) if now.restarts > pod.restarts => {

@@ -295,7 +295,7 @@ fn expectations_for_the_api_are_checked() {
 #[test]
 fn without_samples_nothing_is_reported_as_never() {
     let judgement = judged(|r| {
-        let inject = r.marks.inject;
+        let inject = r.marks.inject.expect("a fault");
         for failed in with_api(r).samples.iter_mut().filter(|sample| sample.at > inject) {
             *failed = KubeSample { at: failed.at, ..KubeSample::default() };
         }

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 /// Whether some order of the writes and linearizable reads of one key explains all responses.
 /// Writes of unknown outcome may have happened at any time after their start, or never.
-pub fn linearizable(ops: &[Op]) -> bool {
+pub(crate) fn linearizable(ops: &[Op]) -> bool {
     // Ignore rejected writes and reads without a response.
     let calls: Vec<Call> = ops
         .iter()

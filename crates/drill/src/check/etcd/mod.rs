@@ -1,26 +1,26 @@
 //! Judges etcd and the control plane: that the load ran, the invariants of every drill, and the drill's own expectations.
 
-pub mod api_windows;
+pub(crate) mod api_windows;
 pub mod checker;
 #[cfg(test)]
 mod checker_tests;
 pub mod figures;
-pub mod gates;
-pub mod invariants;
+pub(crate) mod gates;
+pub(crate) mod invariants;
 #[cfg(test)]
 mod kube_tests;
 #[cfg(test)]
 mod linearizability;
 #[cfg(test)]
 mod proof_tests;
-pub mod quorum;
-pub mod targets;
+pub(crate) mod quorum;
+pub(crate) mod targets;
 #[cfg(test)]
 mod tests;
-pub mod upgrade;
+pub(crate) mod upgrade;
 #[cfg(test)]
 mod validity_tests;
-pub mod windows;
+pub(crate) mod windows;
 
 use crate::check::etcd::checker::{Checked, Violation};
 use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, old_leader, silence};
@@ -29,7 +29,7 @@ use crate::check::host::{long_stall, starved};
 use crate::check::limit::TOO_SLOW;
 use crate::check::result::{Check, Weight};
 use crate::history::ops::Session;
-use crate::history::record::{LogSource, MIN_BASELINE_WRITES, Marks, Record};
+use crate::history::record::{LogSource, MIN_BASELINE_WRITES, Record};
 use ktcw_clients::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap, human, micros};
 use ktcw_model::event::Verdict;
@@ -41,14 +41,16 @@ use std::time::Duration;
 /// What a judgement has about etcd, besides its checks.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EtcdResults {
+    /// The measured times and counts, to which the drill's limits apply.
     pub figures: Figures,
+    /// The result of comparing the clients' responses with etcd's log of changes.
     pub checked: Checked,
     /// What each member was over time, for the timeline.
-    pub lanes: Vec<Vec<Lane>>,
-    pub etcd_version: String,
+    pub(crate) lanes: Vec<Vec<Lane>>,
+    pub(crate) etcd_version: String,
 }
 
-pub fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, EtcdResults) {
+pub(crate) fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, EtcdResults) {
     let silence = silence(record);
     let mut restarts = possible_restarts(&record.samples, record.members.len(), silence);
     for (member, starts) in &mut restarts.0 {
@@ -88,19 +90,19 @@ pub fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, EtcdResults
             check.weight = Weight::Guarantee;
         }
     }
-    let Marks { baseline, end, .. } = record.marks;
-    let lanes = (0..record.members.len()).map(|member| lanes(&record.samples, member, baseline, end, silence)).collect();
+    let Gap { from, to } = record.marks.measured();
+    let lanes = (0..record.members.len()).map(|member| lanes(&record.samples, member, from, to, silence)).collect();
     let checks = checks.into_iter().map(|check| excused(record, check)).collect();
     (checks, EtcdResults { figures, checked, lanes, etcd_version: version(record) })
 }
 
 /// Lets the host excuse those failures that have no time limit of their own, if it can have caused them.
 fn excused(record: &Record, check: Check) -> Check {
-    let Marks { inject, repair, end, .. } = record.marks;
+    let fault = record.marks.fault();
     let explanation = match check.id.as_str() {
         // The runner gave up waiting.
-        "I8" | "kubernetes" => starved(record, Gap { from: repair, to: end }),
-        "step-recovery" => starved(record, Gap { from: inject, to: repair }),
+        "I8" | "kubernetes" => starved(record, Gap { from: fault.to, ..record.marks.measured() }),
+        "step-recovery" => starved(record, fault),
         // Timers in the cluster expire while the whole host stands still. Mere overload does not delay a heartbeat that long.
         "leader" | "failed-writes" | "serial-reads" | "not-ready" | "I11" => long_stall(record),
         _ => None,
@@ -118,30 +120,30 @@ fn version(record: &Record) -> String {
 }
 
 fn figures(record: &Record, checked: &Checked) -> Figures {
-    let marks = record.marks;
+    let (marks, fault) = (record.marks, record.marks.fault());
     let (end, acks) = (end(record), acks(record));
     let own = |session| -> Vec<At> { record.acked_writes().iter().filter(|op| op.session == session).map(|op| op.ret).collect() };
     let client = own(Session::Failover);
     let count = |outcome| record.ops.iter().filter(|op| op.is_write() && op.outcome == outcome).count();
-    let leader = new_leader(&record.samples, old_leader(record), marks.inject);
+    let leader = new_leader(&record.samples, old_leader(record), fault.from);
     let mut after: Vec<Duration> = record
         .acked_writes()
         .iter()
-        .filter(|op| marks.settled != At::ZERO && op.inv >= marks.settled)
+        .filter(|op| marks.settled.is_some_and(|settled| op.inv >= settled))
         .map(|op| op.latency())
         .collect();
     let gaps = long_gaps(record);
     let no_violations = checked.violations.is_empty();
     let known = !matches!(record.after.log_source, LogSource::Missing(_));
     Figures {
-        longest_write_gap: longest_gap(&acks, marks.inject, end),
-        client_gap: longest_gap(&client, marks.inject, end),
+        longest_write_gap: longest_gap(&acks, fault.from, end),
+        client_gap: longest_gap(&client, fault.from, end),
         gaps: gaps.len(),
         gap_total_us: micros(gaps.iter().map(|gap| gap.length()).sum()),
         new_leader: leader.map(|(at, _)| at),
         new_leader_is: leader.map(|(_, member)| record.member_name(member)),
-        time_to_new_leader_us: leader.map(|(at, _)| micros(at.since(marks.inject))),
-        time_to_full_membership_us: fully_recovered(record).map(|at| micros(at.since(marks.repair))),
+        time_to_new_leader_us: leader.map(|(at, _)| micros(at.since(fault.from))),
+        time_to_full_membership_us: fully_recovered(record).map(|at| micros(at.since(fault.to))),
         lost_acknowledged_writes: known.then(|| checked.lost()),
         lost_after_snapshot: checked.beyond_snapshot,
         checker: match (no_violations, known) {
@@ -161,10 +163,7 @@ fn figures(record: &Record, checked: &Checked) -> Figures {
 
 /// When, after the repair, every member followed one leader and had acknowledged a write.
 fn fully_recovered(record: &Record) -> Option<At> {
-    let repair = record.marks.repair;
-    if repair == At::ZERO {
-        return None;
-    }
+    let repair = record.marks.repair?;
     let followed = full_membership(&record.samples, record.members.len(), repair)?;
     let wrote = (0..record.members.len()).map(|member| {
         let own = record.ops.iter().filter(|op| op.session == Session::Pinned(member) && op.inv >= repair && op.acked());
@@ -174,7 +173,7 @@ fn fully_recovered(record: &Record) -> Option<At> {
 }
 
 /// Longest time that a write may take before the fault, in election timeouts. A slower cluster is not healthy.
-pub const SLOWEST_WRITE: f64 = 0.5;
+pub(crate) const SLOWEST_WRITE: f64 = 0.5;
 
 /// Share of the scheduled writes that must be sent. With fewer, gaps may be caused by the host instead of the cluster, and limits
 /// would be based on too few measurements.
@@ -183,7 +182,7 @@ const MIN_PACE: f64 = 0.5;
 /// V2: there was load before, during and after the fault, and the cluster was fast enough to be measured.
 fn v2_load_ran(record: &Record) -> Check {
     let title = "test clients were writing before, during and after the fault";
-    let marks = record.marks;
+    let (start, fault) = (record.marks.measured().from, record.marks.fault());
     let baseline = record.baseline;
     let writes = |from: At, to: At| record.ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < to).count();
     // Writers do not wait for responses. If they sent too few requests, the host did not give them CPU time.
@@ -193,11 +192,11 @@ fn v2_load_ran(record: &Record) -> Check {
     };
     // Only the baseline itself counts, not the preparations between it and the fault.
     let planned = record.drill.load.baseline.of(&record.environment.timing).max(baseline.interval * MIN_BASELINE_WRITES);
-    let measured = marks.baseline.plus(planned).min(marks.inject);
-    let before = writes(marks.baseline, measured);
-    let during = writes(marks.inject, marks.repair);
+    let measured = start.plus(planned).min(fault.from);
+    let before = writes(start, measured);
+    let during = writes(fault.from, fault.to);
     // Whether these were acknowledged is checked by I8: if not, the cluster has failed, and the run is valid.
-    let after = writes(marks.repair, At(u64::MAX));
+    let after = writes(fault.to, At(u64::MAX));
     let seen = format!(
         "{} of {} writes acknowledged before the fault, {during} sent during it, {after} sent after the repair",
         baseline.acked, baseline.writes
@@ -215,7 +214,7 @@ fn v2_load_ran(record: &Record) -> Check {
     let paced = |when: &str, sent: usize, due: f64| {
         format!("only {sent} of about {due:.0} scheduled writes were sent {when} the fault: {TOO_SLOW}")
     };
-    let (due_before, due_during) = (due(marks.baseline, measured), due(marks.inject, marks.repair));
+    let (due_before, due_during) = (due(start, measured), due(fault.from, fault.to));
     let missing = if baseline.acked < 10 || baseline.acked * 10 < baseline.writes * 9 {
         format!("too few writes succeeded before the fault: {seen}")
     } else if slow(before, due_before) {
@@ -232,8 +231,8 @@ fn v2_load_ran(record: &Record) -> Check {
 
 /// For faults of several steps, each of which waits until the cluster has recovered from the one before. `None`: it always did.
 fn recovered_from_each_step(record: &Record) -> Option<Check> {
-    let unmet = record.unmet.as_ref()?;
-    Some(Check::new("step-recovery", "the cluster recovers from each step of the fault", Verdict::Fail, unmet))
+    let why = record.missed_recovery.as_ref()?;
+    Some(Check::new("step-recovery", "the cluster recovers from each step of the fault", Verdict::Fail, why))
 }
 
 /// A restored cluster must have a new cluster ID, and revisions above all of the old ones: otherwise clients that cache by
@@ -244,8 +243,9 @@ fn restored(record: &Record) -> Option<Check> {
     let answers = |after: bool| {
         record.ops.iter().filter(move |op| op.acked() && (op.inv >= at) == after).filter_map(|op| op.answer).map(|a| a.revision)
     };
+    let is_settled = |at: At| record.marks.settled.is_some_and(|settled| at >= settled);
     let clusters = |after: bool| -> BTreeSet<Id> {
-        let own = record.samples.iter().filter(|sample| if after { sample.sent >= record.marks.settled } else { sample.at < at });
+        let own = record.samples.iter().filter(|sample| if after { is_settled(sample.sent) } else { sample.at < at });
         own.filter_map(|sample| sample.status.as_ref()).map(|status| status.cluster).collect()
     };
     let shown = |all: &BTreeSet<Id>| all.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
@@ -253,7 +253,7 @@ fn restored(record: &Record) -> Option<Check> {
     let (Some(highest), Some(lowest)) = (answers(false).max(), answers(true).min()) else {
         return Some(Check::new("restored", title, Verdict::Unknown, "no requests were answered before or after the restore"));
     };
-    if old.is_empty() || new.is_empty() || record.marks.settled == At::ZERO {
+    if old.is_empty() || new.is_empty() {
         return Some(Check::new(
             "restored",
             title,

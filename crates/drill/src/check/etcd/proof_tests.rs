@@ -46,7 +46,7 @@ fn another_leader_after_the_fault_proves_a_move() {
     not_proven(Claim::LeaderMoved { from: node(1) }, |_| ());
     // The other member became leader before the fault.
     not_proven(Claim::LeaderMoved { from: node(0) }, |r| {
-        let (inject, repair) = (r.marks.inject, r.marks.repair);
+        let (inject, repair) = (r.marks.inject.expect("a fault"), r.marks.repair.expect("a repair"));
         for sample in r.samples.iter_mut().filter(|sample| sample.at < inject) {
             sample.status.as_mut().expect("it answers").leader = Id(2);
         }
@@ -64,15 +64,15 @@ fn elections_after_the_fault_are_counted_by_term() {
     not_proven(Claim::Elections { times: 2 }, |_| ());
     // The same leader in the same term counts once.
     not_proven(Claim::Elections { times: 2 }, |r| {
-        let marks = r.marks;
-        r.samples.retain(|sample| sample.member != 1 || sample.at < marks.settled || sample.at > marks.settled.plus(SECOND));
+        let settled = r.marks.settled.expect("settled");
+        r.samples.retain(|sample| sample.member != 1 || sample.at < settled || sample.at > settled.plus(SECOND));
     });
 }
 
 /// Changes the sample so that there is no leader until the repair.
 fn leaderless(r: &mut Record) {
-    let marks = r.marks;
-    for sample in r.samples.iter_mut().filter(|sample| sample.at > marks.inject && sample.sent <= marks.repair) {
+    let fault = r.marks.fault();
+    for sample in r.samples.iter_mut().filter(|sample| sample.at > fault.from && sample.sent <= fault.to) {
         sample.status.iter_mut().for_each(|status| status.leader = Id(0));
     }
     r.drill.expect = crate::file::drill::Expect::default();
@@ -105,8 +105,8 @@ const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 fn an_alarm_reported_during_the_fault_is_proof() {
     let claim = || Claim::Alarm { name: "NOSPACE".to_owned() };
     let report = |r: &mut Record, error: &str, during: bool| {
-        let marks = r.marks;
-        let within = |sample: &crate::history::record::Sample| sample.at > marks.inject && sample.at < marks.repair;
+        let fault = r.marks.fault();
+        let within = |sample: &crate::history::record::Sample| sample.at > fault.from && sample.at < fault.to;
         for sample in r.samples.iter_mut().filter(|sample| sample.member == 2 && within(sample) == during) {
             sample.status.as_mut().expect("it answers").errors = vec![error.to_owned()];
         }
@@ -142,7 +142,7 @@ fn targets_must_still_match_the_rule_when_the_fault_begins() {
     let claim = || Claim::Elections { times: 1 };
     // Another leader was elected just before the fault.
     let moved = |r: &mut Record| {
-        let inject = r.marks.inject;
+        let inject = r.marks.inject.expect("a fault");
         for sample in r.samples.iter_mut().filter(|sample| sample.sent >= At(1_500_000) && sample.sent < inject) {
             sample.status.as_mut().expect("it answers").leader = Id(2);
         }
@@ -152,7 +152,7 @@ fn targets_must_still_match_the_rule_when_the_fault_begins() {
     moved(&mut record);
     let reasons = judge(&record).reasons;
     let expected = TargetChange::NotLeader { node: node(0), leader: node(1) }.to_string();
-    assert!(reasons.iter().any(|reason| reason.starts_with("V1") && reason.contains(&expected)), "{reasons:?}");
+    assert!(reasons.iter().any(|reason| reason.ends_with("[check: V1]") && reason.contains(&expected)), "{reasons:?}");
     // The target did not respond before the fault, so its role is unknown.
     not_proven(claim(), |r| r.samples.retain(|sample| sample.member != 0 || sample.sent < At(1_400_000)));
 

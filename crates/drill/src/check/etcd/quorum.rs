@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 ///
 /// Only members that are down for the whole fault count as down, not those that are restarted one after the other. If the others
 /// have a quorum, a member that is down is not in the result: V1 checks that it does not respond.
-pub fn without_quorum(script: &Script, members: &[NodeName]) -> BTreeSet<Member> {
+pub(crate) fn without_quorum(script: &Script, members: &[NodeName]) -> BTreeSet<Member> {
     let at = |node: &NodeName| members.iter().position(|member| member == node);
     let down: BTreeSet<Member> = script.claims.iter().flat_map(down_for_whole_fault).filter_map(at).collect();
     let dropped: BTreeSet<(Member, Member)> =
@@ -65,8 +65,8 @@ mod tests {
     use crate::file::catalogue::find;
     use crate::file::drill::Drill;
     use crate::file::drill::NoAcks;
-    use crate::history::ops::Kind;
     use crate::history::ops::Op;
+    use crate::history::ops::OpKind;
     use crate::history::ops::Outcome;
     use crate::history::ops::Session;
     use crate::history::record::Record;
@@ -212,7 +212,7 @@ mod tests {
         let with_targets = i9(&kill, &[0, 1], |r| r.drill.expect.no_acks = Some(NoAcks::Targets));
         assert_eq!(with_targets, Some((Verdict::Fail, title)));
         let quiet = |r: &mut Record| {
-            let (from, to) = (r.marks.injected, r.marks.repair);
+            let (from, to) = (r.marks.injected.expect("a fault"), r.marks.repair.expect("a repair"));
             r.ops.iter_mut().filter(|op| op.inv > from && op.inv < to).for_each(|op| op.outcome = Outcome::Unknown);
         };
         assert_eq!(verdict(&i9(&kill, &[0, 1], quiet)), Some(Verdict::Pass));
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn an_isolated_member_must_not_answer_linearizable_reads() {
         let cut = Fault::Cut { shape: Shape::Isolate, ports: Ports::Peer };
-        let read = |kind: Kind, by: Member, at: At| {
+        let read = |kind: OpKind, by: Member, at: At| {
             verdict(&i9(&cut, &[0], |r| {
                 let model = r.ops.iter().find(|op| op.acked()).expect("there is one").clone();
                 let ret = at.plus(Duration::from_millis(2));
@@ -247,10 +247,10 @@ mod tests {
             }))
         };
         let (during, repaired) = (At(4_000_000), At(5_500_000));
-        assert_eq!(read(Kind::Read, 0, during), Some(Verdict::Fail));
-        assert_eq!(read(Kind::SerialRead, 0, during), Some(Verdict::Pass), "serializable reads may return old data");
-        assert_eq!(read(Kind::Read, 1, during), Some(Verdict::Pass), "it reaches the leader");
-        assert_eq!(read(Kind::Read, 0, repaired), Some(Verdict::Pass));
+        assert_eq!(read(OpKind::Read, 0, during), Some(Verdict::Fail));
+        assert_eq!(read(OpKind::SerialRead, 0, during), Some(Verdict::Pass), "serializable reads may return old data");
+        assert_eq!(read(OpKind::Read, 1, during), Some(Verdict::Pass), "it reaches the leader");
+        assert_eq!(read(OpKind::Read, 0, repaired), Some(Verdict::Pass));
     }
 
     /// A response that was in flight when the fault began may be late because the host was paused.
@@ -259,7 +259,7 @@ mod tests {
         let quorum = Fault::Pause { process: Process::Etcd };
         let late = |stalled_ms: u64| {
             let judged = i9(&quorum, &[0, 1], |r| {
-                let (injected, repair) = (r.marks.injected, r.marks.repair);
+                let (injected, repair) = (r.marks.injected.expect("a fault"), r.marks.repair.expect("a repair"));
                 r.ops.retain(|op| op.inv < injected || op.inv > repair || !op.acked());
                 let in_flight = r.ops.iter_mut().rfind(|op| op.acked() && op.inv < injected).expect("there is one");
                 in_flight.ret = injected.plus(Duration::from_millis(600));

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The property of the targets that may change before the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TargetRole {
+pub(crate) enum TargetRole {
     /// Which etcd member leads, and which ones follow.
     Leadership,
     /// Which node holds the lease with this name.
@@ -22,7 +22,7 @@ pub enum TargetRole {
     Nothing,
 }
 
-pub fn target_role(target: &FaultTarget) -> TargetRole {
+pub(crate) fn target_role(target: &FaultTarget) -> TargetRole {
     match target {
         FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {
             TargetRole::Leadership
@@ -51,7 +51,7 @@ pub fn target_role(target: &FaultTarget) -> TargetRole {
 
 /// Why the targets no longer match the drill's rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TargetChange {
+pub(crate) enum TargetChange {
     #[error(transparent)]
     Etcd(EtcdProblem),
     #[error("{node} is no longer the leader, {leader} is")]
@@ -71,7 +71,7 @@ fn successor(holder: Option<&NodeName>) -> String {
 }
 
 /// What has changed. `None`: the targets still match the rule.
-pub fn target_changed(target: &FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
+pub(crate) fn target_changed(target: &FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
     let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
@@ -112,7 +112,7 @@ fn leadership(target: &FaultTarget, nodes: &[NodeName], members: &[MemberView]) 
 }
 
 /// The members according to their last status between two moments. A member without a status in that time counts as unreachable.
-pub fn members_between(members: &[MemberView], samples: &[Sample], from: At, to: At) -> Vec<MemberView> {
+pub(crate) fn members_between(members: &[MemberView], samples: &[Sample], from: At, to: At) -> Vec<MemberView> {
     let now = |(i, member): (usize, &MemberView)| {
         let own = samples.iter().filter(|sample| sample.member == i && sample.at >= from && sample.at <= to);
         let latest = own.filter_map(|sample| sample.status.as_ref()).next_back();
@@ -128,8 +128,8 @@ pub fn members_between(members: &[MemberView], samples: &[Sample], from: At, to:
 
 /// The cluster when the fault began, according to the samples of the last `period` before it. The holder of the virtual address,
 /// and of a lease if the API was not sampled, were recorded shortly before the fault.
-pub fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
-    let inject = record.marks.inject;
+pub(crate) fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
+    let inject = record.marks.fault().from;
     let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
     let mut view = ClusterView { members, ..record.before.clone() };
     if let Some(TargetRole::Lease(lease)) = record.drill.target.as_ref().map(target_role) {

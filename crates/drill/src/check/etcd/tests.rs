@@ -29,7 +29,7 @@ pub(super) fn assert_outcome(result: DrillOutcome, check: &str, verdict: Verdict
     let judgement = judged(change);
     assert!(not_passed(&judgement).contains(&(check.to_owned(), verdict)), "{check}: {:?}", not_passed(&judgement));
     assert_eq!(judgement.result, result, "{check}: {:?}", judgement.reasons);
-    assert!(judgement.reasons.iter().any(|reason| reason.starts_with(check)), "{check}: {:?}", judgement.reasons);
+    assert!(judgement.deciding_ids().contains(&check), "{check}: {:?}", judgement.reasons);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn violated_guarantees_fail_the_run() {
     }
     assert_outcome(Fail, "I7", Verdict::Fail, |r| r.after.alarming_logs = Ok(vec!["panic: tocommit is out of range".to_owned()]));
     assert_outcome(Fail, "I8", Verdict::Fail, |r| {
-        let settled = r.marks.settled;
+        let settled = r.marks.settled.expect("settled");
         for op in r.ops.iter_mut().filter(|op| op.member == 2 && op.inv >= settled) {
             op.outcome = Outcome::Unknown;
             op.answer = None;
@@ -117,8 +117,8 @@ fn violated_guarantees_fail_the_run() {
     });
     // The cluster never recovered. The run is valid and has failed.
     assert_outcome(Fail, "I8", Verdict::Fail, |r| {
-        let repair = r.marks.repair;
-        r.marks.settled = At::ZERO;
+        let repair = r.marks.repair.expect("a repair");
+        r.marks.settled = None;
         let mut lost = Vec::new();
         for op in r.ops.iter_mut().filter(|op| op.inv >= repair) {
             lost.extend(op.value);
@@ -162,13 +162,13 @@ fn changes_delivered_after_the_log_was_read_are_not_missing() {
         r.watches[1].changes.push(late);
     });
     assert_eq!((not_passed(&fine), fine.result), (vec![], DrillOutcome::Pass), "{:?}", fine.reasons);
-    // Records of old versions have no `log_revision`, so the last change in the log is used.
-    let old = judged(|r| {
+    // Without a `log_revision`, the last change in the log is used.
+    let unknown = judged(|r| {
         let late = late(r, 1);
         r.after.log_revision = 0;
         r.watches[1].changes.push(late);
     });
-    assert_eq!((not_passed(&old), old.result), (vec![], DrillOutcome::Pass), "{:?}", old.reasons);
+    assert_eq!((not_passed(&unknown), unknown.result), (vec![], DrillOutcome::Pass), "{:?}", unknown.reasons);
 }
 
 pub(super) fn verdict_of(judgement: &Judgement, id: &str) -> Option<Verdict> {
@@ -178,7 +178,7 @@ pub(super) fn verdict_of(judgement: &Judgement, id: &str) -> Option<Verdict> {
 /// Changes the sample so that the repair, at 5 s, restores a snapshot. From then on a new cluster responds with much higher
 /// revisions. Member 2 leads it in the same term in which member 1 led the old one.
 fn with_restore(r: &mut Record) {
-    let at = r.marks.repair;
+    let at = r.marks.repair.expect("a repair");
     r.restored = Some(crate::history::ops::Restored { at, snapshot_revision: i64::MAX });
     for sample in r.samples.iter_mut().filter(|sample| sample.at >= at) {
         if let Some(status) = &mut sample.status {
@@ -207,7 +207,7 @@ fn a_restored_cluster_must_have_a_new_id_and_higher_revisions() {
     };
     assert_eq!(verdict(&same), Some(Verdict::Fail));
     let low = |r: &mut Record| {
-        let at = r.marks.repair;
+        let at = r.marks.repair.expect("a repair");
         for answer in r.ops.iter_mut().filter(|op| op.inv >= at).filter_map(|op| op.answer.as_mut()) {
             answer.revision -= 1_000_000_000 - 1;
         }
@@ -216,7 +216,7 @@ fn a_restored_cluster_must_have_a_new_id_and_higher_revisions() {
     };
     assert_eq!(verdict(&low), Some(Verdict::Fail));
     let unseen = |r: &mut Record| {
-        let settled = r.marks.settled;
+        let settled = r.marks.settled.expect("settled");
         r.samples.retain(|sample| sample.sent < settled);
     };
     assert_eq!(verdict(&unseen), Some(Verdict::Unknown));
@@ -237,7 +237,7 @@ fn terms_are_separate_for_each_cluster() {
     assert_eq!(verdict_of(&double, "I2"), Some(Verdict::Fail));
     // Member 0 led the old cluster in term 7 and leads the new one in term 2. That counts as a new leader.
     let again = after_restore(|r| {
-        let inject = r.marks.inject;
+        let inject = r.marks.inject.expect("a fault");
         for sample in &mut r.samples {
             let Some(status) = &mut sample.status else { continue };
             let restored = status.cluster == Id(10);
@@ -255,7 +255,7 @@ fn a_late_acknowledgement_without_a_majority_is_a_failure() {
     let with = |took_ms: u64| {
         judged(|r| {
             r.drill.expect.no_acks = Some(crate::file::drill::NoAcks::Targets);
-            let injected = r.marks.injected;
+            let injected = r.marks.injected.expect("a fault");
             let op = r.ops.iter_mut().rfind(|op| op.member == 0 && op.acked() && op.inv < injected).expect("there is one");
             op.ret = injected.plus(Duration::from_millis(took_ms));
         })
@@ -393,13 +393,13 @@ fn limits_are_checked_and_waived_invariants_are_ignored() {
 /// The remaining steps were not injected and need no proof, but the load before the fault does.
 #[test]
 fn a_cluster_that_does_not_recover_between_two_steps_has_failed() {
-    let unmet = |r: &mut Record| {
+    let miss_recovery = |r: &mut Record| {
         r.steps[0].proofs.clear();
-        r.unmet = Some("wait until all members are healthy: controller-1 has no leader".to_owned());
+        r.missed_recovery = Some("wait until all members are healthy: controller-1 has no leader".to_owned());
     };
-    assert_outcome(DrillOutcome::Fail, "step-recovery", Verdict::Fail, unmet);
+    assert_outcome(DrillOutcome::Fail, "step-recovery", Verdict::Fail, miss_recovery);
     let without_load = judged(|r| {
-        unmet(r);
+        miss_recovery(r);
         r.baseline.acked = 9;
     });
     assert_eq!(without_load.result, DrillOutcome::Invalid, "{:?}", without_load.reasons);
@@ -445,7 +445,7 @@ fn with_serial_reads(r: &mut Record) {
         for member in 1..3 {
             r.ops.push(crate::history::ops::Op {
                 session: crate::history::ops::Session::Serial(member),
-                kind: crate::history::ops::Kind::SerialRead,
+                kind: crate::history::ops::OpKind::SerialRead,
                 member,
                 inv: At(at * 1000),
                 ret: At(at * 1000 + 2000),
@@ -472,11 +472,11 @@ fn unanswered_serializable_reads_are_a_failure() {
         "member 0 was not asked"
     );
     let unanswered = |r: &mut Record| {
-        for op in r.ops.iter_mut().filter(|op| op.kind == crate::history::ops::Kind::SerialRead && op.member == 2) {
+        for op in r.ops.iter_mut().filter(|op| op.kind == crate::history::ops::OpKind::SerialRead && op.member == 2) {
             op.outcome = Outcome::Unknown;
         }
     };
     assert_eq!(verdict(&unanswered), Some(Verdict::Fail));
-    let none = |r: &mut Record| r.ops.retain(|op| op.kind != crate::history::ops::Kind::SerialRead);
+    let none = |r: &mut Record| r.ops.retain(|op| op.kind != crate::history::ops::OpKind::SerialRead);
     assert_eq!(verdict(&none), Some(Verdict::Unknown));
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UpgradeFigures {
+pub(crate) struct UpgradeFigures {
     /// Longest time without an event on a watch through the virtual address.
     pub watch_gap: Gap,
     /// Failed requests by kind of error. Counts the clients that are not tied to one node.
@@ -25,12 +25,12 @@ pub struct UpgradeFigures {
 
 /// `None`: the run was not an upgrade.
 pub(super) fn figures(record: &Record) -> Option<UpgradeFigures> {
-    let (upgrade, marks) = (record.upgrade.as_ref()?, record.marks);
+    let (upgrade, Gap { from, to }) = (record.upgrade.as_ref()?, record.marks.since_fault());
     let etcd = record.ops.iter().filter(|op| op.session == Session::Failover).map(|op| ("etcd", op.inv, &op.error));
     let probes = record.kube.iter().flat_map(|kube| &kube.probes).filter(|probe| probe.endpoint == ApiEndpoint::Vip);
     let mut errors = BTreeMap::new();
     for (server, sent, error) in etcd.chain(probes.map(|probe| ("API", probe.sent, &probe.error))) {
-        if let Some(error) = error.as_ref().filter(|_| (marks.inject..marks.end).contains(&sent)) {
+        if let Some(error) = error.as_ref().filter(|_| (from..to).contains(&sent)) {
             *errors.entry(format!("{server}: {}", kind_of(error))).or_default() += 1;
         }
     }
@@ -38,7 +38,7 @@ pub(super) fn figures(record: &Record) -> Option<UpgradeFigures> {
         (Some(Ok(before)), Some(Ok(after))) => Some(changed_pods(before, after)),
         _ => None,
     });
-    Some(UpgradeFigures { watch_gap: longest_gap(&upgrade.watch_events, marks.inject, marks.end), errors, restarted_pods })
+    Some(UpgradeFigures { watch_gap: longest_gap(&upgrade.watch_events, from, to), errors, restarted_pods })
 }
 
 /// An error message without addresses and other details.
@@ -54,7 +54,7 @@ fn kind_of(error: &str) -> &str {
 }
 
 /// V1 for an upgrade. A step is recorded only after its server has reported the new version.
-pub fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
+pub(crate) fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
     let title = "after each finished step, the node reported the requested version";
     let evidence: Vec<&str> = upgrade.steps.iter().map(|step| step.evidence.as_str()).collect();
     match evidence.is_empty() {
@@ -87,7 +87,7 @@ mod tests {
         let record = Record { upgrade: Some(UpgradeRecord::default()), ..leader_kill() };
         let judgement = judge(&record);
         let figures = judgement.etcd.clone().expect("watched").figures.upgrade.unwrap();
-        assert_eq!(figures.watch_gap, Gap { from: record.marks.inject, to: record.marks.end });
+        assert_eq!(figures.watch_gap, record.marks.since_fault());
         assert_eq!((judgement.result, figures.restarted_pods), (DrillOutcome::Invalid, None));
     }
 }

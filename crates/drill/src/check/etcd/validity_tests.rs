@@ -24,7 +24,7 @@ fn a_run_without_proof_is_invalid() {
     use DrillOutcome::Invalid;
     use Verdict::Unknown;
     assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.clear());
-    assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.retain(|look| !look.still));
+    assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.retain(|look| !look.before_repair));
     assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.iter_mut().for_each(|look| look.proof.held = false));
     // The injector confirms the fault, but the member still responds.
     assert_outcome(Invalid, "V1", Unknown, |r| {
@@ -37,24 +37,24 @@ fn a_run_without_proof_is_invalid() {
     });
     assert_outcome(Invalid, "V2", Unknown, |r| r.baseline.acked = 9);
     assert_outcome(Invalid, "V2", Unknown, |r| {
-        let marks = r.marks;
-        r.ops.retain(|op| op.inv < marks.inject || op.inv > marks.repair);
+        let fault = r.marks.fault();
+        r.ops.retain(|op| op.inv < fault.from || op.inv > fault.to);
         drop_unwritten_changes(r);
     });
     // Two of three writes were not sent during the fault, so the gaps may be caused by the load generator.
     assert_outcome(Invalid, "V2", Unknown, |r| {
-        let marks = r.marks;
+        let fault = r.marks.fault();
         let mut n = 0;
         r.ops.retain(|op| {
             n += 1;
-            op.acked() || op.inv < marks.inject || op.inv > marks.repair || n % 3 == 0
+            op.acked() || op.inv < fault.from || op.inv > fault.to || n % 3 == 0
         });
-        r.ops.retain(|op| op.member == 0 || op.inv < At(3_500_000) || op.inv > marks.repair || !op.acked());
+        r.ops.retain(|op| op.member == 0 || op.inv < At(3_500_000) || op.inv > fault.to || !op.acked());
         drop_unwritten_changes(r);
     });
     // No writes were sent after the repair.
     assert_outcome(Invalid, "V2", Unknown, |r| {
-        let repair = r.marks.repair;
+        let repair = r.marks.repair.expect("a repair");
         r.ops.retain(|op| op.inv < repair);
         drop_unwritten_changes(r);
         r.drill.expect.waive = ["I8", "membership", "first-write"].map(str::to_owned).to_vec();
@@ -114,10 +114,15 @@ fn a_write_gap_caused_by_a_stall_of_the_host_is_not_a_failure() {
             r.host.stalls = stalls.iter().map(|(from, to)| Gap { from: At(from * 1000), to: At(to * 1000) }).collect();
         })
     };
-    let still = gated(&[(2500, 2900)]);
-    assert_eq!((verdict_of(&still, "write-gap"), still.result), (Some(Unknown), DrillOutcome::Invalid), "{:?}", still.reasons);
+    let stalled = gated(&[(2500, 2900)]);
+    assert_eq!(
+        (verdict_of(&stalled, "write-gap"), stalled.result),
+        (Some(Unknown), DrillOutcome::Invalid),
+        "{:?}",
+        stalled.reasons
+    );
     let names_the_stall = |reason: &String| reason.contains(crate::check::limit::STALLED) && reason.contains("400 ms");
-    assert!(still.reasons.iter().any(names_the_stall), "{:?}", still.reasons);
+    assert!(stalled.reasons.iter().any(names_the_stall), "{:?}", stalled.reasons);
     // The stall is at another time, or too short to explain the gap.
     for stalls in [&[(5500, 5900)][..], &[(2500, 2700)], &[]] {
         let cluster = gated(stalls);

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// All gaps between acknowledgements that overlap `[from, to]`. `acks` must be sorted. The first gap starts at the last
 /// acknowledgement before `from`; the last one ends at `to`.
-pub fn gaps(acks: &[At], from: At, to: At) -> Vec<Gap> {
+pub(crate) fn gaps(acks: &[At], from: At, to: At) -> Vec<Gap> {
     let before = acks.iter().copied().take_while(|ack| *ack <= from).last().unwrap_or(from);
     let inside = acks.iter().copied().filter(|ack| *ack > from && *ack < to);
     let times: Vec<At> = std::iter::once(before).chain(inside).chain([to]).collect();
@@ -21,18 +21,18 @@ pub fn gaps(acks: &[At], from: At, to: At) -> Vec<Gap> {
 }
 
 /// The longest gap between acknowledgements. Its accuracy is the interval of the load plus one normal latency.
-pub fn longest_gap(acks: &[At], from: At, to: At) -> Gap {
+pub(crate) fn longest_gap(acks: &[At], from: At, to: At) -> Gap {
     let longer = |longest: Gap, gap: Gap| if gap.length() > longest.length() { gap } else { longest };
     gaps(acks, from, to).into_iter().fold(Gap { from, to: from }, longer)
 }
 
 /// The gaps that are longer than `limit`, in chronological order.
-pub fn gaps_longer_than(acks: &[At], from: At, to: At, limit: Duration) -> Vec<Gap> {
+pub(crate) fn gaps_longer_than(acks: &[At], from: At, to: At, limit: Duration) -> Vec<Gap> {
     gaps(acks, from, to).into_iter().filter(|gap| gap.length() > limit).collect()
 }
 
 /// The smallest value that `percent` of the values do not exceed; zero if there are none. Sorts `values`.
-pub fn percentile(values: &mut [Duration], percent: f64) -> Duration {
+pub(crate) fn percentile(values: &mut [Duration], percent: f64) -> Duration {
     values.sort_unstable();
     let rank = (percent / 100.0 * values.len() as f64).ceil() as usize;
     values.get(rank.saturating_sub(1)).copied().unwrap_or_default()
@@ -40,7 +40,7 @@ pub fn percentile(values: &mut [Duration], percent: f64) -> Duration {
 
 /// A leader and its term. A restored cluster has a new cluster ID and starts its terms again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leader {
+pub(crate) struct Leader {
     pub member: Member,
     pub cluster: Id,
     pub term: u64,
@@ -48,20 +48,20 @@ pub struct Leader {
 
 impl Leader {
     /// The member, if it reports itself as leader.
-    pub fn of(sample: &Sample) -> Option<Leader> {
+    pub(crate) fn of(sample: &Sample) -> Option<Leader> {
         let status = sample.status.as_ref().filter(|status| status.is_leader())?;
         Some(Leader { member: sample.member, cluster: status.cluster, term: status.term })
     }
 
     /// Whether this is another leadership than `other`: another member, a later term, or another cluster.
-    pub fn is_after(&self, other: &Leader) -> bool {
+    pub(crate) fn is_after(&self, other: &Leader) -> bool {
         self.member != other.member || self.cluster != other.cluster || self.term > other.term
     }
 }
 
 /// A period in which a member reported itself as leader without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     pub member: Member,
     pub cluster: Id,
     pub term: u64,
@@ -74,13 +74,13 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    pub fn leader(&self) -> Leader {
+    pub(crate) fn leader(&self) -> Leader {
         Leader { member: self.member, cluster: self.cluster, term: self.term }
     }
 }
 
 /// All leaderships as the members reported them, in chronological order.
-pub fn leaderships(samples: &[Sample], silence: Duration) -> Vec<Leadership> {
+pub(crate) fn leaderships(samples: &[Sample], silence: Duration) -> Vec<Leadership> {
     /// A leadership that may continue, the first index that the member reported, and when the index increased.
     struct Open {
         led: Leadership,
@@ -129,13 +129,13 @@ pub fn leaderships(samples: &[Sample], silence: Duration) -> Vec<Leadership> {
 }
 
 /// When the first leader after `old` was seen, and which member it is.
-pub fn new_leader(samples: &[Sample], old: Option<Leader>, since: At) -> Option<(At, Member)> {
+pub(crate) fn new_leader(samples: &[Sample], old: Option<Leader>, since: At) -> Option<(At, Member)> {
     let differs = |sample: &&Sample| Leader::of(sample).is_some_and(|leader| old.is_none_or(|old| leader.is_after(&old)));
     samples.iter().filter(|sample| sample.sent >= since).find(differs).map(|sample| (sample.at, sample.member))
 }
 
 /// The moment after `since` from which every member responded and followed the final leader.
-pub fn full_membership(samples: &[Sample], members: usize, since: At) -> Option<At> {
+pub(crate) fn full_membership(samples: &[Sample], members: usize, since: At) -> Option<At> {
     let after: Vec<&Sample> = samples.iter().filter(|sample| sample.sent >= since).collect();
     let leader =
         after.iter().rev().find_map(|sample| sample.status.as_ref().map(|status| status.leader)).filter(|id| *id != Id(0))?;
@@ -151,7 +151,7 @@ pub fn full_membership(samples: &[Sample], members: usize, since: At) -> Option<
 /// State of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Condition {
+pub(crate) enum Condition {
     Leader,
     Follower,
     Learner,
@@ -162,7 +162,7 @@ pub enum Condition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Lane {
+pub(crate) struct Lane {
     pub condition: Condition,
     pub term: u64,
     pub from: At,
@@ -170,7 +170,7 @@ pub struct Lane {
 }
 
 /// The states of a member from `start` to `end`, without gaps. A member counts as `Away` after `silence` without a response.
-pub fn lanes(samples: &[Sample], member: Member, start: At, end: At, silence: Duration) -> Vec<Lane> {
+pub(crate) fn lanes(samples: &[Sample], member: Member, start: At, end: At, silence: Duration) -> Vec<Lane> {
     let mut lanes: Vec<Lane> = Vec::new();
     let mut push = |condition, term, from: At, to: At| {
         if to <= from {
@@ -207,7 +207,7 @@ pub fn lanes(samples: &[Sample], member: Member, start: At, end: At, silence: Du
 }
 
 /// When each member responded again after a failure. It may have restarted then.
-pub fn possible_restarts(samples: &[Sample], members: usize, silence: Duration) -> Restarts {
+pub(crate) fn possible_restarts(samples: &[Sample], members: usize, silence: Duration) -> Restarts {
     let mut restarts = Restarts::default();
     for member in 0..members {
         let mut last: Option<At> = None;

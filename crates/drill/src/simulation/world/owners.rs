@@ -24,7 +24,7 @@ impl World {
     }
 
     /// Marks the time between the control run and the next one.
-    pub fn restore(&self) {
+    pub(crate) fn restore(&self) {
         let mut state = self.state();
         state.restored = self.clock.now();
         state.values.pop_if(|_| self.has(Trait::ForgetsBetweenRuns));

@@ -5,7 +5,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Outcome;
 use crate::history::writes::{Add, ReplicaValues, Writes};
-use crate::workload::application::Watch;
+use crate::workload::watch::Watch;
 use crate::workload::world::Application;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::time_bounds::Timing;

@@ -9,7 +9,7 @@ use ktcw_model::spec::{ClusterSpec, NodeName, Role};
 use ktcw_state::crash::{for_each_point, summary, temp_dir};
 use ktcw_state::journal::History;
 
-pub const VERBS: [&str; 5] = ["add worker", "remove worker", "add member", "remove member", "renew"];
+pub(crate) const VERBS: [&str; 5] = ["add worker", "remove worker", "add member", "remove member", "renew"];
 
 /// The specification for `ktcw-vm node add --role …`. An unfinished addition counts.
 fn one_more(role: Role, kept: &ClusterSpec, history: &History) -> ClusterSpec {
@@ -30,7 +30,7 @@ fn without(node: &NodeName, kept: &ClusterSpec) -> ClusterSpec {
 }
 
 /// Runs a command.
-pub fn go(test_host: &TestHost, verb: &str) {
+pub(crate) fn go(test_host: &TestHost, verb: &str) {
     let walked = match verb {
         "add worker" => test_host.walk(Command::AddNode, |kept, history| one_more(Role::Worker, kept, history)),
         "remove worker" => test_host.walk(Command::RemoveNode, |kept, _| without(&NodeName::worker(0), kept)),

@@ -101,7 +101,7 @@ impl TestHost {
             command,
             verify: false,
             golden: false,
-            kernel_given: false,
+            has_kernel_flag: false,
             preflight_only: false,
             files: &SettingsFiles::default(),
         };
@@ -228,7 +228,7 @@ impl TestHost {
         let plan = dir.load_plan()?.expect("a plan");
         {
             let lock = locked(&dir, "certs")?;
-            let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "certs")?;
+            let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), Command::RenewCerts.words())?;
             journal.begin(ktcw_model::step::ClusterStep::RenewCertificates, None)?;
             let mut keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs).expect("keys");
             keyring.renew(&plan.certs, noon(), Lifetimes::default().leaf).expect("signed");

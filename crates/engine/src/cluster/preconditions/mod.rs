@@ -19,37 +19,65 @@ use ktcw_state::journal::History;
 /// Commands whose answer depends on the cluster's state. Commands that only read always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
+    /// `up`: creates the cluster, or whatever is missing of it.
     Up,
     /// `up` with options that change an existing cluster.
     ChangeCluster,
+    /// `start`: makes stopped or paused VMs run again.
     Start,
+    /// `stop`: shuts VMs down and keeps their disks.
     Stop,
+    /// `pause`: suspends VMs, which keep their memory.
     Pause,
+    /// `resume`: lets paused VMs continue, and corrects their clocks.
     Resume,
+    /// `node add`. Its rules also apply to `ChangeCluster`.
     AddNode,
+    /// `node remove`. Its rules also apply to `DrainHost`.
     RemoveNode,
     /// `host drain`, and `host remove`, which drains first.
     DrainHost,
+    /// `certs renew`: issues new certificates and installs them on the running nodes.
     RenewCerts,
+    /// `upgrade`: changes the version of Kubernetes or etcd.
     Upgrade,
+    /// `upgrade --back`. It follows the rules of `RestoreSnapshot`.
     UndoUpgrade,
+    /// `snapshot save`, for the memory and disks of all VMs.
     SaveSnapshot,
+    /// `snapshot restore`, for a snapshot of all VMs.
     RestoreSnapshot,
+    /// `snapshot delete`. The VMs need not run.
     DeleteSnapshot,
+    /// `fork`: creates a second cluster from a snapshot. The state of the original decides.
     Fork,
+    /// `snapshot export`: writes a backup of the cluster to a file.
     Export,
+    /// `snapshot import`: creates a cluster from an exported backup.
     Import,
+    /// `image load`: copies container images to the nodes.
     LoadImage,
+    /// `addon reset`: undoes the user's changes to an add-on.
     ResetAddon,
+    /// `snapshot save --etcd-only`: saves etcd's data without the VMs.
     SaveEtcd,
+    /// `snapshot restore`, for a snapshot that has only etcd's data.
     RestoreEtcd,
+    /// `drill run`: injects a fault, repairs it, and judges how the cluster behaved.
     RunDrill,
+    /// `fault inject`: injects a fault that outlasts the command.
     InjectFault,
+    /// `fault repair`: removes injected faults and those of interrupted drills.
     RepairFault,
+    /// `lab start`: saves a snapshot, then breaks the cluster for the user to repair.
     StartLab,
+    /// `lab check`: grades the user's repair.
     CheckLab,
+    /// `lab reset`: closes the lab, and by default restores its snapshot.
     ResetLab,
+    /// `down --keep-golden`: powers the VMs off, and keeps the golden snapshot for the next `up`.
     DownKeepGolden,
+    /// `down`: deletes the cluster. No condition refuses it.
     Down,
 }
 
@@ -124,19 +152,26 @@ pub enum Condition {
     UnfinishedChange(&'static str),
     /// The fault of a drill that was interrupted.
     ActiveFault {
+        /// Name of the drill that injected the fault.
         drill: String,
+        /// ID of the run that did not repair it.
         run: String,
     },
     /// The faults of `fault inject`, each with its ID. Somebody relies on them, so no command repairs them in passing.
     InjectedFaults(Vec<String>),
+    /// A lab is open, or its start or reset is unfinished. The value says which.
     OpenLab(Refused),
+    /// All VMs are suspended.
     Paused,
+    /// All VMs are defined, but shut off.
     Off,
     /// Some VMs are not running, or not defined.
     PartlyRunning(ClusterPower),
     /// VMs that `stop` or `pause` was called for by name, with their states.
     StoppedNodes {
+        /// For example `worker-0 (off)`.
         nodes: Vec<String>,
+        /// If true, `resume` is enough; otherwise the VMs need `start`.
         all_paused: bool,
     },
 }
@@ -235,6 +270,9 @@ pub struct ClusterState(pub Vec<Condition>);
 
 impl ClusterState {
     /// Conditions from the journal and the open lab. Does not ask libvirt.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the journal's record of a fault cannot be read.
     pub fn recorded(spec: &ClusterSpec, history: &History, lab_records: &LabRecords) -> Result<ClusterState, OpError> {
         let mut all = Vec::new();
         if spec.placement.is_some() && is_being_deleted(history) {
@@ -276,7 +314,7 @@ impl ClusterState {
     }
 
     /// Condition of the VMs together.
-    pub fn vms(power: &Power) -> ClusterState {
+    pub(crate) fn vms(power: &Power) -> ClusterState {
         ClusterState(match power.summary() {
             ClusterPower::Running => Vec::new(),
             ClusterPower::Paused => vec![Condition::Paused],
@@ -286,11 +324,11 @@ impl ClusterState {
     }
 
     /// VMs that `stop` or `pause` was called for by name. A drill must not treat them as faults.
-    pub fn stopped_nodes(power: &Power, history: &History, plan: &Plan) -> ClusterState {
+    pub(crate) fn stopped_nodes(power: &Power, history: &History, plan: &Plan) -> ClusterState {
         let resting = stopped_or_paused(history, plan);
-        let still: Vec<(&NodeName, &str)> = power.not_running().filter(|(node, _)| resting.contains(node)).collect();
-        let all_paused = still.iter().all(|(node, _)| power.get(node) == Some(DomainState::Paused));
-        let nodes: Vec<String> = still.iter().map(|(node, word)| format!("{node} ({word})")).collect();
+        let inactive: Vec<(&NodeName, &str)> = power.not_running().filter(|(node, _)| resting.contains(node)).collect();
+        let all_paused = inactive.iter().all(|(node, _)| power.get(node) == Some(DomainState::Paused));
+        let nodes: Vec<String> = inactive.iter().map(|(node, word)| format!("{node} ({word})")).collect();
         ClusterState(if nodes.is_empty() { Vec::new() } else { vec![Condition::StoppedNodes { nodes, all_paused }] })
     }
 }
@@ -304,6 +342,10 @@ fn interrupted(open: OpenRestore, lab_records: &LabRecords) -> Condition {
 }
 
 /// Refuses a command that must not run in this state. The hint names the command that resolves it.
+///
+/// # Errors
+/// `Kind::Failed` for the first condition that refuses the command. The reason is `GoldenOnly`, `Unfinished`, `ActiveFault`, `LabOpen` or
+/// `NotRunning`.
 pub fn allowed(command: Command, state: &ClusterState, cluster: &str) -> Result<(), OpError> {
     match state.0.iter().find(|condition| refuses(condition, command)) {
         None => Ok(()),
@@ -312,12 +354,16 @@ pub fn allowed(command: Command, state: &ClusterState, cluster: &str) -> Result<
 }
 
 /// Like `allowed`, with the state recorded in the cluster's directory.
+///
+/// # Errors
+/// Those of [`allowed`], but never `Reason::NotRunning`, because libvirt is not asked. `Kind::Failed` if the journal is unreadable, or if
+/// the lab records are unreadable and the answer depends on them.
 pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     allowed(command, &state_for(command, dir)?, dir.name().as_str())
 }
 
 /// Like `check`, for the code that injects and repairs faults.
-pub fn check_despite_faults(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
+pub(crate) fn check_despite_faults(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     let mut state = state_for(command, dir)?;
     state.0.retain(|condition| !matches!(condition, Condition::InjectedFaults(_)));
     allowed(command, &state, dir.name().as_str())
@@ -337,7 +383,7 @@ fn state_for(command: Command, dir: &ClusterDir) -> Result<ClusterState, OpError
 }
 
 /// Refuses a command that needs VMs in another state.
-pub fn check_vms(command: Command, power: &Power, cluster: &str) -> Result<(), OpError> {
+pub(crate) fn check_vms(command: Command, power: &Power, cluster: &str) -> Result<(), OpError> {
     allowed(command, &ClusterState::vms(power), cluster)
 }
 
@@ -365,6 +411,7 @@ impl Condition {
         }
     }
 
+    /// Describes the condition for the user, for example `cluster ktcw is partly deleted`.
     pub fn message(&self, cluster: &str) -> String {
         let restore = |snapshot: &String, etcd_only| OpenRestore { snapshot: snapshot.clone(), etcd_only }.to_string();
         let are =
@@ -425,6 +472,7 @@ impl Condition {
     }
 }
 
+/// Names the commands that finish or undo an upgrade, and says what undoing it loses.
 pub fn unfinished_upgrade_hint(cluster: &str) -> String {
     format!(
         "ktcw-vm upgrade -c {cluster} finishes it; ktcw-vm upgrade --back -c {cluster} undoes it and loses later writes \

@@ -44,7 +44,7 @@ pub(super) struct Run {
 
 impl Run {
     /// Creates missing keys and the clients for this plan. Returns `true` if keys were created.
-    pub fn world(&self, dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(Arc<World>, bool), OpError> {
+    pub(crate) fn world(&self, dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(Arc<World>, bool), OpError> {
         let (ssh, created_ssh) = ensure_ssh(dir, lock, plan)?;
         let (keyring, created) = ensure_keys(dir, plan, self.changes_settings, self.env.systems.now())?;
         let systems = self.env.systems.clone();
@@ -68,7 +68,7 @@ impl Run {
     }
 
     /// Observes the cluster and runs steps until it matches this plan.
-    pub async fn apply_plan(
+    pub(crate) async fn apply_plan(
         &mut self,
         dir: &ClusterDir,
         plan: &Arc<Plan>,
@@ -105,7 +105,7 @@ impl Run {
         if let Some(node) = &self.only {
             steps = apply::only(plan, &inventory, steps, node);
         }
-        let uploads = |step: &apply::Step| matches!(step.action, apply::Action::BaseVolume | apply::Action::KernelVolumes);
+        let uploads = |step: &apply::ApplyStep| matches!(step.action, apply::Action::BaseVolume | apply::Action::KernelVolumes);
         if self.files.is_none() && steps.iter().any(uploads) {
             return Err(OpError::failed("the image of this cluster is missing, both in libvirt and on this host")
                 .hint(format!("to build it: ktcw-vm up -c {}", plan.cluster)));
@@ -163,20 +163,20 @@ impl Run {
     }
 
     /// Whether files on running nodes may have to change: a node joins or leaves, certificates were renewed, or settings changed.
-    pub fn changes_files(&self, plan: &Plan) -> bool {
+    pub(crate) fn changes_files(&self, plan: &Plan) -> bool {
         let changes =
             plan.spec.membership.is_changing() || self.changes_settings || unfinished::certificates_pending(&self.history);
         self.only.is_none() && changes
     }
 
-    pub async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<apply::Inventory, OpError> {
+    pub(crate) async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<apply::Inventory, OpError> {
         Ok(or_stop(plan, self.stop.clone(), apply::observe(plan, world)).await??)
     }
 
-    pub async fn run_steps(
+    pub(crate) async fn run_steps(
         &mut self,
         plan: &Arc<Plan>,
-        steps: Vec<apply::Step>,
+        steps: Vec<apply::ApplyStep>,
         world: &Arc<World>,
         events: &Events,
     ) -> Result<(), OpError> {
@@ -262,7 +262,10 @@ fn prepend_paused(plan: &Plan, power: &Power, mut error: OpError) -> OpError {
     error
 }
 
-/// Creates missing SSH keys. Also returns their number.
+/// Creates missing SSH keys. Returns all keys, and the number of new ones.
+///
+/// # Errors
+/// `Kind::Failed` if a key cannot be read, generated or stored. Keys that were already stored are kept.
 pub fn ensure_ssh(dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(SshKeys, usize), OpError> {
     // Nodes being removed still need SSH access.
     let names: Vec<NodeName> = plan.nodes.iter().chain(&plan.leaving).map(|node| node.name.clone()).collect();
@@ -303,18 +306,18 @@ pub(super) async fn or_stop<T>(
 }
 
 /// Sends the start and end events of a stage that has no steps.
-pub struct StageTimer {
+pub(crate) struct StageTimer {
     events: Events,
     stage: Stage,
     begin: Instant,
 }
 
 impl StageTimer {
-    pub fn begin(events: &Events, stage: Stage) -> Self {
+    pub(crate) fn begin(events: &Events, stage: Stage) -> Self {
         events.send(Event::StageStarted { stage });
         Self { events: events.clone(), stage, begin: host_time::now() }
     }
-    pub fn done(&self, changed: bool) {
+    pub(crate) fn done(&self, changed: bool) {
         self.events.send(Event::StageFinished { stage: self.stage, elapsed: self.begin.elapsed(), changed });
     }
 }

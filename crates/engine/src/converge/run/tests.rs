@@ -57,7 +57,7 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
         kernel: "kernel".into(),
         initrd: None,
     });
-    let awaited = apply::Step {
+    let awaited = apply::ApplyStep {
         id: ktcw_model::step::NodeStep::Ssh.of(&name),
         stage: Stage::Vms,
         node: Some(name.clone()),
@@ -82,7 +82,7 @@ async fn the_error_is_unchanged_if_all_vms_run_or_libvirt_does_not_answer() {
     let failed = || {
         let error = HostError::Missing { kind: "volume", name: "base".to_owned() }.into();
         ApplyError::Failed {
-            failures: vec![apply::Failure { step: StepId::parse("disks"), node: None, error }],
+            failures: vec![apply::FailedStep { step: StepId::parse("disks"), node: None, error }],
             done: 1,
             left: 2,
         }

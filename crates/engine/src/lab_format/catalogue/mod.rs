@@ -1,6 +1,6 @@
 //! Lab definitions: faults, graded checks, hints and a solution. Reads and validates the built-in files of `labs/` and users' files.
 
-use ktcw_fault::choose::Request;
+use ktcw_fault::choose::TargetRequest;
 use ktcw_fault::model::fault::{Fault, describe_toml_error};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
@@ -19,12 +19,15 @@ use std::path::Path;
 pub struct Lab {
     /// Name on the command line: up to 30 lower-case letters, digits and '-', starting with a letter.
     pub name: String,
+    /// A short headline for the user. Must not be empty.
     pub title: String,
     /// Introduction for the user: the symptoms, not the cause.
     pub story: String,
+    /// How difficult the lab is. It does not affect the score.
     pub level: Level,
     /// Estimated time in minutes for a first attempt, 1 to 240.
     pub minutes: u16,
+    /// The smallest cluster on which the lab can start. Default: one etcd member and no workers.
     #[serde(default)]
     pub needs: Needs,
     /// Which nodes get the faults, chosen when the lab starts.
@@ -33,18 +36,24 @@ pub struct Lab {
     pub hints: Vec<String>,
     /// Faults, injected in this order.
     #[serde(rename = "fault")]
-    pub faults: Vec<Step>,
+    pub faults: Vec<LabFault>,
+    /// At least one check. The lab is solved when all of them pass everywhere they run.
     #[serde(rename = "check")]
     pub checks: Vec<Check>,
+    /// Steps that repair the cluster, in order. At least one of them must have a command.
     #[serde(rename = "solution")]
     pub solution: Vec<Solved>,
 }
 
+/// How much experience a lab expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Level {
+    /// For users who are new to repairing clusters.
     Beginner,
+    /// For users who know the components and their tools.
     Intermediate,
+    /// For users who know how etcd and Kubernetes work inside.
     Expert,
 }
 
@@ -76,6 +85,7 @@ impl Lab {
 pub struct Needs {
     /// etcd members, 1 to 7.
     pub members: u8,
+    /// Worker nodes, 0 to 50.
     pub workers: u8,
 }
 
@@ -111,16 +121,19 @@ pub enum RunOn {
     Others,
     /// On every etcd member.
     Members,
+    /// On every controller that runs an API server.
     ControlPlanes,
+    /// On every worker. For a fault or a check, `needs.workers` must be at least 1.
     Workers,
 }
 
 /// One fault: a script, a fault of a drill, or an expired certificate. Exactly one of the three.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Step {
+pub struct LabFault {
     /// Description for readers of the file.
     pub does: String,
+    /// Where the script runs. Only for `run`: `drill` and `expire` always apply to the targets.
     #[serde(default)]
     pub on: RunOn,
     /// A bash script. It must be idempotent and must end by itself.
@@ -146,8 +159,10 @@ pub struct Check {
     pub what: String,
     /// Points, 1 to 100. If it runs on several VMs, each of them gives an equal share.
     pub points: u16,
+    /// Where the script runs. Default: on the host.
     #[serde(default)]
     pub on: RunOn,
+    /// A bash script. It runs with `set -eu -o pipefail`, and has variables such as `$NODE`, `$HIT` and `$VIP`.
     pub run: String,
     /// Expected output, without leading and trailing white space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -164,13 +179,14 @@ pub struct Check {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Solved {
+    /// Explains the step to the user. Must not be empty.
     pub why: String,
     /// Shell commands with placeholders for names and addresses (`{hit}`, `{hit_ip}`, `{first}`, `{node}` …).
     #[serde(default)]
     pub run: Vec<String>,
     /// Repeat the commands for each of these VMs, as `{node}` and `{ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub each: Option<RunOn>,
+    pub(crate) each: Option<RunOn>,
 }
 
 fn minute() -> u16 {
@@ -206,7 +222,11 @@ const FILE_LIMIT: u64 = 256 << 10;
 #[error("{}", .0.join("\n       "))]
 pub struct BadLabs(pub Vec<String>);
 
-/// The built-in labs and those of a directory (each `*.toml` in it), or all errors in them.
+/// The built-in labs, followed by those of a directory (each `*.toml` in it).
+///
+/// # Errors
+/// [`BadLabs`] lists every unreadable or invalid file and every duplicate name. It also reports a directory that cannot be read or has no
+/// lab file.
 pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
     let (mut labs, mut wrong) = (Vec::new(), Vec::new());
     let mut take = |file: &str, text: Result<String, String>| match text.and_then(|text| parse(&text)) {
@@ -247,7 +267,10 @@ fn read(path: &Path) -> Result<String, String> {
     ktcw_model::input_file::read_text(path, FILE_LIMIT).map_err(|error| error.to_string())
 }
 
-/// Parses a lab file. Returns all errors, one per line.
+/// Parses and validates the text of a lab file.
+///
+/// # Errors
+/// The first error in the TOML syntax or structure, or else all invalid values, one per line.
 pub fn parse(text: &str) -> Result<Lab, String> {
     let lab: Lab = toml::from_str(text).map_err(|error| describe_toml_error(&error))?;
     let problems = problems(&lab);
@@ -255,7 +278,7 @@ pub fn parse(text: &str) -> Result<Lab, String> {
 }
 
 /// All errors that parsing does not find.
-pub fn problems(lab: &Lab) -> Vec<String> {
+pub(crate) fn problems(lab: &Lab) -> Vec<String> {
     let mut problems = Vec::new();
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let begins = lab.name.starts_with(|c: char| c.is_ascii_lowercase());
@@ -395,7 +418,7 @@ fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
     }
 }
 
-fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
+fn step_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
     let kinds = [step.run.is_some(), step.drill.is_some(), step.expire.is_some()];
     if kinds.iter().filter(|exists| **exists).count() != 1 {
         return vec!["accepted: one of run, drill and expire".to_owned()];
@@ -452,9 +475,9 @@ fn word_problems(step: &Solved) -> Vec<String> {
 }
 
 /// What the choice of targets needs to know about a lab with this fault.
-pub fn request(lab: &Lab, fault: Fault) -> Request {
+pub fn request(lab: &Lab, fault: Fault) -> TargetRequest {
     let Needs { members: min_members, workers: min_workers } = lab.needs;
-    Request { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
+    TargetRequest { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
 }
 
 /// JSON schema of a user's lab file.

@@ -175,7 +175,8 @@ fn all_problems_of_a_lab_are_reported_together() {
 fn unknown_certificates_and_placeholders_are_refused() {
     let expired = |lab: &mut Lab, row: &str| {
         lab.faults.truncate(1);
-        lab.faults[0] = Step { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
+        lab.faults[0] =
+            LabFault { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
     };
     let message = wrong(|lab| expired(lab, "nonsense"));
     assert_eq!(wrong(|lab| expired(lab, "etcd-peer")), "");
@@ -226,7 +227,7 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
         let of = |members, workers| Lab {
             hit: hit.clone(),
             needs: Needs { members, workers },
-            faults: vec![Step { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
+            faults: vec![LabFault { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
             ..base.clone()
         };
         let draws = |lab: &Lab| choose(&request(lab, Fault::Freeze {}), &view(lab.needs.members, lab.needs.workers), 1).is_ok();
@@ -268,8 +269,8 @@ fn a_check_that_runs_on_no_node_is_refused() {
         assert_eq!(fine, "");
     }
     let fault = wrong(|lab| {
-        let step = Step { on: RunOn::Workers, run: Some("true".to_owned()), ..lab.faults[0].clone() };
-        lab.faults.push(Step { drill: None, expire: None, ..step });
+        let step = LabFault { on: RunOn::Workers, run: Some("true".to_owned()), ..lab.faults[0].clone() };
+        lab.faults.push(LabFault { drill: None, expire: None, ..step });
     });
     insta::assert_snapshot!(format!("{}\n\n{fault}", checks.join("\n\n")));
 }

@@ -72,7 +72,7 @@ pub fn assume(spec: &ClusterSpec, accel: &Accel) -> Dilation {
 }
 
 /// Measures the hosts, chooses the dilation for the slowest one, and tells the user.
-pub fn choose(spec: &ClusterSpec, accel: &Accel, facts: &HostFacts, events: &Events) -> Result<Dilation, OpError> {
+pub(crate) fn choose(spec: &ClusterSpec, accel: &Accel, facts: &HostFacts, events: &Events) -> Result<Dilation, OpError> {
     if *accel != Accel::Tcg {
         if spec.time_dilation.is_some_and(|wanted| !wanted.is_none()) {
             events.note("ignoring --time-dilation, because KVM works; to emulate anyway: --accel tcg");
@@ -97,7 +97,7 @@ pub fn estimate_start(plan: &Plan, events: &Events) {
 }
 
 /// For a plan that adds nodes to a cluster: measures the hosts, and warns if the cluster outgrows its factor.
-pub fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<(), OpError> {
+pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<(), OpError> {
     let dilation = plan.resolved.dilation;
     if plan.resolved.accel == Accel::Tcg
         && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation)

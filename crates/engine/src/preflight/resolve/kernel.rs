@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::Path;
 
 /// The user's kernel, with digests.
-pub fn kernel_ref(spec: &ClusterSpec) -> Result<Option<KernelRef>, OpError> {
+pub(crate) fn kernel_ref(spec: &ClusterSpec) -> Result<Option<KernelRef>, OpError> {
     let Some(kernel) = &spec.kernel else { return Ok(None) };
     let initrd_sha256 = kernel.initrd.as_deref().map(file_digest).transpose()?;
     Ok(Some(KernelRef { sha256: file_digest(&kernel.path)?, initrd_sha256, args: kernel.args.clone() }))
@@ -40,7 +40,7 @@ pub fn kernel_problems(kernel: Option<&Path>, initrd: Option<&Path>) -> Vec<Prob
 }
 
 /// Checks that `--kernel` and `--initrd` for an existing cluster are the files that it was created with.
-pub fn same_kernel(old: &Plan, spec: &ClusterSpec) -> Result<(), OpError> {
+pub(crate) fn same_kernel(old: &Plan, spec: &ClusterSpec) -> Result<(), OpError> {
     let (Some(was), Some(kernel)) = (&old.resolved.kernel, &spec.kernel) else { return Ok(()) };
     let changed = |flag: &str, path: &Path| {
         OpError::usage(format!(
@@ -71,6 +71,9 @@ fn is_bzimage(head: &[u8]) -> bool {
 }
 
 /// SHA-256 of a file in hex.
+///
+/// # Errors
+/// `Kind::Failed`, with the path, if the file cannot be opened or read.
 pub fn file_digest(path: &Path) -> Result<String, OpError> {
     let failed = |error: std::io::Error| OpError::failed(format!("{}: {error}", path.display()));
     input_file::open(path).and_then(digest::sha256).map_err(failed)

@@ -21,20 +21,21 @@ use std::path::PathBuf;
 pub mod dilation;
 mod kernel;
 
-pub use kernel::{file_digest, kernel_problems, kernel_ref, same_kernel};
+pub use kernel::{file_digest, kernel_problems};
+pub(crate) use kernel::{kernel_ref, same_kernel};
 
 /// Files on this host from which a plan's image volumes are created.
 #[derive(Debug, Clone)]
 pub struct Files {
-    pub base: PathBuf,
-    pub kernel: PathBuf,
-    pub initrd: Option<PathBuf>,
+    pub(crate) base: PathBuf,
+    pub(crate) kernel: PathBuf,
+    pub(crate) initrd: Option<PathBuf>,
     /// Directory of the memory images. `None`: new VMs boot.
-    pub memory_images: Option<PathBuf>,
+    pub(crate) memory_images: Option<PathBuf>,
 }
 
 /// Finds the image for this version of ktcw-vm, or builds it.
-pub fn ensure_image(events: &Events) -> Result<Image, OpError> {
+pub(crate) fn ensure_image(events: &Events) -> Result<Image, OpError> {
     let cache = ktcw_image::cache_dir();
     if let Some(image) = ktcw_image::find(&cache)? {
         return Ok(image);
@@ -48,7 +49,7 @@ pub fn ensure_image(events: &Events) -> Result<Image, OpError> {
 
 /// The image that an existing cluster was created from. `None`: it is not on this host, and not needed because libvirt has its
 /// volumes.
-pub fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Result<Option<Image>, OpError> {
+pub(crate) fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Result<Option<Image>, OpError> {
     let (cache, key) = (ktcw_image::cache_dir(), &old.resolved.image.key);
     let kept = ktcw_image::find_key(&cache, key);
     if let Ok(Some(image)) = kept {
@@ -92,7 +93,7 @@ fn has(seen: &ObservedHost, storage: &StoragePlan, volume: &str) -> bool {
 
 /// Refusal if the image for a new cluster is damaged. If the image still has to be uploaded and was modified since its build,
 /// this verifies its checksum, which takes a second or two.
-pub fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &ObservedHost) -> Option<Refusal> {
+pub(crate) fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &ObservedHost) -> Option<Refusal> {
     let refusal = |error: &ImageError| Refusal {
         about: Subject::Image,
         message: chain(error),
@@ -108,7 +109,7 @@ pub fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan,
 }
 
 /// The plan's reference to an image, with the digests that uploads are checked against.
-pub fn image_ref(image: &Image) -> Result<ImageRef, OpError> {
+pub(crate) fn image_ref(image: &Image) -> Result<ImageRef, OpError> {
     let recorded = |name: &str| {
         let record = image.files.get(name).map(|record| record.sha256.clone());
         record.ok_or_else(|| {
@@ -165,7 +166,7 @@ fn boot<'a>(spec: &'a ClusterSpec, files: &'a Files) -> accel::Boot<'a> {
 }
 
 /// Chooses KVM if a guest boots under it, otherwise TCG if QEMU is recent enough.
-pub fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<Accel, OpError> {
+pub(crate) fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<Accel, OpError> {
     let accel = match spec.accel {
         AccelChoice::Tcg => Accel::Tcg,
         choice => {
@@ -186,6 +187,10 @@ pub fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Even
 }
 
 /// Boots the cluster's kernel under KVM, or returns the cached result of an earlier boot.
+///
+/// # Errors
+/// The test could not be made, for example because the kernel is unreadable (`Kind::Failed`) or a host does not answer
+/// (`Reason::Unreachable`). A guest that does not boot is a verdict, not an error.
 pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<Verdict, OpError> {
     let status = |text: &str| {
         let (step, status) = ("kvm".to_owned(), text.to_owned());
@@ -195,6 +200,9 @@ pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &
 }
 
 /// The acceleration for the user's choice, given the result of the KVM probe. `listed`: libvirt lists KVM.
+///
+/// # Errors
+/// A refusal if the user demands KVM and the probe has found it unusable. `AccelChoice::Auto` falls back to TCG instead.
 pub fn choose_accel(choice: AccelChoice, verdict: &Verdict, listed: bool) -> Result<Accel, Refusal> {
     match (choice, verdict) {
         (AccelChoice::Tcg, _) => Ok(Accel::Tcg),
@@ -237,6 +245,9 @@ fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
 
 /// The subnet for the VMs: the requested one, or one that does not overlap the routes of any host, libvirt's networks or the
 /// spec's ranges.
+///
+/// # Errors
+/// [`SubnetError::Taken`] if the requested subnet is in use. [`SubnetError::NoneFree`] if none was requested and all candidates are.
 pub fn subnet(spec: &ClusterSpec, facts: Option<&HostFacts>, networks: &[ObservedNetwork]) -> Result<Ipv4Net, SubnetError> {
     let of_members = facts.into_iter().flat_map(|facts| facts.members.values()).flat_map(|member| member.system.routes.clone());
     let routes: Vec<HostRoute> = host_routes().into_iter().chain(of_members).collect();
@@ -298,7 +309,7 @@ pub fn base_mib(image: Option<&Image>) -> u64 {
 }
 
 /// All values for a new cluster. May boot a guest to test KVM.
-pub fn resolve_new(
+pub(crate) fn resolve_new(
     spec: &ClusterSpec,
     facts: &HostFacts,
     seen: &ObservedHost,
@@ -317,6 +328,10 @@ pub fn resolve_new(
 }
 
 /// Values for `plan`, which changes nothing. Values that only `up` can determine are estimated, with a note for each.
+///
+/// # Errors
+/// `Kind::Host` if the subnet is in use or none is free. `Reason::Damaged` for a damaged image. `Kind::Failed` if the user's kernel or
+/// initrd cannot be read. An image that is not built yet only gives a note.
 pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[ObservedNetwork])>) -> Result<(Resolved, Vec<String>), OpError> {
     let mut notes = Vec::new();
     let found = ktcw_image::find(&ktcw_image::cache_dir())?;

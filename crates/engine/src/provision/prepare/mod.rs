@@ -2,7 +2,7 @@
 
 use super::decision::{Decision, Found, decide};
 use super::{UpRequest, immutable_fields, teardown};
-use crate::apply::outcome::Outcome;
+use crate::apply::outcome::ApplyOutcome;
 use crate::apply::remove::Removed;
 use crate::cluster::preconditions;
 use crate::cluster::preconditions::Command;
@@ -60,7 +60,7 @@ pub(super) struct Preparation<'a> {
 }
 
 impl<'a> Preparation<'a> {
-    pub async fn resolve(
+    pub(crate) async fn resolve(
         env: &'a Env,
         request: &'a UpRequest<'a>,
         existing: Option<(ClusterDir, Lock)>,
@@ -126,7 +126,7 @@ impl<'a> Preparation<'a> {
     }
 
     /// Checks the request and the host, and asks the user before a cluster is recreated.
-    pub async fn preflight(&self) -> Result<(), OpError> {
+    pub(crate) async fn preflight(&self) -> Result<(), OpError> {
         let checks = async {
             self.check_change()?;
             refuse(&self.host_refusals().await?)?;
@@ -154,7 +154,7 @@ impl<'a> Preparation<'a> {
         }
         let (Decision::Update, Some(old), Some(dir)) = (&self.decision, &self.old, self.dir()) else { return Ok(()) };
         immutable_fields::check(old, dir.spec(), &self.draft)?;
-        if request.kernel_given {
+        if request.has_kernel_flag {
             resolve::same_kernel(old, request.spec)?;
         }
         if *old != *self.draft {
@@ -211,14 +211,14 @@ impl<'a> Preparation<'a> {
         )))
     }
 
-    pub async fn restore_golden(self) -> Result<Outcome, OpError> {
+    pub(crate) async fn restore_golden(self) -> Result<ApplyOutcome, OpError> {
         let (Some((dir, lock)), Some(record)) = (&self.existing, &self.golden) else { return Err(OpError::failed(NO_GOLDEN)) };
         let request = golden::RestoreRequest { dir, lock, plan: self.draft, host: self.host, verify: self.request.verify };
         golden::restore_golden(self.env, request, record, self.events).await
     }
 
     /// Returns the final plan, and the files of its image if this computer has them.
-    pub fn image(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
+    pub(crate) fn image(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
         let timer = StageTimer::begin(self.events, Stage::Image);
         let built = self.build().map_err(|error| self.with_what_is_left(error))?;
         timer.done(false);
@@ -257,7 +257,11 @@ impl<'a> Preparation<'a> {
     }
 
     /// Deletes the old cluster if it is to be recreated, and returns what was deleted.
-    pub async fn make_room(self, plan: Plan, files: Option<resolve::Files>) -> Result<(CheckedPlan, Option<Removed>), OpError> {
+    pub(crate) async fn make_room(
+        self,
+        plan: Plan,
+        files: Option<resolve::Files>,
+    ) -> Result<(CheckedPlan, Option<Removed>), OpError> {
         let Preparation { env, mut existing, host, bootstrap_etcd, .. } = self;
         let (mut inherited_files, mut removed) = (Contents::new(), None);
         if let Decision::Recreate { why } = self.decision
@@ -273,7 +277,7 @@ impl<'a> Preparation<'a> {
 }
 
 /// A plan that passed all checks on this host.
-pub struct CheckedPlan {
+pub(crate) struct CheckedPlan {
     /// The cluster's directory and lock, if it exists.
     pub existing: Option<(ClusterDir, Lock)>,
     /// The cluster has a stored plan, so it may have VMs.
@@ -289,7 +293,7 @@ pub struct CheckedPlan {
 
 impl CheckedPlan {
     /// Creates the directory of a new cluster, or repairs what a crashed drill left in an existing one.
-    pub async fn open(self, env: &Env, request: &UpRequest<'_>) -> Result<ConvergeRequest, OpError> {
+    pub(crate) async fn open(self, env: &Env, request: &UpRequest<'_>) -> Result<ConvergeRequest, OpError> {
         let CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files } = self;
         cluster_time::set_dilation(plan.resolved.dilation);
         let (verify, golden, command) = (request.verify, request.golden, request.command);

@@ -32,35 +32,47 @@ pub enum Phase {
 /// The open lab, with a copy of its definition, because the file may change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Open {
+    /// The definition as it was at `lab start`.
     pub lab: Lab,
+    /// Tells the next command where to continue after a crash.
     pub phase: Phase,
     /// Random seed that chose the targets.
     pub seed: u64,
     /// Nodes with faults. Empty before the injection.
     pub hit: Vec<NodeName>,
+    /// When `lab start` created this record, before it saved the snapshot.
     pub begun: Timestamp,
     /// Number of hints shown.
     pub hints: usize,
     /// How often it was checked.
     pub looks: u32,
+    /// The most points that one `lab check` has given so far.
     pub best: u32,
+    /// When all checks passed for the first time. `None`: not yet.
     pub solved: Option<Timestamp>,
 }
 
 /// Result of a lab when it was last closed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
+    /// The most points that one `lab check` gave in that attempt.
     pub best: u32,
+    /// Points possible.
     pub of: u32,
+    /// Number of hints shown.
     pub hints: usize,
-    pub looks: u32,
+    pub(crate) looks: u32,
+    /// All checks passed together at least once.
     pub solved: bool,
-    pub closed: Timestamp,
+    pub(crate) closed: Timestamp,
 }
 
+/// The content of `labs.json` in a cluster's directory.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LabRecords {
+    /// The one lab that has been started and not closed yet, in any phase.
     pub open: Option<Open>,
+    /// The last result of each lab, by its name. Attempts without a check or a hint are not recorded.
     #[serde(default)]
     pub done: BTreeMap<String, Done>,
 }
@@ -80,23 +92,32 @@ pub enum StartFrom {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetAction {
     /// There are no faults, or the snapshot is already restored: only delete the snapshot.
-    Nothing { may_be_paused: bool },
+    Nothing {
+        /// The save of the snapshot was interrupted, so the VMs may have to be resumed.
+        may_be_paused: bool,
+    },
     /// Restore the snapshot.
     Restore,
     /// Keep the cluster as it is.
     Keep,
 }
 
+/// Why the state of the labs does not allow a command. Each string is the name of the open lab.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
+    /// The command needs an open lab, and there is none.
     #[error("no lab is open")]
     None,
+    /// The lab must be closed first.
     #[error("lab {0} is open")]
     Open(String),
+    /// A `lab reset` has not finished, and must be repeated.
     #[error("lab {0} could not be closed, or closing it was interrupted")]
     Closing(String),
+    /// A `lab start` has not finished, so the snapshot or the faults may be incomplete.
     #[error("the start of lab {0} was interrupted")]
     StartInterrupted(String),
+    /// There is no complete snapshot to restore. `lab reset --keep` can still close the lab.
     #[error("the snapshot of lab {0} is missing, so the cluster cannot be restored")]
     SnapshotMissing(String),
 }
@@ -131,6 +152,9 @@ impl Refused {
 
 impl LabRecords {
     /// Whether a lab can be started, and where the start must begin.
+    ///
+    /// # Errors
+    /// [`Refused::Closing`] if a reset is unfinished. [`Refused::Open`] if this lab is fully started, or another one has been begun.
     pub fn may_start(&self, name: &str) -> Result<StartFrom, Refused> {
         match &self.open {
             None => Ok(StartFrom::Fresh),
@@ -151,6 +175,9 @@ impl LabRecords {
     }
 
     /// The lab that the user can solve now.
+    ///
+    /// # Errors
+    /// [`Refused::None`] without a lab. [`Refused::StartInterrupted`] or [`Refused::Closing`] if its start or its reset is unfinished.
     pub fn running(&self) -> Result<&Open, Refused> {
         match &self.open {
             None => Err(Refused::None),
@@ -162,6 +189,10 @@ impl LabRecords {
         }
     }
 
+    /// Like `running`, for recording a score or a hint. The caller must save the records afterwards.
+    ///
+    /// # Errors
+    /// Those of [`Self::running`].
     pub fn running_mut(&mut self) -> Result<&mut Open, Refused> {
         self.running()?;
         self.open.as_mut().ok_or(Refused::None)
@@ -169,6 +200,10 @@ impl LabRecords {
 
     /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and VMs may be
     /// at different snapshot states.
+    ///
+    /// # Errors
+    /// [`Refused::None`] without a lab. [`Refused::SnapshotMissing`] if faults may exist, the snapshot is not complete, and `keep` is
+    /// false.
     pub fn may_reset(&self, snapshot_complete: bool, keep: bool, mixed: bool) -> Result<ResetAction, Refused> {
         let open = self.open.as_ref().ok_or(Refused::None)?;
         match open.phase {
@@ -182,7 +217,7 @@ impl LabRecords {
     }
 
     /// Whether it is the snapshot that `lab reset` restores.
-    pub fn is_reset_snapshot(&self, snapshot: &str) -> bool {
+    pub(crate) fn is_reset_snapshot(&self, snapshot: &str) -> bool {
         self.open.as_ref().is_some_and(|open| open.lab.snapshot() == snapshot)
     }
 
@@ -221,13 +256,16 @@ impl Open {
     }
 }
 
-/// The lab records of a cluster.
+/// The lab records of a cluster. They are empty if it has never had a lab.
+///
+/// # Errors
+/// `Kind::Failed` if `labs.json` cannot be read, with `Reason::Damaged` if it cannot be parsed.
 pub fn load_lab_records(dir: &ClusterDir) -> Result<LabRecords, OpError> {
     Ok(dir.load_labs()?.unwrap_or_default())
 }
 
 /// Adds to an error that an open lab may be the cause, before the error's own hint.
-pub fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
+pub(crate) fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
     if let (true, Ok(Some(why))) =
         (error.kind != Kind::Interrupted, load_lab_records(dir).map(|lab_records| lab_records.blocking_lab()))
     {
@@ -238,11 +276,17 @@ pub fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
 }
 
 /// Whether it is the snapshot that `lab reset` restores.
+///
+/// # Errors
+/// Those of [`load_lab_records`].
 pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
     Ok(load_lab_records(dir)?.is_reset_snapshot(snapshot.as_str()))
 }
 
 /// Closes the open lab, if any, of a cluster that is deleted or shut down to its golden snapshot.
+///
+/// # Errors
+/// Those of [`load_lab_records`], or `Kind::Failed` if the records cannot be written.
 pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
     let mut lab_records = load_lab_records(dir)?;
     if lab_records.open.is_some() {
@@ -253,6 +297,9 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 }
 
 /// Closes the journal step of a start that was killed while it injected faults.
+///
+/// # Errors
+/// The journal cannot be written, so the step stays open.
 pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
     let own = lab.step();
     let not_done = history.pending().into_iter().chain(history.failed());

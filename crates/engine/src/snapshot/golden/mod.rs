@@ -1,7 +1,7 @@
 //! The golden snapshot, which `up` saves once the cluster is healthy. After `down --keep-golden`, `up` restores it instead of booting.
 //! It is an ordinary snapshot named `golden`.
 
-use crate::apply::outcome::{Golden, Outcome};
+use crate::apply::outcome::{ApplyOutcome, Golden};
 use crate::cluster::locked::or_interrupted;
 use crate::env::Env;
 use crate::error::OpError;
@@ -9,10 +9,10 @@ use crate::images::reload::reload;
 use crate::observe::health::{await_healthy, members};
 use crate::power::Vms;
 use crate::power::state::ClusterPower;
-use crate::records::golden_record::{NAME, is_kept, record};
+use crate::records;
+use crate::records::golden_record::{NAME, record};
 use crate::records::lab::{LabRecords, close_with_its_cluster};
 use crate::records::snapshot::{Compatibility, Name, Record};
-use crate::records::{self, etcd_snapshot};
 use crate::snapshot;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
@@ -42,7 +42,7 @@ pub fn taken(record: &Record) -> String {
 
 /// Result of `keep`.
 #[derive(Debug)]
-pub enum SaveOutcome {
+pub(crate) enum SaveOutcome {
     /// No VM was paused: a valid snapshot exists, or none can be taken (already reported).
     Skipped,
     /// All VMs were paused for it, and run again.
@@ -59,7 +59,7 @@ pub enum SaveOutcome {
 ///
 /// # Errors
 /// VMs are paused and could not be resumed, or libvirt does not answer.
-pub async fn keep(
+pub(crate) async fn keep(
     context: &SnapshotContext<'_>,
     keyring: &Keyring,
     guests: &dyn Guest,
@@ -68,10 +68,6 @@ pub async fn keep(
 ) -> Result<SaveOutcome, OpError> {
     let plan = &context.vms.plan;
     let note = |text: String| events.note(text);
-    if let Some(text) = name_conflict(context.dir).unwrap_or_default() {
-        note(text);
-        return Ok(SaveOutcome::Skipped);
-    }
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
     let fits = Compatibility::of(plan, &facts);
@@ -126,6 +122,10 @@ pub struct Discarded {
 }
 
 impl Discarded {
+    /// Finds out what would be lost, so that the user can confirm it. Changes nothing.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if the lab records cannot be read or the snapshots cannot be listed.
     pub fn of(dir: &ClusterDir) -> Result<Discarded, OpError> {
         let lab_records: Option<LabRecords> = dir.load_labs()?;
         Ok(Discarded {
@@ -154,23 +154,12 @@ fn others(dir: &ClusterDir) -> Result<Vec<String>, OpError> {
     Ok(dir.load_snapshots::<Record>()?.into_iter().map(|(name, _)| name).filter(|name| name != NAME).collect())
 }
 
-/// Warning if etcd has a snapshot named `golden`, which older versions allowed: `restore` and `delete` would find only that one.
-fn name_conflict(dir: &ClusterDir) -> Result<Option<String>, OpError> {
-    if !etcd_snapshot::exists(dir, NAME)? {
-        return Ok(None);
-    }
-    let what = match is_kept(dir) {
-        true => "the golden snapshot cannot be restored, deleted or renewed",
-        false => "no golden snapshot was saved",
-    };
-    Ok(Some(format!(
-        "{what}: an etcd snapshot has the same name; delete that one: ktcw-vm snapshot delete {NAME} -c {}",
-        dir.name()
-    )))
-}
-
 /// Shuts a cluster down to its golden snapshot: powers VMs off, deletes all other snapshots and the network, closes an open lab.
 /// Returns the size of the remaining disks in bytes.
+///
+/// # Errors
+/// A call to libvirt or an access to the cluster's directory fails: see [`OpError`]. VMs may then be off and other snapshots deleted. The
+/// golden snapshot is kept, and another call continues.
 pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64, OpError> {
     let vms = context.vms;
     context.journal.begin(ClusterStep::DownToGolden, None)?;
@@ -197,7 +186,13 @@ pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64,
 }
 
 /// Why `up` of `wanted` cannot restore the golden snapshot; `None`: it can.
-pub fn restore_obstacle(record: Option<&Record>, old: &Plan, wanted: &Plan, facts: &HostFacts, parts: &Parts) -> Option<String> {
+pub(crate) fn restore_obstacle(
+    record: Option<&Record>,
+    old: &Plan,
+    wanted: &Plan,
+    facts: &HostFacts,
+    parts: &Parts,
+) -> Option<String> {
     if old != wanted {
         return Some("it was taken with other settings".to_owned());
     }
@@ -216,6 +211,10 @@ fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Optio
 }
 
 /// Refuses `down --keep-golden` if `up` could not restore the golden snapshot.
+///
+/// # Errors
+/// `Kind::Host` if the plan or QEMU has changed since the snapshot, or a VM does not have it. `Reason::Unreachable` if libvirt does not
+/// answer. Nothing is changed.
 pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &Record) -> Result<(), OpError> {
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
@@ -228,7 +227,7 @@ pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &Record)
 }
 
 /// Arguments of `restore_golden`.
-pub struct RestoreRequest<'a> {
+pub(crate) struct RestoreRequest<'a> {
     pub dir: &'a ClusterDir,
     pub lock: &'a Lock,
     pub plan: Arc<Plan>,
@@ -237,12 +236,12 @@ pub struct RestoreRequest<'a> {
 }
 
 /// Restores the golden snapshot for `up`: VMs, clocks, etcd members, then verify.
-pub async fn restore_golden(
+pub(crate) async fn restore_golden(
     env: &Env,
     request: RestoreRequest<'_>,
     record: &Record,
     events: &Events,
-) -> Result<Outcome, OpError> {
+) -> Result<ApplyOutcome, OpError> {
     let RestoreRequest { dir, lock, plan, host, verify } = request;
     let cluster = plan.cluster.clone();
     let stop = env.frontend.interrupted();
@@ -293,7 +292,7 @@ pub async fn restore_golden(
     if !after.is_healthy() {
         after.lines().into_iter().for_each(|text| events.note(text));
     }
-    Ok(Outcome {
+    Ok(ApplyOutcome {
         changed: plan.nodes.len(),
         plan,
         report,

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::lab_format::catalogue;
+use crate::records::etcd_snapshot;
 use crate::records::golden_record::is_down;
+use crate::records::golden_record::is_kept;
 use crate::records::lab::{Open, Phase};
 use crate::records::snapshot::State;
 use ktcw_clients::libvirt::fake::FakeHost;
@@ -87,23 +89,6 @@ fn only_a_complete_golden_snapshot_is_renewed_after_a_node_change() {
     assert!(!is_kept(&kept.dir), "incomplete");
     kept.dir.remove_snapshot(&lock, NAME).expect("removed");
     assert!(!is_kept(&kept.dir), "other snapshots do not count");
-}
-
-/// `restore` and `delete` would find only etcd's snapshot.
-#[test]
-fn no_golden_snapshot_is_saved_if_an_etcd_snapshot_has_its_name() {
-    let kept = Kept::new();
-    assert_eq!(name_conflict(&kept.dir).expect("readable"), None);
-    let lock = kept.dir.lock("snapshot save").expect("free");
-    for name in ["later", NAME] {
-        std::fs::write(kept.dir.etcd_snapshot_file(&lock, name).expect("a path"), "store").expect("written");
-        assert_eq!(name_conflict(&kept.dir).expect("readable"), None, "another name does not conflict");
-        kept.dir.save_etcd_snapshot(&lock, name, &"whatever is in it").expect("saved");
-    }
-    let with_golden = name_conflict(&kept.dir).expect("readable").expect("a conflict");
-    kept.dir.remove_snapshot(&lock, NAME).expect("removed");
-    let without_golden = name_conflict(&kept.dir).expect("readable").expect("a conflict");
-    insta::assert_snapshot!([with_golden, without_golden].join("\n"));
 }
 
 #[test]

@@ -75,13 +75,7 @@ fn another_image_kernel_qemu_or_plan_is_named() {
     let qemu = then.differs(&Compatibility::of(&sample(1), &newer));
     let added = then.differs(&Compatibility::of(&sample(2), &facts));
     let removed = Compatibility::of(&sample(2), &facts).differs(&then);
-    // A record of an older version, without nodes.
-    let text = serde_json::to_string(&then).expect("prints");
-    let mut old: serde_json::Value = serde_json::from_str(&text).expect("reads");
-    old.as_object_mut().expect("an object").remove("nodes");
-    let old: Compatibility = serde_json::from_value(old).expect("still read");
-    assert_eq!(old.differs(&then), Vec::<String>::new());
-    let plan = old.differs(&Compatibility::of(&sample(2), &facts));
+    let plan = then.differs(&Compatibility { plan_sha256: "d".repeat(64), ..then.clone() });
     insta::assert_snapshot!([qemu, added, removed, plan].map(|differences| differences.join("; ")).join("\n"));
     let image = Compatibility { image_key: "f".repeat(64), kernel_sha256: "e".repeat(64), ..then.clone() };
     assert_eq!(then.differs(&image).len(), 2);

@@ -9,17 +9,22 @@ use ktcw_engine::records::snapshot::Record;
 pub use ktcw_health::thresholds::Severity;
 use ktcw_model::host::ObservedPool;
 use ktcw_model::spec::NodeName;
-use ktcw_pki::check::Row;
+use ktcw_pki::check::CertificateRow;
 use ktcw_state::journal::History;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Line {
+    /// The short name of the check, such as `disk` or `certificates`.
     pub what: &'static str,
+    /// `None`: it is about the whole cluster or the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
+    /// Whether it passed, and how serious it is if not.
     pub state: Severity,
+    /// What was found, in words for the user.
     pub message: String,
     /// The next command to type, if it did not pass.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -28,7 +33,7 @@ pub struct Line {
 
 /// Answers of one node.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct NodeFacts {
+pub(crate) struct NodeFacts {
     /// Why there is no answer.
     pub silent: Option<String>,
     pub system: System,
@@ -39,18 +44,19 @@ pub struct NodeFacts {
     pub others: Option<BTreeSet<String>>,
 }
 
+/// Everything that is read from the nodes, the host and the cluster's directory before any of it is judged.
 pub struct Facts {
-    pub nodes: BTreeMap<NodeName, NodeFacts>,
-    pub certs: Vec<Row>,
-    pub history: History,
-    pub labs: LabRecords,
-    pub host: HostFacts,
+    pub(crate) nodes: BTreeMap<NodeName, NodeFacts>,
+    pub(crate) certs: Vec<CertificateRow>,
+    pub(crate) history: History,
+    pub(crate) labs: LabRecords,
+    pub(crate) host: HostFacts,
     /// Free disk space for the storage pools in MiB; `None`: unknown, on a remote host.
-    pub free_disk_mib: Option<u64>,
-    pub pool: Option<ObservedPool>,
-    pub snapshots: Vec<Record>,
+    pub(crate) free_disk_mib: Option<u64>,
+    pub(crate) pool: Option<ObservedPool>,
+    pub(crate) snapshots: Vec<Record>,
     /// Test connections that did not get through.
-    pub blocked: Vec<Blocked>,
+    pub(crate) blocked: Vec<Blocked>,
     /// Routes that send the host's packets for the VMs elsewhere.
-    pub route_conflict: Option<RouteConflict>,
+    pub(crate) route_conflict: Option<RouteConflict>,
 }

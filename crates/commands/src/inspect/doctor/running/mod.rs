@@ -21,6 +21,10 @@ use std::collections::BTreeMap;
 pub mod facts;
 mod judge;
 
+/// Asks libvirt and all running nodes, and returns every check, including those that pass.
+///
+/// # Errors
+/// The [common errors](crate#errors) of opening a cluster and asking libvirt. A silent node is a finding, not an error.
 pub async fn examine(env: &Env) -> Result<Vec<Line>, OpError> {
     let observer = Observer::open(env)?;
     judge::judge(&observer.session.plan, &facts(&observer).await?)

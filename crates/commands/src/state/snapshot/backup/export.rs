@@ -24,6 +24,10 @@ use std::path::{Path, PathBuf};
 const NOT_WRITTEN: &str = "No backup was written.";
 
 /// Writes a backup to `file`, which must not exist, and returns its size in bytes. The file appears only when it is complete.
+///
+/// # Errors
+/// `Reason::AlreadyExists` if `file` exists, `Kind::CheckFailed` if an etcd member does not answer, `Kind::Host` if the cluster's directory
+/// lacks disk space, `Kind::Failed` if copying or writing fails. See also the [common errors](crate#errors).
 pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, OpError> {
     let io_error = |error: io::Error| OpError::failed(format!("{}: {error}", file.display())).left(NOT_WRITTEN);
     if file.symlink_metadata().is_ok() {

@@ -5,7 +5,7 @@ use super::archive::{self, Manifest};
 use super::volumes;
 use futures::future::try_join_all;
 use ktcw_clients::libvirt::blocking;
-use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
@@ -30,7 +30,18 @@ use serde_json::json;
 use std::path::Path;
 
 /// Creates the cluster of `env` from a backup. `options`: the settings that depend on this host (subnet, accelerator, kernel and hosts).
-pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpec, events: &Events) -> Result<Outcome, OpError> {
+///
+/// # Errors
+/// `Reason::WrongPassphrase` or `Reason::Damaged` for the backup, `Kind::Usage` for an unreadable file or invalid settings,
+/// `Reason::AlreadyExists` if the name is in use, `Reason::HostUnfit` if the host cannot run the cluster; nothing is created then. If
+/// restoring the data fails, the cluster is incomplete, and the same call continues.
+pub async fn import(
+    env: &Env,
+    file: &Path,
+    passphrase: &Secret,
+    options: RawSpec,
+    events: &Events,
+) -> Result<ApplyOutcome, OpError> {
     let name = &env.cluster;
     let unchanged = |error: OpError| error.left("No changes were made.");
     let read = |destination| {
@@ -72,11 +83,19 @@ pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpe
     let (spec, files) = (dir.spec().clone(), SettingsFiles::default());
     let request = UpRequest { command: Command::Up, verify: true, golden: true, ..request(&spec, &files) };
     let outcome = create_or_update(env, &request, Some((dir, lock)), events).await?;
-    Ok(Outcome { changed: changed + outcome.changed, ..outcome })
+    Ok(ApplyOutcome { changed: changed + outcome.changed, ..outcome })
 }
 
 fn request<'a>(spec: &'a ClusterSpec, files: &'a SettingsFiles) -> UpRequest<'a> {
-    UpRequest { spec, command: Command::Import, verify: false, golden: false, kernel_given: false, preflight_only: false, files }
+    UpRequest {
+        spec,
+        command: Command::Import,
+        verify: false,
+        golden: false,
+        has_kernel_flag: false,
+        preflight_only: false,
+        files,
+    }
 }
 
 /// The backup's specification with the settings of this host. Validates it, because it comes from a file.

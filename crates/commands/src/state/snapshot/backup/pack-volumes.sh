@@ -2,8 +2,8 @@
 # Writes the volumes of this worker to standard output. Containers that use a volume are frozen meanwhile, so that a database finds
 # its files as after a power failure.
 set -eu
-# Otherwise a node that has lost its disk would give an empty archive. Clusters of older versions have their volumes on the root disk.
-if [ -e /etc/systemd/system/var-lib-volumes.mount ] && ! mountpoint --quiet /var/lib/volumes; then
+# Otherwise a node that has lost its disk would give an empty archive.
+if ! mountpoint --quiet /var/lib/volumes; then
   echo "the volume disk is not mounted" >&2
   exit 1
 fi
@@ -20,5 +20,4 @@ freeze 1
 for container in "${containers[@]}"; do
   while grep -qs 'frozen 0' "$container/cgroup.events" && ((++polls < 600)); do sleep 0.1; done
 done
-mkdir -p /var/lib/volumes
 tar --create --sparse --numeric-owner --xattrs --exclude=./lost+found --directory /var/lib/volumes .

@@ -31,6 +31,11 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
 }
 
 /// Saves etcd's data in the cluster's directory.
+///
+/// # Errors
+/// `Kind::Usage` if the name is that of the golden snapshot or in use (`Reason::AlreadyExists`), `Kind::CheckFailed` if a member does not
+/// answer, `Kind::Host` if disk space is short, `Kind::Failed` if the download fails or is damaged. No snapshot is saved then. See also the
+/// [common errors](crate#errors).
 pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdSnapshot, OpError> {
     ensure_not_golden(name)?;
     let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
@@ -134,7 +139,7 @@ fn delete_after_failure(dir: &ClusterDir, lock: &Lock, name: &Name, error: OpErr
 }
 
 /// Deletes a snapshot of etcd, unless an interrupted restore needs it.
-pub fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
+pub(crate) fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     let needed = |session: &Session| match session.dir.history()? {
         // The interrupted restore needs it.
         history if open_restore(&history).is_some_and(|open| open.snapshot == name.as_str()) => {

@@ -209,14 +209,14 @@ impl Lab {
     }
 
     /// Makes this member the leader.
-    pub fn lead(&self, name: &NodeName) {
+    pub(crate) fn lead(&self, name: &NodeName) {
         let mut inside = self.lock();
         inside.leader = Some(name.clone());
         self.keep(&inside);
     }
 
     /// Voting members and learners.
-    pub fn members(&self) -> (Vec<NodeName>, Vec<NodeName>) {
+    pub(crate) fn members(&self) -> (Vec<NodeName>, Vec<NodeName>) {
         let inside = self.lock();
         let (learners, voters): (Vec<_>, Vec<_>) = inside.members.iter().partition(|(_, member)| member.learner);
         let names = |rows: Vec<(&NodeName, &Member)>| rows.into_iter().map(|(name, _)| name.clone()).collect();
@@ -224,7 +224,7 @@ impl Lab {
     }
 
     /// Units that still use old files, by node.
-    pub fn behind(&self) -> Vec<String> {
+    pub(crate) fn behind(&self) -> Vec<String> {
         let inside = self.lock();
         let of = |(name, vm): (&NodeName, &Vm)| {
             vm.behind.iter().chain(&vm.restarts).map(|what| format!("{name}: {what}")).collect::<Vec<_>>()

@@ -29,9 +29,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use uuid::Uuid;
 
 /// Used for all uploaded files.
-pub const FILE: &str = "Cargo.toml";
+pub(crate) const FILE: &str = "Cargo.toml";
 
-pub fn sample(name: &str, etcd: u64, workers: u64) -> Arc<Plan> {
+pub(crate) fn sample(name: &str, etcd: u64, workers: u64) -> Arc<Plan> {
     let Plan { spec, mut resolved, .. } = samples::plan(name, etcd, workers, samples::kvm());
     // The simulated node image contains all add-ons, so that the tests need no image cache.
     resolved.image.versions.addons = PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
@@ -49,7 +49,7 @@ fn owner(plan: &Plan) -> Owner {
     Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: format!("/state/{}", plan.cluster) }
 }
 
-pub fn noon() -> Timestamp {
+pub(crate) fn noon() -> Timestamp {
     Timestamp::from_second(1_795_000_000).expect("a time")
 }
 
@@ -83,7 +83,7 @@ struct Member {
 
 /// The state of a cluster, for comparisons.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     host: ObservedHost,
     vms: BTreeMap<NodeName, Vm>,
     manifests: BTreeSet<String>,
@@ -92,7 +92,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Keeps only objects with this ownership mark.
-    pub fn of(mut self, owner: &Owner) -> Snapshot {
+    pub(crate) fn of(mut self, owner: &Owner) -> Snapshot {
         let ours = |other: &Option<Owner>| other.as_ref() == Some(owner);
         self.host.domains.retain(|domain| ours(&domain.owner));
         self.host.networks.retain(|network| ours(&network.owner));
@@ -122,7 +122,7 @@ struct Inside {
     broken: Option<String>,
 }
 
-pub struct Lab {
+pub(crate) struct Lab {
     pub host: Arc<FakeHost>,
     pub plan: Arc<Plan>,
     pub owner: Owner,
@@ -144,13 +144,13 @@ fn write(path: &Path, text: &str) {
 
 impl Lab {
     /// A host with foreign objects and a cluster of another state directory.
-    pub fn new(plan: &Arc<Plan>) -> Arc<Lab> {
+    pub(crate) fn new(plan: &Arc<Plan>) -> Arc<Lab> {
         Lab::on(plan, FakeHost::new(), None)
     }
 
     /// A lab whose state is stored in a directory, so that it survives a crash of the process. There is a failpoint before and
     /// after each change.
-    pub fn kept(plan: &Arc<Plan>, dir: &Path) -> Arc<Lab> {
+    pub(crate) fn kept(plan: &Arc<Plan>, dir: &Path) -> Arc<Lab> {
         let file = dir.join(HOST);
         let (saved, host) = (file.exists(), crash::persistent_host(&file));
         if !saved {
@@ -217,13 +217,13 @@ impl Lab {
     }
 
     /// The clients for a run. `lost`: index (from 0) of the command that loses its connection.
-    pub fn world(self: &Arc<Self>, lost: Option<usize>) -> (Arc<World>, Arc<FakeGuests>) {
+    pub(crate) fn world(self: &Arc<Self>, lost: Option<usize>) -> (Arc<World>, Arc<FakeGuests>) {
         let (keyring, ssh) = credentials(&self.plan);
         self.world_with(lost, self.owner.clone(), keyring, ssh)
     }
 
     /// Like `world`, with the mark and keys of a cluster directory.
-    pub fn world_with(
+    pub(crate) fn world_with(
         self: &Arc<Self>,
         lost: Option<usize>,
         owner: Owner,
@@ -256,11 +256,11 @@ impl Lab {
     }
 
     /// The clients for a run with several plans.
-    pub fn systems(self: &Arc<Self>) -> Arc<dyn Systems> {
+    pub(crate) fn systems(self: &Arc<Self>) -> Arc<dyn Systems> {
         Arc::new(Simulated(Mutex::new(self.clone())))
     }
 
-    pub fn snapshot(&self) -> Snapshot {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         let inside = self.lock();
         Snapshot {
             host: self.host.observe().expect("observed"),
@@ -271,26 +271,26 @@ impl Lab {
     }
 
     /// The state of libvirt without the shared image pool.
-    pub fn host_seen(&self) -> ObservedHost {
+    pub(crate) fn host_seen(&self) -> ObservedHost {
         let mut seen = self.host.observe().expect("observed");
         seen.pools.retain(|pool| pool.name != self.plan.storage.image_pool);
         seen
     }
 
     /// Makes the step with this id fail. `None`: no step fails.
-    pub fn break_step(&self, id: Option<&str>) {
+    pub(crate) fn break_step(&self, id: Option<&str>) {
         let mut inside = self.lock();
         inside.broken = id.map(str::to_owned);
         self.keep(&inside);
     }
 
     /// The connection is lost during the `k`-th change in a node or in the API from now on.
-    pub fn fail_inside(&self, k: usize, strike: FailurePoint) {
+    pub(crate) fn fail_inside(&self, k: usize, strike: FailurePoint) {
         let mut inside = self.lock();
         inside.strike = Some((inside.effects.len() + k, strike));
     }
 
-    pub fn effects(&self) -> Vec<String> {
+    pub(crate) fn effects(&self) -> Vec<String> {
         self.lock().effects.clone()
     }
 
@@ -363,7 +363,7 @@ impl Lab {
     }
 
     /// Answers a command that is sent to a node.
-    pub fn answer(&self, name: &NodeName, cmd: &Cmd) -> Reply {
+    pub(crate) fn answer(&self, name: &NodeName, cmd: &Cmd) -> Reply {
         let leaving = self.plan.leaving.as_ref().filter(|leaving| leaving.name == *name);
         let Some(node) = leaving.or(self.plan.node(name)).filter(|node| self.running(node)) else {
             return Reply::unreachable(name);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// A node's object at the API.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Registered {
+pub(crate) struct Registered {
     pub cordoned: bool,
     pub labelled: bool,
     pub pods: u8,
@@ -129,10 +129,10 @@ impl ApiServers for Servers {
     }
     /// Has no effect while the VM is running, because the kubelet would register the node again.
     async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
-        let still = self.0.runs(node);
+        let is_running = self.0.runs(node);
         let answered = self.0.vip_answers()
             && self.0.change(format!("unregister {node}"), |inside| {
-                if !still {
+                if !is_running {
                     inside.registered.remove(node);
                 }
             });
@@ -142,17 +142,17 @@ impl ApiServers for Servers {
 
 impl Lab {
     /// The node objects of workers.
-    pub fn registered(&self) -> BTreeMap<NodeName, Registered> {
+    pub(crate) fn registered(&self) -> BTreeMap<NodeName, Registered> {
         self.lock().registered.clone()
     }
 
     /// Deletes a node object, as a user or an etcd restore may do.
-    pub fn forget(&self, node: &NodeName) {
+    pub(crate) fn forget(&self, node: &NodeName) {
         self.lock().registered.remove(node).expect("known");
     }
 
     /// Sets the number of pods on a worker. More than two cannot be evicted.
-    pub fn set_pods(&self, node: &NodeName, pods: u8) {
+    pub(crate) fn set_pods(&self, node: &NodeName, pods: u8) {
         let mut inside = self.lock();
         inside.registered.get_mut(node).expect("known").pods = pods;
         self.keep(&inside);

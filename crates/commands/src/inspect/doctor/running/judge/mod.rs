@@ -11,8 +11,7 @@ use ktcw_engine::records::snapshot::State;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_health::thresholds;
 use ktcw_health::thresholds::{ETCD_QUOTA_PERCENT, HOST_MEMORY_PERCENT, NODE_DISK_PERCENT, Severity, percent};
-use ktcw_model::plan::Plan;
-use ktcw_model::plan::VOLUMES_DIR;
+use ktcw_model::plan::{NodePlan, Plan, VOLUMES_DIR};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_model::step::{ClusterStep, NamedStep, NodeStep, StepId};
@@ -24,136 +23,150 @@ const SOON_DAYS: i64 = 30;
 /// Mount point of etcd's disk.
 const ETCD_DISK: &str = "/var/lib/etcd";
 
-pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
-    let typed = |rest: &str| format!("ktcw-vm {rest} -c {}", plan.cluster);
-    // These commands pass all later arguments on, so `-c` must come first.
-    let inside = |rest: &str| format!("ktcw-vm -c {} {rest}", plan.cluster);
-    let line = |what, node: Option<&NodeName>, state, text: String, next: String| Line {
-        what,
-        node: node.cloned(),
-        state,
-        message: text,
-        next: (state != Severity::Pass).then_some(next),
-    };
-    let grade = Severity::of;
-    // If `start` would be refused, suggest the command that the refusal suggests.
-    let (history, cluster) = (&facts.history, plan.cluster.as_str());
-    let refused = ClusterState::recorded(&plan.spec, history, &facts.labs)
-        .and_then(|state| preconditions::allowed(Command::Start, &state, cluster))
-        .err();
-    let next_command = refused.and_then(|refused| refused.hint).unwrap_or_else(|| typed("start"));
-    let mut lines = Vec::new();
+pub(crate) fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     // First, because these may explain why VMs do not answer.
-    if let Some(route_conflict) = &facts.route_conflict {
-        lines.push(line("route", None, Severity::Fail, route_conflict.message.clone(), route_conflict.hint.clone()));
+    let mut lines = network(facts);
+    for node in &plan.nodes {
+        lines.extend(node_lines(plan, facts, node).into_iter().map(|line| Line { node: Some(node.name.clone()), ..line }));
+    }
+    lines.extend([
+        alarms(plan, facts),
+        certificate_expiry(plan, facts),
+        member_count(plan),
+        active_faults(plan, facts)?,
+        open_lab(plan, facts),
+        interrupted_work(facts, plan.cluster.as_str()),
+        snapshots(plan, facts),
+        host_memory(facts),
+        host_disk(facts),
+    ]);
+    Ok(lines)
+}
+
+/// A finding without a node. It suggests `next` only if it does not pass.
+fn line(what: &'static str, state: Severity, message: String, next: String) -> Line {
+    Line { what, node: None, state, message, next: (state != Severity::Pass).then_some(next) }
+}
+
+fn command(plan: &Plan, arguments: &str) -> String {
+    format!("ktcw-vm {arguments} -c {}", plan.cluster)
+}
+
+/// For commands that pass all later arguments on, so that `-c` must come first.
+fn command_with_cluster_first(plan: &Plan, arguments: &str) -> String {
+    format!("ktcw-vm -c {} {arguments}", plan.cluster)
+}
+
+fn ssh_command(plan: &Plan, node: &NodeName, remote: &str) -> String {
+    command_with_cluster_first(plan, &format!("ssh {node} -- {remote}"))
+}
+
+fn defrag_command(plan: &Plan) -> String {
+    command_with_cluster_first(plan, "etcdctl defrag --cluster")
+}
+
+/// If `start` would be refused, this is the command that the refusal suggests.
+fn start_command(plan: &Plan, facts: &Facts) -> String {
+    let refused = ClusterState::recorded(&plan.spec, &facts.history, &facts.labs)
+        .and_then(|state| preconditions::allowed(Command::Start, &state, plan.cluster.as_str()))
+        .err();
+    refused.and_then(|refused| refused.hint).unwrap_or_else(|| command(plan, "start"))
+}
+
+fn network(facts: &Facts) -> Vec<Line> {
+    let mut lines = Vec::new();
+    if let Some(conflict) = &facts.route_conflict {
+        lines.push(line("route", Severity::Fail, conflict.message.clone(), conflict.hint.clone()));
     }
     for blocked in &facts.blocked {
-        lines.push(line("firewall", None, grade(true, blocked.is_fatal), blocked.message.clone(), blocked.hint.clone()));
+        lines.push(line("firewall", Severity::of(true, blocked.is_fatal), blocked.message.clone(), blocked.hint.clone()));
     }
-    for node in &plan.nodes {
-        let silent = NodeFacts { silent: Some("not checked".to_owned()), ..NodeFacts::default() };
-        let seen = facts.nodes.get(&node.name).unwrap_or(&silent);
-        let name = Some(&node.name);
-        if let Some(why) = &seen.silent {
-            lines.push(line("answer", name, Severity::Fail, why.clone(), next_command.clone()));
-            continue;
-        }
-        match &seen.system.clock {
-            None => lines.push(line(
-                "clock",
-                name,
-                Severity::Fail,
-                "could not read the clock".to_owned(),
-                inside(&format!("ssh {} -- date", node.name)),
-            )),
-            Some(offset) => {
-                let ahead = offset.ahead_s;
-                let text = format!("{:.2} s {} the host's clock", ahead.abs(), if ahead < 0.0 { "behind" } else { "ahead of" });
-                lines.push(line("clock", name, thresholds::clock(offset, plan.resolved.dilation), text, typed("up")));
-            }
-        }
-        lines.push(match seen.system.memory {
-            Some(memory) => {
-                let text = format!("{memory}, {} MiB of compressed swap", memory.swap_mib);
-                line("memory", name, memory.severity(), text, node_memory::resize_command(plan, node))
-            }
-            None => {
-                let next = inside(&format!("ssh {} -- free", node.name));
-                line("memory", name, Severity::Fail, "could not read /proc/meminfo".to_owned(), next)
-            }
-        });
-        if seen.system.disks.is_empty() {
-            lines.push(line(
-                "disk",
-                name,
-                Severity::Fail,
-                "could not read the disks".to_owned(),
-                inside(&format!("ssh {} -- df", node.name)),
-            ));
-        }
-        for (at, all, used) in &seen.system.disks {
-            let full = percent(*used, *all);
-            let text = format!("{at}: {full} % of {} MiB used", all >> 20);
-            let store = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |(size, _)| *size);
-            let next = match at.as_str() {
-                ETCD_DISK => {
-                    let look = inside(&format!("ssh {} -- du -ah {ETCD_DISK}", node.name));
-                    // Compaction is automatic, but does not shrink the file.
-                    let defrag = format!("{look}; {}", inside("etcdctl defrag --cluster"));
-                    if store > used / 2 { defrag } else { look }
-                }
-                VOLUMES_DIR => inside("up --volume-disk GIB"),
-                _ => inside(&format!("ssh {} -- journalctl --vacuum-size=100M", node.name)),
-            };
-            lines.push(line("disk", name, NODE_DISK_PERCENT.judge_share(*used, *all), text, next));
-        }
-        match &seen.etcd {
-            None => {}
-            Some(Err(why)) => {
-                lines.push(line(
-                    "etcd",
-                    name,
-                    Severity::Fail,
-                    format!("no status: {why}"),
-                    typed(&format!("logs {} etcd", node.name)),
-                ));
-            }
-            Some(Ok((size, _))) => {
-                let quota = u64::from(plan.etcd_quota_mib()) << 20;
-                let full = percent(*size, quota);
-                let text = format!("{} of {} MiB used: {full} %", size >> 20, quota >> 20);
-                lines.push(line(
-                    "etcd quota",
-                    name,
-                    ETCD_QUOTA_PERCENT.judge_share(*size, quota),
-                    text,
-                    inside("etcdctl defrag --cluster"),
-                ));
-            }
-        }
-        if !seen.system.generation_id {
-            let text = "the kernel has no VM generation ID, so after a restore its random numbers are reseeded late, over SSH"
-                .to_owned();
-            let next =
-                format!("{}, then {}; if that does not help, use a kernel with CONFIG_VMGENID", typed("stop"), typed("start"));
-            lines.push(line("random", name, Severity::Warn, text, next));
-        }
-        match &seen.others {
-            None => lines.push(line(
-                "certificates",
-                name,
-                Severity::Fail,
-                "could not compare the files on the node".to_owned(),
-                typed("certs check"),
-            )),
-            Some(others) if others.is_empty() => {}
-            Some(others) => {
-                let text = format!("{} differ from the cluster directory", others.iter().cloned().collect::<Vec<_>>().join(", "));
-                lines.push(line("certificates", name, Severity::Warn, text, typed("certs renew")));
-            }
-        }
+    lines
+}
+
+fn node_lines(plan: &Plan, facts: &Facts, node: &NodePlan) -> Vec<Line> {
+    let no_answer = |why: &str| vec![line("answer", Severity::Fail, why.to_owned(), start_command(plan, facts))];
+    let Some(seen) = facts.nodes.get(&node.name) else { return no_answer("not checked") };
+    if let Some(why) = &seen.silent {
+        return no_answer(why);
     }
-    // Every member reports the alarms of all. Without any answer they are unknown.
+    let mut lines = vec![clock(plan, &node.name, seen), memory(plan, node, seen)];
+    lines.extend(disks(plan, &node.name, seen));
+    lines.extend(etcd_quota(plan, &node.name, seen));
+    lines.extend((!seen.system.generation_id).then(|| missing_generation_id(plan)));
+    lines.extend(installed_certificates(plan, seen));
+    lines
+}
+
+fn clock(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Line {
+    let Some(offset) = &seen.system.clock else {
+        return line("clock", Severity::Fail, "could not read the clock".to_owned(), ssh_command(plan, node, "date"));
+    };
+    let ahead = offset.ahead_s;
+    let text = format!("{:.2} s {} the host's clock", ahead.abs(), if ahead < 0.0 { "behind" } else { "ahead of" });
+    line("clock", thresholds::clock(offset, plan.resolved.dilation), text, command(plan, "up"))
+}
+
+fn memory(plan: &Plan, node: &NodePlan, seen: &NodeFacts) -> Line {
+    let Some(memory) = seen.system.memory else {
+        return line("memory", Severity::Fail, "could not read /proc/meminfo".to_owned(), ssh_command(plan, &node.name, "free"));
+    };
+    let text = format!("{memory}, {} MiB of compressed swap", memory.swap_mib);
+    line("memory", memory.severity(), text, node_memory::resize_command(plan, node))
+}
+
+fn disks(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Vec<Line> {
+    if seen.system.disks.is_empty() {
+        return vec![line("disk", Severity::Fail, "could not read the disks".to_owned(), ssh_command(plan, node, "df"))];
+    }
+    let database_bytes = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |(size, _)| *size);
+    let lines = seen.system.disks.iter().map(|(mount, total, used)| {
+        let text = format!("{mount}: {} % of {} MiB used", percent(*used, *total), total >> 20);
+        let next = match mount.as_str() {
+            ETCD_DISK => {
+                let look = ssh_command(plan, node, &format!("du -ah {ETCD_DISK}"));
+                // Compaction is automatic, but does not shrink the file.
+                if database_bytes > used / 2 { format!("{look}; {}", defrag_command(plan)) } else { look }
+            }
+            VOLUMES_DIR => command_with_cluster_first(plan, "up --volume-disk GIB"),
+            _ => ssh_command(plan, node, "journalctl --vacuum-size=100M"),
+        };
+        line("disk", NODE_DISK_PERCENT.judge_share(*used, *total), text, next)
+    });
+    lines.collect()
+}
+
+/// `None`: the node has no etcd member.
+fn etcd_quota(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Option<Line> {
+    Some(match seen.etcd.as_ref()? {
+        Err(why) => line("etcd", Severity::Fail, format!("no status: {why}"), command(plan, &format!("logs {node} etcd"))),
+        Ok((size, _)) => {
+            let quota = u64::from(plan.etcd_quota_mib()) << 20;
+            let text = format!("{} of {} MiB used: {} %", size >> 20, quota >> 20, percent(*size, quota));
+            line("etcd quota", ETCD_QUOTA_PERCENT.judge_share(*size, quota), text, defrag_command(plan))
+        }
+    })
+}
+
+fn missing_generation_id(plan: &Plan) -> Line {
+    let text = "the kernel has no VM generation ID, so after a restore its random numbers are reseeded late, over SSH";
+    let (stop, start) = (command(plan, "stop"), command(plan, "start"));
+    let next = format!("{stop}, then {start}; if that does not help, use a kernel with CONFIG_VMGENID");
+    line("random", Severity::Warn, text.to_owned(), next)
+}
+
+/// `None`: the node has the same certificates as the cluster directory.
+fn installed_certificates(plan: &Plan, seen: &NodeFacts) -> Option<Line> {
+    let Some(others) = &seen.others else {
+        let text = "could not compare the files on the node".to_owned();
+        return Some(line("certificates", Severity::Fail, text, command(plan, "certs check")));
+    };
+    let text = format!("{} differ from the cluster directory", others.iter().cloned().collect::<Vec<_>>().join(", "));
+    (!others.is_empty()).then(|| line("certificates", Severity::Warn, text, command(plan, "certs renew")))
+}
+
+/// Every member reports the alarms of all. Without any answer they are unknown.
+fn alarms(plan: &Plan, facts: &Facts) -> Line {
     let answered = facts.nodes.values().filter_map(|node| node.etcd.as_ref()?.as_ref().ok());
     let answers: BTreeSet<&str> = answered.map(|(_, alarms)| alarms.as_str()).collect();
     let raised: Vec<&str> = answers.iter().copied().filter(|alarms| !alarms.is_empty()).collect();
@@ -162,79 +175,78 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
         (_, true) => "none raised".to_owned(),
         _ => raised.join(" "),
     };
-    let next = inside("etcdctl alarm list");
-    lines.push(line("alarms", None, grade(answers.is_empty(), !raised.is_empty()), text, next));
-    lines.push(match facts.certs.iter().min_by_key(|row| row.days_left) {
-        None => line(
-            "certificates",
-            None,
-            Severity::Fail,
-            "no readable certificate in the cluster directory".to_owned(),
-            typed("certs list"),
-        ),
-        Some(first) => {
-            let text = format!("the first to expire is {}, in {} days", first.id, first.days_left);
-            let next = typed(&format!("certs renew --within {SOON_DAYS}"));
-            line("certificates", None, grade(first.days_left < SOON_DAYS, first.days_left < 1), text, next)
-        }
-    });
+    let next = command_with_cluster_first(plan, "etcdctl alarm list");
+    line("alarms", Severity::of(answers.is_empty(), !raised.is_empty()), text, next)
+}
+
+fn certificate_expiry(plan: &Plan, facts: &Facts) -> Line {
+    let Some(first) = facts.certs.iter().min_by_key(|row| row.days_left) else {
+        let text = "no readable certificate in the cluster directory".to_owned();
+        return line("certificates", Severity::Fail, text, command(plan, "certs list"));
+    };
+    let text = format!("the first to expire is {}, in {} days", first.id, first.days_left);
+    let next = command(plan, &format!("certs renew --within {SOON_DAYS}"));
+    line("certificates", Severity::of(first.days_left < SOON_DAYS, first.days_left < 1), text, next)
+}
+
+fn member_count(plan: &Plan) -> Line {
     let members = plan.controllers().count();
-    let moving = plan.spec.membership.is_changing();
-    let text = match (moving, members % 2) {
+    let is_changing = plan.spec.membership.is_changing();
+    let text = match (is_changing, members % 2) {
         (true, _) => "a node is being added or removed".to_owned(),
         (_, 0) => format!("{}, the same as {}", tolerated(members), counted(members - 1, "member")),
         _ => tolerated(members),
     };
-    let next = if moving { typed("up") } else { typed("node add --role etcd") };
-    lines.push(line("members", None, grade(moving || members.is_multiple_of(2), false), text, next));
+    let next = command(plan, if is_changing { "up" } else { "node add --role etcd" });
+    line("members", Severity::of(is_changing || members.is_multiple_of(2), false), text, next)
+}
+
+fn active_faults(plan: &Plan, facts: &Facts) -> Result<Line, OpError> {
     let faults = ktcw_fault::journal::open(&facts.history).map_err(OpError::failed)?;
     let text = match faults.first() {
         None => "none active".to_owned(),
         Some(fault) if fault.until.is_some() => format!("injected: {fault}"),
         Some(fault) => format!("the fault of {fault} is active"),
     };
-    lines.push(line("faults", None, grade(false, !faults.is_empty()), text, typed("fault repair")));
-    lines.push(match facts.labs.blocking_lab() {
-        None => line("lab", None, Severity::Pass, "none is open".to_owned(), String::new()),
-        Some(why) => {
-            let held = if matches!(why, Refused::Open(_)) { ": its faults are active until they are repaired" } else { "" };
-            line("lab", None, Severity::Warn, format!("{why}{held}"), why.hint(plan.cluster.as_str()))
-        }
-    });
-    lines.push(interrupted_work(facts, plan.cluster.as_str(), &line));
-    let bytes: u64 = facts.snapshots.iter().map(|record| record.bytes).sum();
-    let free = facts.pool.as_ref().and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(facts.free_disk_mib);
-    let halves = facts.snapshots.iter().any(|record| record.state != State::Complete);
-    let text = format!("{} take {} MiB{}", facts.snapshots.len(), bytes >> 20, if halves { ", some are incomplete" } else { "" });
-    let large = free.is_some_and(|free| bytes >> 20 > free);
-    lines.push(line("snapshots", None, grade(halves || large, false), text, typed("snapshot list")));
-    let (free_memory, memory) = (facts.host.free_memory_mib, facts.host.memory_mib);
-    let text = format!("{free_memory} MiB free of {memory}");
-    let severity = HOST_MEMORY_PERCENT.judge_share(memory.saturating_sub(free_memory), memory);
-    lines.push(line("host memory", None, severity, text, "stop other programs, or use fewer VMs".to_owned()));
-    // Disks grow up to their capacity, so not all free space stays free.
-    let growth: u64 =
-        facts.pool.iter().flat_map(|pool| &pool.volumes).map(|v| v.capacity.saturating_sub(v.allocation) >> 20).sum();
-    lines.push(match free {
-        None => {
-            line("host disk", None, Severity::Warn, "unknown free space".to_owned(), "run df on the host of the VMs".to_owned())
-        }
-        Some(free) => {
-            let text = format!("{free} MiB free; the VMs' disks may grow by {growth} MiB");
-            line(
-                "host disk",
-                None,
-                grade(free < 4096, free < 1024),
-                text,
-                "ktcw-vm image prune; ktcw-vm snapshot delete".to_owned(),
-            )
-        }
-    });
-    Ok(lines)
+    Ok(line("faults", Severity::of(false, !faults.is_empty()), text, command(plan, "fault repair")))
 }
 
-/// Creates a finding from subject, node, severity, message and next command.
-type MakeLine = dyn Fn(&'static str, Option<&NodeName>, Severity, String, String) -> Line;
+fn open_lab(plan: &Plan, facts: &Facts) -> Line {
+    let Some(why) = facts.labs.blocking_lab() else {
+        return line("lab", Severity::Pass, "none is open".to_owned(), String::new());
+    };
+    let held = if matches!(why, Refused::Open(_)) { ": its faults are active until they are repaired" } else { "" };
+    line("lab", Severity::Warn, format!("{why}{held}"), why.hint(plan.cluster.as_str()))
+}
+
+fn snapshots(plan: &Plan, facts: &Facts) -> Line {
+    let mib = facts.snapshots.iter().map(|record| record.bytes).sum::<u64>() >> 20;
+    let has_incomplete = facts.snapshots.iter().any(|record| record.state != State::Complete);
+    let text = format!("{} take {mib} MiB{}", facts.snapshots.len(), if has_incomplete { ", some are incomplete" } else { "" });
+    let are_large = free_disk_mib(facts).is_some_and(|free| mib > free);
+    line("snapshots", Severity::of(has_incomplete || are_large, false), text, command(plan, "snapshot list"))
+}
+
+fn host_memory(facts: &Facts) -> Line {
+    let (free, total) = (facts.host.free_memory_mib, facts.host.memory_mib);
+    let severity = HOST_MEMORY_PERCENT.judge_share(total.saturating_sub(free), total);
+    line("host memory", severity, format!("{free} MiB free of {total}"), "stop other programs, or use fewer VMs".to_owned())
+}
+
+fn host_disk(facts: &Facts) -> Line {
+    let Some(free) = free_disk_mib(facts) else {
+        return line("host disk", Severity::Warn, "unknown free space".to_owned(), "run df on the host of the VMs".to_owned());
+    };
+    // Disks grow up to their capacity, so not all free space stays free.
+    let volumes = facts.pool.iter().flat_map(|pool| &pool.volumes);
+    let growth: u64 = volumes.map(|volume| volume.capacity.saturating_sub(volume.allocation) >> 20).sum();
+    let text = format!("{free} MiB free; the VMs' disks may grow by {growth} MiB");
+    line("host disk", Severity::of(free < 4096, free < 1024), text, "ktcw-vm image prune; ktcw-vm snapshot delete".to_owned())
+}
+
+fn free_disk_mib(facts: &Facts) -> Option<u64> {
+    facts.pool.as_ref().and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(facts.free_disk_mib)
+}
 
 /// `3 etcd members tolerate 1 failure`
 fn tolerated(members: usize) -> String {
@@ -247,20 +259,19 @@ fn tolerated(members: usize) -> String {
 }
 
 /// Operations that were interrupted and not finished yet.
-fn interrupted_work(facts: &Facts, cluster: &str, line: &MakeLine) -> Line {
+fn interrupted_work(facts: &Facts, cluster: &str) -> Line {
     if let Some(open) = open_restore(&facts.history) {
         let next = preconditions::command_to_finish(&open, &facts.labs, cluster);
-        return line("interrupted", None, Severity::Fail, open.to_string(), next);
+        return line("interrupted", Severity::Fail, open.to_string(), next);
     }
     if Upgrade::unfinished(&facts.history).is_some() {
         let next = preconditions::unfinished_upgrade_hint(cluster);
-        return line("interrupted", None, Severity::Warn, Condition::UnfinishedUpgrade.message(cluster), next);
+        return line("interrupted", Severity::Warn, Condition::UnfinishedUpgrade.message(cluster), next);
     }
     if preconditions::is_interrupted_fork(&facts.history) {
         let fork = Condition::InterruptedFork;
         return line(
             "interrupted",
-            None,
             Severity::Fail,
             fork.message(cluster),
             fork.solution(Command::Start, cluster).unwrap_or_default(),
@@ -272,23 +283,17 @@ fn interrupted_work(facts: &Facts, cluster: &str, line: &MakeLine) -> Line {
         .pending()
         .into_iter()
         .filter_map(|record| match &record.entry {
-            // Older versions did not close the step of a finished lab.
+            // `down --keep-golden` closes a lab, but not its step.
             Entry::Step { step: step @ StepId::Named(NamedStep::Lab, _), .. } if of_lab.as_ref() != Some(step) => None,
             Entry::Step { step, .. } => Some(step),
             _ => None,
         })
         .collect();
     match open.as_slice() {
-        [] => line("interrupted", None, Severity::Pass, "nothing".to_owned(), String::new()),
+        [] => line("interrupted", Severity::Pass, "nothing".to_owned(), String::new()),
         [first, rest @ ..] => {
             let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-            line(
-                "interrupted",
-                None,
-                Severity::Warn,
-                format!("{first}{more}"),
-                format!("ktcw-vm {} -c {cluster}", finished_by(first)),
-            )
+            line("interrupted", Severity::Warn, format!("{first}{more}"), format!("ktcw-vm {} -c {cluster}", finished_by(first)))
         }
     }
 }

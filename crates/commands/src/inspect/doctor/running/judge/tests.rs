@@ -11,15 +11,15 @@ use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_model::host::{ObservedPool, ObservedVolume};
 use ktcw_model::plan::samples;
 use ktcw_model::spec::Role;
-use ktcw_pki::check::Row;
+use ktcw_pki::check::CertificateRow;
 use ktcw_state::journal::{self, History, Journal};
 
 fn sample() -> Plan {
     samples::plan("ktcw", 1, 1, samples::kvm())
 }
 
-fn row(id: &str, days_left: i64) -> Row {
-    Row {
+fn row(id: &str, days_left: i64) -> CertificateRow {
+    CertificateRow {
         id: id.to_owned(),
         ca: ktcw_model::plan::Ca::Etcd,
         node: None,

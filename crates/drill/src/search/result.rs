@@ -6,7 +6,6 @@ use crate::history::pods::Frame;
 use crate::history::record::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
-use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -14,27 +13,34 @@ use std::collections::BTreeSet;
 /// One invalid run may be bad luck. This many in a row have a cause that another schedule does not remove.
 const MAX_INVALID_IN_A_ROW: usize = 4;
 
+/// A check that has made a run a FAIL. Its ID identifies the same failure in other runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedCheck {
-    pub id: String,
+    pub(crate) id: String,
+    /// What was checked, such as "recovery of the client's writes".
     pub title: String,
 }
 
+/// The verdict of a run and what is needed to repeat it, without its measurements.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct RunResult {
     /// For `drill report`. Empty: the run has no report.
     pub run: String,
-    pub result: DrillOutcome,
+    /// Also INVALID if the run has ended without a report.
+    #[serde(rename = "result")] // as in a report
+    pub verdict: DrillOutcome,
+    /// What failed, or what makes the run invalid; one line each. Empty for a PASS.
     pub reasons: Vec<String>,
     /// The checks that make it a FAIL. Failures whose first one has the same ID count as equal.
     pub failed: Vec<FailedCheck>,
     /// The names of the faults that took effect, and of the actions that ran. Empty for an invalid run.
-    pub tested: BTreeSet<String>,
-    pub seed: u64,
+    pub(crate) tested: BTreeSet<String>,
+    pub(crate) seed: u64,
     /// The pod or the node that the seed has chosen for the first fault. `None`: its rule leaves no choice.
-    pub target: Option<FaultTarget>,
+    pub(crate) target: Option<FaultTarget>,
     /// Set if the run is invalid because its fault cannot be tried on this cluster, which only the run could show.
-    pub not_applicable: Option<String>,
+    pub(crate) not_applicable: Option<String>,
+    /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
 }
 
@@ -66,13 +72,12 @@ impl Control {
     }
 }
 
-impl Trial {
-    pub fn of(Report { judgement, record, .. }: &Report) -> Trial {
-        let is_reason =
-            |reason: String| judgement.result == DrillOutcome::Fail && judgement.reasons.iter().any(|it| it.ends_with(&reason));
-        let failed = judgement.checks.iter().filter(|check| is_reason(check.reason()));
+impl RunResult {
+    /// Reduces a report. Only a FAIL has failed checks, and an INVALID run counts as having tested nothing.
+    pub fn of(Report { judgement, record, .. }: &Report) -> RunResult {
+        let failed = judgement.deciding_checks().filter(|_| judgement.result == DrillOutcome::Fail);
         let name = |step: &StepRecord| match &step.fault {
-            Some(fault) => fault.preset_name().filter(|_| step.proven != At::ZERO).map(str::to_owned),
+            Some(fault) => fault.preset_name().filter(|_| step.proven.is_some()).map(str::to_owned),
             None => Some(step.title.clone()),
         };
         let Chosen { nodes, pods, .. } = &record.first_step().chosen;
@@ -81,9 +86,9 @@ impl Trial {
             (Some(FaultTarget::NodeOf(_)), [node], _) => Some(FaultTarget::Node(node.clone())),
             _ => None,
         };
-        Trial {
+        RunResult {
             run: record.run.clone(),
-            result: judgement.result,
+            verdict: judgement.result,
             reasons: judgement.reasons.clone(),
             failed: failed.map(|check| FailedCheck { id: check.id.clone(), title: check.title.clone() }).collect(),
             tested: record.steps.iter().filter_map(name).filter(|_| judgement.result != DrillOutcome::Invalid).collect(),
@@ -99,11 +104,11 @@ impl Trial {
     }
 
     /// For a run that has ended without a verdict.
-    pub fn invalid(why: &str) -> Trial {
+    pub fn invalid(why: &str) -> RunResult {
         let (run, failed, tested, seed, target, not_applicable, restarts) = Default::default();
-        Trial {
+        RunResult {
             run,
-            result: DrillOutcome::Invalid,
+            verdict: DrillOutcome::Invalid,
             reasons: vec![why.to_owned()],
             failed,
             tested,
@@ -118,16 +123,25 @@ impl Trial {
 /// Why a search or a shrinker cannot go on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stuck {
+    /// Too many runs in a row were invalid. It has the reasons of the last one.
     #[error("stopped after {MAX_INVALID_IN_A_ROW} invalid runs in a row; the last one: {0}")]
     Invalid(String),
+    /// None of the drawn schedules can affect the application within the user's limits.
     #[error(
         "no schedule fits the application: it has no running pods with labels, or --faults and search.at_most leave nothing to try"
     )]
     NoSchedule,
-    #[error("the drill failed in 0 of {0} runs, so there is nothing to shrink")]
+    /// The drill to shrink has not failed in this many valid runs.
+    #[error("the drill passed all {0} runs, so there is nothing to shrink")]
     NoFailure(usize),
+    /// The drill to shrink has failed, but never the check that the user has named.
     #[error("check {wanted} has not failed; the failed checks are: {others}")]
-    OtherFailure { wanted: String, others: String },
+    OtherFailure {
+        /// The ID from `--check`.
+        wanted: String,
+        /// The IDs of the checks that have failed, separated by commas.
+        others: String,
+    },
 }
 
 /// The reasons of the invalid runs since the last valid one.
@@ -135,15 +149,15 @@ pub enum Stuck {
 pub(super) struct InvalidStreak(Vec<String>);
 
 impl InvalidStreak {
-    pub fn record(&mut self, trial: &Trial) {
-        match trial.result {
-            DrillOutcome::Invalid if trial.not_applicable.is_some() => {}
-            DrillOutcome::Invalid => self.0.push(trial.reasons.join("; ")),
+    pub(crate) fn record(&mut self, result: &RunResult) {
+        match result.verdict {
+            DrillOutcome::Invalid if result.not_applicable.is_some() => {}
+            DrillOutcome::Invalid => self.0.push(result.reasons.join("; ")),
             DrillOutcome::Pass | DrillOutcome::Fail => self.0.clear(),
         }
     }
 
-    pub fn check(&self) -> Result<(), Stuck> {
+    pub(crate) fn check(&self) -> Result<(), Stuck> {
         self.0.get(MAX_INVALID_IN_A_ROW - 1).map_or(Ok(()), |last| Err(Stuck::Invalid(last.clone())))
     }
 }

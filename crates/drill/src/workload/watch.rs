@@ -1,0 +1,28 @@
+//! The state that the probes, the client and the observers of an application share during a run.
+
+use super::lock;
+use super::world::Application;
+use crate::file::drill::Drill;
+use crate::history::application::ApplicationHistory;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::time_bounds::Timing;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Shows a text on the terminal only.
+pub(super) type Show = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// What the tasks of the workload share.
+pub(super) struct Watch {
+    pub application: Arc<dyn Application>,
+    pub drill: Drill,
+    pub timing: Timing,
+    pub clock: Clock,
+    pub show: Show,
+    pub history: Mutex<ApplicationHistory>,
+}
+
+impl Watch {
+    pub(super) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
+        lock(&self.history)
+    }
+}

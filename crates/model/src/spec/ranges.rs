@@ -1,0 +1,46 @@
+//! The ranges and defaults of the numeric settings.
+
+use super::{BASE_DISK_GIB, MAX_ETCD, MAX_WORKERS};
+use crate::dilation::Dilation;
+
+/// Range and default of a number.
+pub(super) struct NumericSetting {
+    pub(super) field: &'static str,
+    pub(super) default: u64,
+    pub(super) low: u64,
+    pub(super) high: u64,
+    pub(super) unit: &'static str,
+}
+
+impl NumericSetting {
+    pub(super) fn accepted(&self) -> String {
+        format!("{} to {}{}", self.low, self.high, self.unit)
+    }
+}
+
+const fn numeric(field: &'static str, default: u64, low: u64, high: u64, unit: &'static str) -> NumericSetting {
+    NumericSetting { field, default, low, high, unit }
+}
+
+// Also used for the JSON schema of the config file.
+pub(super) const WORKERS: NumericSetting = numeric("workers", 2, 0, MAX_WORKERS as u64, "");
+pub(super) const CONTROLLER_MEMORY: NumericSetting = numeric("controller-mem", 2048, 768, 65536, " MiB");
+pub(super) const WORKER_MEMORY: NumericSetting = numeric("worker-mem", 1024, 512, 65536, " MiB");
+pub(super) const CPUS: NumericSetting = numeric("cpus", 1, 1, 16, "");
+pub(super) const ETCD_DISK: NumericSetting = numeric("etcd-disk", 2, 1, 64, " GiB");
+pub(super) const ROOT_DISK: NumericSetting = numeric("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
+pub(super) const VOLUME_DISK: NumericSetting = numeric("volume-disk", 10, 1, 512, " GiB");
+pub(super) const TIME_DILATION: NumericSetting = numeric("time-dilation", 1, 1, Dilation::MAX.factor() as u64, "");
+const NUMERIC_SETTINGS: [&NumericSetting; 8] =
+    [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK, &VOLUME_DISK, &TIME_DILATION];
+pub(super) const ETCD_SIZES: &str = "1, 3, 5 or 7";
+
+/// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
+pub fn accepted(field: &str) -> String {
+    match (NUMERIC_SETTINGS.iter().find(|setting| setting.field == field), field) {
+        (Some(setting), _) => setting.accepted(),
+        (None, "etcd") => ETCD_SIZES.to_owned(),
+        (None, "control-planes") => format!("1 to {MAX_ETCD}, and at most the number of etcd members"),
+        _ => "a whole number, for example 3".to_owned(),
+    }
+}
