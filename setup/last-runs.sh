@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Usage: setup/last-runs.sh
 # Adds the results of `make e2e-full` in target/suite to tests/e2e/last-runs.txt, and generates docs/last-runs.md from that file.
-# It has the newest result of each test, as "TIME_OF_COMMIT COMMIT ok|FAILED SECONDS MODE NAME". Results of uncommitted code are left out.
+# It has the newest result of each test in each mode, as "TIME_OF_COMMIT COMMIT ok|FAILED SECONDS MODE NAME".
+# Results of uncommitted code are left out.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
@@ -13,7 +14,8 @@ new_results() {
   local file commit time
   for file in "$target"/suite/????????????.txt; do
     commit=$(basename "$file" .txt)
-    time=$(git show --no-patch --format=%cd --date=format-local:%FT%T "$commit^{commit}" -- 2>/dev/null) || continue
+    git merge-base --is-ancestor "$commit" HEAD 2>/dev/null || continue
+    time=$(git show --no-patch --format=%cd --date=format-local:%FT%T "$commit")
     sed "/^needs-kvm /d; s/^/$time ${commit:0:8} /" "$file"
   done
 }
@@ -21,7 +23,7 @@ new_results() {
 # Reads "PART TEST…", and prints its row of the table. A part that is a script has one result, under its own name.
 row() {
   awk 'function add(list, item) { return index(", " list ", ", ", " item ", ") ? list : list (list == "" ? "" : ", ") item }
-    FILENAME != "-" { record[$6] = $0; next }
+    FILENAME != "-" { if (record[$6] !~ / FAILED /) record[$6] = $0; next }
     {
       for (i = NF > 1 ? 2 : 1; i <= NF; i++) {
         if (!split(record[$i], field)) { unknown++; continue }
@@ -36,14 +38,15 @@ row() {
 }
 
 tests=$(cargo test --quiet --locked --workspace --test e2e -- --list | group_by_part)
+# The mode "-" marks a script, or the failure of a whole part. Any later result replaces it.
 new_results | sort --stable --key=1,1 "$records" - |
-  awk '{ newest[$6] = $0 } END { for (name in newest) print newest[name] }' | sort --key=6 --output="$records"
+  awk '{ delete newest[$6, "-"]; newest[$6, $5] = $0 } END { for (name in newest) print newest[name] }' | sort --key=6 --output="$records"
 {
   cat <<END
 # Last runs of the VM tests
 
 \`setup/last-runs.sh\` generates this page from the records of the [test suite](testing.md#last-runs). It counts the newest result of each test.
-\`$records\` names the tests.
+A pass with KVM does not replace a failure under emulation, nor the reverse. \`$records\` names the tests.
 
 | Part | Passed | Failed | No record | Minutes | Virtualization | Commits |
 |---|--:|--:|--:|--:|---|---|

@@ -113,10 +113,12 @@ fn the_page_of_last_runs_counts_the_newest_result_of_committed_code() {
     checkout.write("setup/last-runs.sh", include_str!("../setup/last-runs.sh"));
     checkout.write("docs/last-runs.md", "");
     checkout.write("bin/git", "#!/bin/sh\necho 2026-02-01T00:00:00");
-    let earlier = "2026-01-01T00:00:00 older ok 600 kvm part::first\n2026-03-01T00:00:00 newer ok 60 kvm part::second\n";
+    let earlier = "2026-01-01T00:00:00 older ok 600 tcg part::first\n2026-03-01T00:00:00 newer ok 60 kvm part::second\n";
     checkout.write("tests/e2e/last-runs.txt", earlier);
-    checkout
-        .write("target/suite/aaaaaaaaaaaa.txt", "ok 1 tcg part::first\nFAILED 120 tcg part::first\nFAILED 9 tcg part::second\n");
+    checkout.write(
+        "target/suite/aaaaaaaaaaaa.txt",
+        "ok 1 tcg part::first\nFAILED 120 tcg part::first\nok 5 kvm part::first\nFAILED 9 kvm part::second\n",
+    );
     checkout.write("target/suite/aaaaaaaaaaaa-changed-12345678.txt", "ok 1 - package\n");
     assert!(checkout.bash().arg("setup/last-runs.sh").status().expect("bash starts").success());
     let page = fs::read_to_string(checkout.directory.path().join("docs/last-runs.md")).expect("read");

@@ -46,7 +46,7 @@ mod tests {
         assert!(verbs(&["ktcw-vm", ""]).contains(&"drill".to_owned()));
         assert_eq!(
             verbs(&["ktcw-vm", "drill", ""]),
-            ["list", "run", "new", "try", "exec", "sweep", "search", "shrink", "repair", "report", "help"]
+            ["list", "run", "new", "try", "exec", "sweep", "search", "shrink", "report", "help"]
         );
         assert_eq!(verbs(&["ktcw-vm", "snapshot", "sa"]), ["save"]);
         assert_eq!(verbs(&["ktcw-vm", "plan", "--accel", ""]), ["auto", "kvm", "tcg"]);

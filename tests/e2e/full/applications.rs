@@ -292,7 +292,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             (4, 2),
             "the condition does not notice the pause"
         );
-        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest gap"));
+        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest outage"));
         rig.run(&["drill", "run", &file]).exits(2).mentions("--yes");
         assert_eq!(
             rig.kubectl("-n shop get service web -o jsonpath={.metadata.labels.promoted}"),

@@ -138,7 +138,8 @@ impl Series<'_> {
         }
         let waited = Gap { from: self.record.faults_ended(), to: observation.from };
         let (after, usual) = (human(waited.length()), self.usual);
-        let seen = format!("it has not recovered {after} after the fault: {}; without a fault: {usual}", describe(observed));
+        let seen =
+            format!("it has not recovered {after} after the fault: {}; without a fault, {usual} failed", describe(observed));
         let timeout = self.limits.timeout.of(&self.record.environment.timing);
         // An application that is still down after the whole wait may keep its workers busy by itself.
         let delay = if self.application.probes_wait == Wait::TimedOut { HostHistory::foreign_delay } else { HostHistory::delay };
@@ -185,7 +186,7 @@ impl Series<'_> {
     }
 
     fn gap(&self, observation: Gap) -> Check {
-        let title = self.title("longest gap");
+        let title = self.title("longest outage");
         match &self.limits.max_gap {
             Some(bound) => {
                 let counted = |gap: Gap| Gap { to: self.excused_from(gap).unwrap_or(gap.to), ..gap };

@@ -111,5 +111,5 @@ pub(crate) fn repaired(record: &Record) -> Check {
         Ok(all) => (Verdict::Unknown, format!("still there: {}", examples(all))),
         Err(error) => (Verdict::Unknown, error.clone()),
     };
-    Check::new("repaired", "the fault is removed completely", verdict, seen).weighing(Weight::Premise)
+    Check::new("repaired", "the fault must be removed completely", verdict, seen).weighing(Weight::Premise)
 }

@@ -95,7 +95,8 @@ impl Marks {
     }
 }
 
-/// The time between two events. Without the first, it begins with the run. Without the second, it is empty.
+/// The time between two events. Without the first, it begins with the run. Without the second, it ends at the start of the run,
+/// so its length is zero and it contains nothing.
 fn period(from: Option<At>, to: Option<At>) -> Gap {
     Gap { from: from.unwrap_or(At::ZERO), to: to.unwrap_or(At::ZERO) }
 }

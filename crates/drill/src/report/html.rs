@@ -3,7 +3,9 @@
 
 use super::data::{Report, ReportError};
 use super::svg;
-use super::text::{api_rows, availability_rows, describe_baseline, headline, key_figures, latency, notes, title, upgrade_tables};
+use super::text::{
+    api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, notes, title, upgrade_tables,
+};
 use crate::check::result::Check;
 use crate::file::application::SeriesLimits;
 use crate::history::application::ApplicationHistory;
@@ -97,7 +99,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         },
         reasons: &judgement.reasons,
         facts,
-        figures: key_figures(report).into_iter().map(|(name, measured, expected)| Row { name, measured, expected }).collect(),
+        figures: etcd_figures(report).into_iter().map(|(name, measured, expected)| Row { name, measured, expected }).collect(),
         api: api_rows(report),
         upgrade: upgrade_tables(report),
         timeline: svg::timeline(report),

@@ -142,8 +142,8 @@ fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
         let Some(at) = at else { continue };
         let x = scale.x(at);
         let class = name.replace(' ', "-");
-        // At the right edge, put the label to the left of its line so that it stays visible.
-        let (label, anchor) = if x > WIDTH - LABEL { (x - 4.0, "end") } else { (x + 4.0, "start") };
+        // A label goes to the left of its line at the right edge, and for the fault, whose repair may follow at once.
+        let (label, anchor) = if x > WIDTH - LABEL || name == first { (x - 4.0, "end") } else { (x + 4.0, "start") };
         let _ = writeln!(out, "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{y:.0}\" y2=\"{bottom:.0}\" class=\"mark {class}\"/>");
         let _ = writeln!(
             out,

@@ -206,8 +206,8 @@ pub(crate) fn availability_rows(report: &Report) -> Vec<[String; 6]> {
         "longest\noutage",
         "time to\nrecover",
         "failed attempts\nwithout a fault",
-        "from the fault\nto the recovery",
-        "after the\nrecovery",
+        "failed attempts\nuntil recovery",
+        "failed attempts\nafter recovery",
     ]
     .map(str::to_owned);
     report
@@ -252,7 +252,7 @@ pub(crate) fn key_figures(report: &Report) -> Vec<(&'static str, String, String)
 }
 
 /// Those of the [`key_figures`] that describe etcd and Kubernetes.
-fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String)> {
+pub(crate) fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     let mut rows = Vec::new();
     let Some(EtcdResults { figures, .. }) = &report.judgement.etcd else { return rows };
     let gate = |id: &str| {

@@ -93,6 +93,8 @@ pub fn describe(Step { at, action }: &Step) -> String {
                     let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
                     format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
                 }
+                FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
+                FaultTarget::NodeOf(selector) => format!("the node of {selector}"),
                 other => json!(other).to_string().replace(['{', '}', '"'], "").replacen(':', " ", 1),
             };
             let stall = if fault.stall_ms() > 0 { " after a disk stall" } else { "" };

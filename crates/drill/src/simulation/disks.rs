@@ -35,7 +35,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     // Neither the stall before a cut nor a failing disk counts as a gap, but the outage after a cut still does.
     Scenario(&[WaitsForItsDisk], &[POWER, FAIL], GAP_OF_1_S, Pass, ""),
     Scenario(&[WaitsForItsDisk, NoFailover], &[FAIL], GAP_OF_1_S, Pass, ""),
-    Scenario(&[WaitsForItsDisk, NoFailover], &[POWER, STALL, FILL], GAP_OF_1_S, Fail, "longest gap"),
+    Scenario(&[WaitsForItsDisk, NoFailover], &[POWER, STALL, FILL], GAP_OF_1_S, Fail, "longest outage"),
     Scenario(&[NeverStarts, KubeletIsSilent], &[FAIL], SERVICE, Fail, "db-1 is not restarted yet"),
     Scenario(&[], &[PAUSE], THEN_A_FAILING_DISK, Pass, ""),
     Scenario(&[], &[STALL, SLOW], THEN_A_FAILING_DISK, Invalid, "share one repair"),

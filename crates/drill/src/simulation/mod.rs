@@ -121,7 +121,7 @@ const DEFECTIVE: &[Scenario] = &[
     Scenario(&[SlowStart, EndsSlowly], &[DELETE], WITHIN_4_S, Fail, "≤ 4.00 s"),
     Scenario(&[KeepsHanging], ANY, SERVICE, Fail, "it has not recovered"),
     Scenario(&[LosesItsStream], RESTARTS, CLIENT, Fail, "the final read kept failing"),
-    Scenario(&[NoFailover], &[POWER], WRITE_GAP, Fail, "longest gap of the client's writes"),
+    Scenario(&[NoFailover], &[POWER], WRITE_GAP, Fail, "longest outage of the client's writes"),
     Scenario(&[WritesOnce], ANY, CLIENT, Fail, "recovery of the client's writes"),
     Scenario(&[FailsOneInFive], ANY, REPLICA, Fail, "it has not recovered"),
     Scenario(&[FailsOneInFive], ANY, CLIENT, Fail, "recovery of the client's writes"),
@@ -134,7 +134,7 @@ const DEFECTIVE: &[Scenario] = &[
     Scenario(&[CrashLoop, ControllerCrashes], RESTARTS, SERVICE, Fail, "db-1 is CrashLoopBackOff"),
     Scenario(&[Redirects, HostIsStarved], RESTARTS, REPLICA, Fail, "it has not recovered"),
     Scenario(&[SlowStart, HostStalls], &[KILL], WITHIN_4_S, Fail, "≤ 4.00 s"),
-    Scenario(&[ForgetsByItself], ANY, CLIENT, Fail, "without any fault: lost"),
+    Scenario(&[ForgetsByItself], ANY, CLIENT, Fail, "without any fault: acknowledged writes lost"),
 ];
 
 const WITHOUT_EVIDENCE: &[Scenario] = &[
@@ -150,7 +150,7 @@ const WITHOUT_EVIDENCE: &[Scenario] = &[
     Scenario(&[ControllerCrashes, NoOtherController], ANY, REPLICA, Invalid, "own connection"),
     Scenario(&[HostIsStarved, SlowStart], &[KILL], WITHIN_4_S, Invalid, "the host was overloaded"),
     // Only a control run of the full length can see that.
-    Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: baseline"),
+    Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: failures without a fault"),
 ];
 
 /// For a cluster with three workers.

@@ -19,7 +19,7 @@ fn the_slow_boot_of_an_emulated_node_fails_no_healthy_application_and_hides_no_d
         Scenario(&[IsEmulated, BootsSlowly, WaitsForItsNode], &[REBOOT], REPLICA, Invalid, "an emulated node booted slowly"),
         Scenario(&[IsEmulated, BootsSlowly], &[POWER], PATIENT, Pass, ""),
         Scenario(&[IsEmulated, BootsSlowly], &[POWER], SERVICE, Invalid, "an emulated node booted slowly"),
-        Scenario(&[IsEmulated, BootsSlowly, NoFailover], &[POWER], FAILOVER, Fail, "longest gap"),
+        Scenario(&[IsEmulated, BootsSlowly, NoFailover], &[POWER], FAILOVER, Fail, "longest outage"),
         Scenario(&[IsEmulated, BootsSlowly, NeverStarts], &[POWER], REPLICA, Fail, "it has not recovered"),
         Scenario(&[IsEmulated, BootsSlowly, Livelock], &[POWER], SERVICE, Fail, "it has not recovered"),
         Scenario(&[BootsSlowly], &[POWER], REPLICA, Fail, "it has not recovered"),

@@ -66,7 +66,7 @@ fn text(drill: &Drill, width: usize) -> String {
     // Lines wrap between expectations, not within one.
     let gates = expectations(drill).join(" ·\n");
     [
-        paragraph("", title.split(' '), width),
+        paragraph("", title.trim_end_matches(": ").split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
         drill.first_fault().map(first).unwrap_or_default(),
         drill.later_steps().map(later).collect(),

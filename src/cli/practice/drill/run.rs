@@ -104,7 +104,8 @@ impl RunObserver for Printer {
             format!("{}\n{}", judgement.reasons.join("; "), text(report, false)),
         ));
         self.is_passing_control = report.is_passing_control();
-        self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass;
+        // In full, a control run that has passed would look like the verdict of the drill.
+        self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass || self.is_passing_control && !self.checks;
         self.is_hint_outdated = self.is_brief && judgement.result == DrillOutcome::Fail && !record.is_control;
         if self.format == Format::Text && self.was_brief {
             render::print_line(&format!("{name}: {}", headline(report)));

@@ -192,8 +192,8 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
 fn pods(record: &Record, fate: PodExpectation) -> Check {
     let targets: BTreeSet<String> = record.first_step().chosen.nodes.iter().map(|node| node.to_string()).collect();
     let (title, expected) = match fate {
-        PodExpectation::Stay => ("pods on the affected nodes keep running", "same pods, not restarted"),
-        PodExpectation::Restart => ("pods on the affected nodes are restarted", "same pods, each restarted"),
+        PodExpectation::Stay => ("pods on the affected nodes must keep running", "same pods, not restarted"),
+        PodExpectation::Restart => ("pods on the affected nodes must restart", "same pods, each restarted"),
     };
     let lists = record.kube.as_ref().map(|kube| (kube.pods_before.clone(), kube.pods_after.clone()));
     let check = match lists {

@@ -50,7 +50,7 @@ pub(crate) fn gates(record: &Record, figures: &Figures, silence: Duration) -> Ve
         let verdict = if raised { Verdict::Pass } else { Verdict::Fail };
         checks.push(Check {
             expected: Some(alarm.clone()),
-            ..Check::new("alarm", "etcd raises the expected alarm", verdict, seen)
+            ..Check::new("alarm", "etcd must raise the expected alarm", verdict, seen)
         });
     }
     checks
@@ -98,7 +98,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
         LeaderExpectation::Changes => {
             let found = another(fault.to.plus(silence));
             let verdict = if found.is_some() { Verdict::Pass } else { Verdict::Fail };
-            ("another member becomes leader before the repair", "another leader", verdict, shown(found))
+            ("another member must become leader before the repair", "another leader", verdict, shown(found))
         }
         LeaderExpectation::Stays => {
             let found = another(record.marks.measured().to);
@@ -107,7 +107,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
                 (Some(_), None) => (Verdict::Pass, shown(found)),
                 (Some(_), Some(_)) => (Verdict::Fail, shown(found)),
             };
-            ("the leader does not change", "same leader, same term", verdict, seen)
+            ("the leader must not change", "same leader, same term", verdict, seen)
         }
         LeaderExpectation::Lost => {
             // The last status of each member before the repair. Members that have not responded recently cannot lead.
@@ -122,7 +122,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
                 None if asked == 0 => (Verdict::Unknown, "no member was asked".to_owned()),
                 None => (Verdict::Pass, "no leader".to_owned()),
             };
-            ("there is no leader until the repair", "no leader", verdict, seen)
+            ("there must be no leader until the repair", "no leader", verdict, seen)
         }
     };
     Check { expected: Some(expected.to_owned()), ..Check::new("leader", title, verdict, seen) }
@@ -130,7 +130,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
 
 /// Checks that the expected members answered serializable reads while the fault was active.
 fn serial_reads(record: &Record, scope: MemberScope) -> Check {
-    let title = "serializable reads still work (they may return old data)";
+    let title = "serializable reads must still work (they may return old data)";
     let active = record.first_marks().active();
     let targets = record.target_members();
     let members: Vec<Member> =

@@ -41,7 +41,7 @@ pub(crate) fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
     } else {
         (Verdict::Fail, examples(&broken))
     };
-    with_log(record, Check::new("I1", "no acknowledged write is lost, duplicated or changed", verdict, seen))
+    with_log(record, Check::new("I1", "no acknowledged write may be lost, duplicated or changed", verdict, seen))
 }
 
 pub(crate) fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Check {
@@ -51,7 +51,7 @@ pub(crate) fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Chec
     for led in all.iter().filter(|led| !led.term_behind) {
         leaders.entry((led.cluster, led.term)).or_default().insert(led.member);
     }
-    let title = "at most one leader per term";
+    let title = "a term must have at most one leader";
     let clusters: BTreeSet<Id> = leaders.keys().map(|(cluster, _)| *cluster).collect();
     let name = |(cluster, term): &(Id, u64)| {
         if clusters.len() > 1 { format!("term {term} of cluster {cluster}") } else { format!("term {term}") }
@@ -85,7 +85,7 @@ pub(crate) fn i3_nothing_goes_back(
     });
     let mut broken = monotonic(shown.collect(), restarts);
     broken.extend(checked.violations.iter().filter(|v| v.invariant() == "I3").cloned());
-    let title = "revision and term of a member never decrease";
+    let title = "revision and term of a member must never decrease";
     let unseen: Vec<String> = (0..record.members.len())
         .filter(|member| !record.samples.iter().any(|sample| sample.member == *member && sample.status.is_some()))
         .map(|member| record.member_name(member))
@@ -116,11 +116,11 @@ pub(crate) fn i4_in_order(record: &Record, checked: &Checked) -> Check {
     } else {
         (Verdict::Fail, examples(&broken))
     };
-    with_log(record, Check::new("I4", "reads and writes happen in a consistent order (linearizable)", verdict, seen))
+    with_log(record, Check::new("I4", "reads and writes must happen in a consistent order (linearizable)", verdict, seen))
 }
 
 pub(crate) fn i5_equal_hashes(record: &Record) -> Check {
-    let title = "all members have the same data";
+    let title = "all members must have the same data";
     let hashes: Result<BTreeSet<(u32, i64)>, String> = record.after.hashes.iter().map(|hashed| hashed.hash.clone()).collect();
     match hashes {
         Err(error) => Check::new("I5", title, Verdict::Unknown, error),
@@ -146,7 +146,7 @@ pub(crate) fn i5_equal_hashes(record: &Record) -> Check {
 }
 
 pub(crate) fn i6_same_members(record: &Record) -> Check {
-    let title = "all members agree on the expected member list";
+    let title = "all members must agree on the expected member list";
     let lists: Result<BTreeSet<_>, String> = record.after.lists.iter().cloned().collect();
     let lists = match lists {
         Err(error) => return Check::new("I6", title, Verdict::Unknown, error),
@@ -195,7 +195,7 @@ pub(crate) fn i6_same_members(record: &Record) -> Check {
 }
 
 pub(crate) fn i7_no_alarm(record: &Record) -> Check {
-    let title = "no etcd alarms, and no panics or fatal errors in the logs";
+    let title = "etcd must raise no alarm, and log no panic or fatal error";
     // etcd exits by design when it cannot write its log.
     let excused = || {
         record
@@ -221,7 +221,7 @@ pub(crate) fn i7_no_alarm(record: &Record) -> Check {
 }
 
 pub(crate) fn i8_alive(record: &Record) -> Check {
-    let title = "every member accepts writes again after the repair";
+    let title = "every member must accept writes again after the repair";
     let Some(settled) = record.marks.settled else {
         return Check::new("I8", title, Verdict::Fail, "the members did not agree on a leader again");
     };
@@ -271,7 +271,7 @@ pub(crate) fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
     acked.extend(reads().filter(wrong).map(|op| describe(&format!("answered a linearizable read of {}", op.key), op)));
     let asked = reads().filter(|op| op.inv > from && op.inv < to).count();
     let title = if no_quorum.len() == nodes.len() {
-        "no write is acknowledged without a majority"
+        "no write may be acknowledged without a majority"
     } else if no_quorum.is_empty() {
         "no write is acknowledged by a member that the fault disables"
     } else {
@@ -290,7 +290,7 @@ pub(crate) fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
 }
 
 pub(crate) fn i10_watches(record: &Record) -> Check {
-    let title = "watches deliver every change once and in order";
+    let title = "watches must deliver every change once and in order";
     // Watches continue for a while after the log was read. Compare only changes up to the revision at which it was read.
     let newest = record.after.log.iter().map(|change| change.revision).max().unwrap_or(0);
     let read = match &record.after.log_source {
@@ -356,7 +356,7 @@ pub(crate) fn i10_watches(record: &Record) -> Check {
 /// On nodes that the fault did not touch, no process or pod may restart, disappear or be added. `None`: there is nothing to
 /// check.
 pub(crate) fn i11_bystanders(record: &Record) -> Option<Check> {
-    let title = "processes and pods on unaffected nodes keep running";
+    let title = "processes and pods on unaffected nodes must keep running";
     let touched = record.touched();
     let mut wrong = Vec::new();
     let mut unknown = Vec::new();

@@ -181,7 +181,7 @@ const MIN_PACE: f64 = 0.5;
 
 /// V2: there was load before, during and after the fault, and the cluster was fast enough to be measured.
 fn v2_load_ran(record: &Record) -> Check {
-    let title = "test clients were writing before, during and after the fault";
+    let title = "test clients must write before, during and after the fault";
     let (start, fault) = (record.marks.measured().from, record.marks.fault());
     let baseline = record.baseline;
     let writes = |from: At, to: At| record.ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < to).count();
@@ -232,14 +232,14 @@ fn v2_load_ran(record: &Record) -> Check {
 /// For faults of several steps, each of which waits until the cluster has recovered from the one before. `None`: it always did.
 fn recovered_from_each_step(record: &Record) -> Option<Check> {
     let why = record.missed_recovery.as_ref()?;
-    Some(Check::new("step-recovery", "the cluster recovers from each step of the fault", Verdict::Fail, why))
+    Some(Check::new("step-recovery", "the cluster must recover from each step of the fault", Verdict::Fail, why))
 }
 
 /// A restored cluster must have a new cluster ID, and revisions above all of the old ones: otherwise clients that cache by
 /// revision would take old data for new.
 fn restored(record: &Record) -> Option<Check> {
     let at = record.restored?.at;
-    let title = "the restored cluster has a new ID and higher revisions than the old one";
+    let title = "the restored cluster must have a new ID and higher revisions than the old one";
     let answers = |after: bool| {
         record.ops.iter().filter(move |op| op.acked() && (op.inv >= at) == after).filter_map(|op| op.answer).map(|a| a.revision)
     };
@@ -272,7 +272,7 @@ fn kube_recovered(record: &Record) -> Option<Check> {
     if !record.drill.load.api {
         return None;
     }
-    let title = "Kubernetes is healthy again after the repair";
+    let title = "Kubernetes must be healthy again after the repair";
     Some(match &record.kube_back {
         Some(Ok(())) => Check::new("kubernetes", title, Verdict::Pass, "every API server responds and every node is Ready"),
         Some(Err(why)) => Check::new("kubernetes", title, Verdict::Fail, why),

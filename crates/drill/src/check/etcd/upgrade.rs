@@ -55,7 +55,7 @@ fn kind_of(error: &str) -> &str {
 
 /// V1 for an upgrade. A step is recorded only after its server has reported the new version.
 pub(crate) fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
-    let title = "after each finished step, the node reported the requested version";
+    let title = "after each finished step, the node must report the requested version";
     let evidence: Vec<&str> = upgrade.steps.iter().map(|step| step.evidence.as_str()).collect();
     match evidence.is_empty() {
         true => Check::new("V1", title, Verdict::Unknown, "no step was finished"),
