@@ -63,7 +63,7 @@ impl Api {
     /// Creates or updates an object with server-side apply.
     ///
     /// # Errors
-    /// Without `force`, status 409 if somebody else has set one of the fields to another value; nothing changes then. Also the
+    /// Without `force`, status 409 if another manager has set one of the fields to another value; nothing changes then. Also the
     /// [request errors](Api#errors).
     pub async fn apply(&self, object: &Value, force: bool) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);

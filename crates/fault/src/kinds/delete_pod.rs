@@ -80,7 +80,7 @@ impl Vms {
             let is_stop = |event: &Value| event["message"].as_str().is_some_and(|text| text.starts_with("Stopping container"));
             if events.iter().any(is_stop) { Ok(()) } else { Err(FaultError::unhealthy("it has not reacted")) }
         };
-        // A kubelet that is cut off does not react, and the API forgets its pod all the same.
+        // A kubelet that cannot reach the API never reacts, so a timeout is not an error.
         let _ = retry("the kubelet to stop the pod", KUBELET_REACTION, shuts_down).await;
         if let Err(error) = self.api()?.delete_pod_now(&terminating).await
             && self.find_pod(pod).await?.is_some()

@@ -19,8 +19,7 @@ const TAIL_BYTES: u64 = 256 * 1024;
 /// The last `lines` lines of the log. It is a file in the cluster's pool, so libvirt can download it as a volume.
 pub(crate) fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usize) -> Result<String, HostError> {
     let pool = pool_access::lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
-    pool_access::when_idle(|| pool.refresh(0))
-        .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.pool, &error))?;
+    pool_access::refresh(&pool, &plan.pool)?;
     let name = xml::console_volume(domain);
     // `<log>.0` is the previous file, rotated by virtlogd.
     let mut bytes = read_end(&pool, &name)?;

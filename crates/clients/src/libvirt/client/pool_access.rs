@@ -1,7 +1,7 @@
 //! Looks up existing storage pools, checks who owns them, and waits while they are busy.
 //! libvirt pools have no metadata. Their owner follows from the pool's directory, which is named `<cluster>.<instance>`.
 
-use super::connection::{if_exists, invalid_xml, sleep};
+use super::connection::{if_exists, invalid_xml, libvirt_error, sleep};
 use crate::libvirt::{check_owner, describe_owner, xml};
 use ktcw_model::host::{HostError, Owner};
 use ktcw_model::host_time;
@@ -51,6 +51,11 @@ pub(super) fn lookup_unchecked(conn: &Connect, name: &str, uuid: Uuid) -> Result
         }
         None => Err(missing(name)),
     }
+}
+
+/// Makes libvirt read the pool's directory again. `name` is for the error.
+pub(super) fn refresh(pool: &StoragePool, name: &str) -> Result<(), HostError> {
+    when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", KIND, name, &error))
 }
 
 /// Retries a call while the pool is busy, for `BUSY_TIMEOUT` at most.

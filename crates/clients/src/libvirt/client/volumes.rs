@@ -128,8 +128,7 @@ fn verify_upload(pool: &StoragePool, plan: &StoragePlan, image: &Image<'_>, sent
     }
     if format == VolumeFormat::Qcow2 {
         // libvirt detects the format and the virtual size, which overlays need, when it refreshes the pool.
-        pool_access::when_idle(|| pool.refresh(0))
-            .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.image_pool, &error))?;
+        pool_access::refresh(pool, &plan.image_pool)?;
         let seen = describe(pool, name)?.ok_or_else(|| missing(name))?;
         if seen.format.as_deref() != Some("qcow2") {
             let reason = format!("{} is not a qcow2 disk", file.display());
@@ -320,8 +319,7 @@ pub(crate) fn download_disk(
 pub(crate) fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let pool = pool_access::own(conn, plan, owner)?;
     // libvirt does not yet know files created without it, such as console logs, or files left over from a crash.
-    pool_access::when_idle(|| pool.refresh(0))
-        .map_err(|error| libvirt_error("refresh", pool_access::KIND, &plan.pool, &error))?;
+    pool_access::refresh(&pool, &plan.pool)?;
     delete(&pool, name)
 }
 
@@ -382,8 +380,7 @@ fn create(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, Host
         Ok(volume) => Ok(volume),
         // The file is left over from a crash and libvirt did not know it. Refresh the pool so that the caller can see the volume.
         Err(error) if error.code().is(ErrorNumber::StorageVolExist) || error.message().contains("File exists") => {
-            pool_access::when_idle(|| pool.refresh(0))
-                .map_err(|error| libvirt_error("refresh", pool_access::KIND, wanted.name, &error))?;
+            pool_access::refresh(pool, wanted.name)?;
             Err(libvirt_error("create", KIND, wanted.name, &error))
         }
         Err(error) => Err(libvirt_error("create", KIND, wanted.name, &error)),
