@@ -40,9 +40,11 @@ impl Dilation {
         host_s / f64::from(self.0)
     }
 
-    /// The smallest of a few round factors that is at least `needed`, or `MAX`. Few factors mean few memory images.
+    /// The smallest of a few round factors that is at least `needed`, or `MAX`. Few factors mean few memory images, but
+    /// every drill waits for what is rounded up.
     pub fn at_least(needed: f64) -> Dilation {
-        [2, 3, 4, 6, 8, 10, 12, 16, 24].into_iter().find(|factor| f64::from(*factor) >= needed).map_or(Dilation::MAX, Dilation)
+        const FACTORS: [u8; 12] = [2, 3, 4, 5, 6, 8, 10, 12, 14, 16, 20, 24];
+        FACTORS.into_iter().find(|factor| f64::from(*factor) >= needed).map_or(Dilation::MAX, Dilation)
     }
 
     /// A dilated guest's wall clock keeps up with the host's in steps of this many seconds (`images/clock`). 0 without dilation.
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn factors_are_rounded_up() {
-        let needed = [0.1, 4.0, 4.1, 25.0, f64::INFINITY, f64::NAN];
-        assert_eq!(needed.map(|needed| Dilation::at_least(needed).factor()), [2, 4, 6, 32, 32, 32]);
+        let needed = [0.1, 4.0, 4.1, 16.5, 25.0, f64::INFINITY, f64::NAN];
+        assert_eq!(needed.map(|needed| Dilation::at_least(needed).factor()), [2, 4, 5, 20, 32, 32, 32]);
     }
 }

@@ -19,7 +19,7 @@ use std::fmt;
 
 /// How many schedules in a row may be unusable before a search gives up.
 const MAX_DRAWS: u64 = 5000;
-/// The control run is as long as the longest of this many schedules.
+/// The control run is as long as the longest of at most this many schedules.
 const SAMPLE: usize = 50;
 
 /// Part `number` of `count`, which has every `count`-th schedule. 1 ≤ `number` ≤ `count`.
@@ -91,9 +91,9 @@ impl Search {
         (0..MAX_DRAWS).filter_map(move |nth| space.draw(self.seed, first + nth * u64::from(count)))
     }
 
-    /// The schedules that decide the length of the control run.
-    pub fn sample(&self, space: &Space) -> Vec<Schedule> {
-        self.schedules(space, 0).take(SAMPLE).collect()
+    /// The schedules that decide the length of the control run. `limit`: after how many the search stops, if that is known.
+    pub fn sample(&self, space: &Space, limit: Option<usize>) -> Vec<Schedule> {
+        self.schedules(space, 0).take(limit.unwrap_or(SAMPLE).min(SAMPLE)).collect()
     }
 
     /// The drill for the control run, which is as long as the longest of these schedules. `None`: there is none.

@@ -1,14 +1,17 @@
 //! What a search or a shrinker keeps of a run.
 
 use crate::check::restarts::Restart;
+use crate::file::drill::Drill;
 use crate::history::attempts::Tally;
 use crate::history::pods::Frame;
 use crate::history::record::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
+use ktcw_fault::model::time_bounds::Timing;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// One invalid run may be bad luck. This many in a row have a cause that another schedule does not remove.
 const MAX_INVALID_IN_A_ROW: usize = 4;
@@ -53,6 +56,9 @@ pub struct Control {
     pub tallies: Vec<Tally>,
     /// The owners of pods and the resources that worked at its end.
     pub healthy: BTreeSet<String>,
+    /// The length of the schedule that it has waited for, in cluster time. Zero if its file does not say.
+    #[serde(default)]
+    pub(crate) length: Duration,
 }
 
 impl Control {
@@ -63,7 +69,13 @@ impl Control {
             run: report.record.run.clone(),
             tallies: report.tallies(),
             healthy: last_frame.map(Frame::healthy).unwrap_or_default(),
+            length: report.record.drill.length(&Timing::native()),
         })
+    }
+
+    /// Whether it was at least as long as this drill. A shorter one misses what goes wrong later without any fault.
+    pub fn covers(&self, drill: &Drill) -> bool {
+        self.length >= drill.length(&Timing::native())
     }
 
     /// Whether no attempt has failed, so that it cannot excuse any failure of a later run.

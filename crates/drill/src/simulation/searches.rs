@@ -10,7 +10,7 @@ use crate::report::{Report, text};
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
-use crate::search::result::{RunResult, Stuck};
+use crate::search::result::{Control, RunResult, Stuck};
 use crate::search::shrink::Shrinker;
 use crate::search::summary::{Summary, describe};
 use crate::search::{Search, Shard};
@@ -285,6 +285,18 @@ fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_
             assert!(all.contains("power-off on") && all.contains("power-off after a disk stall"), "{origin}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_search_has_a_short_control_run_that_a_longer_one_cannot_reuse() {
+    let (space, world) = (space(&drill("", ""), &["power-off"]), Quorum::new(&[]));
+    let search = Search::new(space.vocabulary(), 1, Shard::ALL);
+    let [short, long] =
+        [Some(1), None].map(|limit| search.control_drill(&space.drill, &search.sample(&space, limit)).expect("a drill"));
+    let first = search.drill(&space.drill, &search.next(&space).expect("a schedule")).expect("a drill");
+    let report = run_on(&world, &short, &Options { is_control: true, ..options_for(&world) }).await;
+    let control = Control::of(&report).expect("it passes");
+    assert_eq!([&first, &long].map(|drill| control.covers(drill)), [true, false]);
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Progress {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
 
-    /// Does a control run as long as the longest of these schedules, unless one has passed before or there is no schedule.
+    /// Does a control run as long as the longest of these schedules, unless such a run has passed before or there is no schedule.
     pub(super) async fn ensure_control(
         &mut self,
         runner: &mut Runner<'_>,
@@ -80,7 +80,7 @@ impl Progress {
             && let Some(drill) = search.control_drill(&self.drill, schedules)
         {
             let request = ControlRequest { drill, start: Some(start.clone()), seed: search.seed, is_shared: true };
-            match &search.control {
+            match search.control.as_ref().filter(|seen| seen.covers(&request.drill)) {
                 Some(seen) => self.control = Some(runner.reuse(request, seen.clone())),
                 None => match runner.control(request).await? {
                     ControlOutcome::Passed(control) => search.control = Some(self.control.insert(*control).seen.clone()),

@@ -142,7 +142,7 @@ impl Searcher {
         }
         let roles: Vec<String> = space.layout.roles.iter().map(|role| format!("{} × {}", role.replicas, role.selector)).collect();
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));
-        let sample = search.sample(&space);
+        let sample = search.sample(&space, self.request.schedules);
         self.progress.saved = Some(Saved { digest, search, cells: Vec::new() });
         self.progress.ensure_control(runner, start, &sample).await.map(|()| space)
     }

@@ -16,7 +16,7 @@ const FACTOR_PER_NODE: f64 = 3.8;
 /// The same if it is the only controller. It has no elections to lose, and drills of applications put little load on it.
 const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 /// The CPU time that such a node needs until the cluster is verified.
-const START_PER_NODE: Duration = Duration::from_secs(210);
+const START_PER_NODE: Duration = Duration::from_secs(130);
 /// The load of a worker, or of a controller with only etcd, relative to that of a control plane node.
 const SMALL_NODE: f64 = 0.5;
 /// The cluster time in which `up` only waits for timers, such as elections and readiness probes.
