@@ -9,6 +9,7 @@ use crate::rig::{Finished, Rig, command, step};
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::fmt::Debug;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -22,7 +23,7 @@ struct Contestant<'a> {
     directory: &'a Path,
 }
 
-/// The runs of one fault.
+/// The runs that follow one control run.
 #[derive(Debug, Serialize)]
 struct Series {
     /// Real time from the end of the control run to the end of the last run, with all restores.
@@ -34,11 +35,16 @@ struct Series {
 /// What a user without KVM waits for, in real time.
 #[derive(Debug, Serialize)]
 struct Waits {
-    time_dilation: u64,
     first_verdict_s: f64,
-    schedules_s: f64,
     power_cut_s: f64,
     image_load_s: f64,
+}
+
+/// A result, with the factor that its program has chosen.
+#[derive(Debug, Serialize)]
+struct Emulated<T> {
+    time_dilation: u64,
+    measured: T,
 }
 
 impl Contestant<'_> {
@@ -76,8 +82,8 @@ impl Contestant<'_> {
         assert_eq!(code, 0, "{summary}");
     }
 
-    /// Reads the reports of the last control run and the `RUNS` runs after it. Both programs save a report as soon as its run ends.
-    fn last_series(&self) -> Series {
+    /// Reads the reports of the last control run and the `count` runs after it. Both programs save a report as soon as its run ends.
+    fn last_series(&self, count: usize) -> Series {
         let paths =
             std::fs::read_dir(self.rig.dir().join("reports")).expect("reports").map(|entry| entry.expect("a file").path());
         let mut reports: Vec<(SystemTime, Value)> = paths
@@ -90,9 +96,9 @@ impl Contestant<'_> {
         reports.sort_by_key(|(saved, _)| *saved);
         let control = reports.iter().rposition(|(_, report)| report["record"]["is_control"] == true).expect("a control run");
         let runs = &reports[control + 1..];
-        assert_eq!(runs.len(), RUNS);
+        assert_eq!(runs.len(), count);
         Series {
-            seconds: runs[RUNS - 1].0.duration_since(reports[control].0).expect("sorted").as_secs_f64(),
+            seconds: runs[count - 1].0.duration_since(reports[control].0).expect("sorted").as_secs_f64(),
             outages_s: runs.iter().map(|(_, report)| outage_s(report)).collect(),
         }
     }
@@ -102,7 +108,7 @@ impl Contestant<'_> {
         self.up();
         let all = ["kill-pod", "power-off"].map(|fault| {
             try_fault(self, fault);
-            let series = self.last_series();
+            let series = self.last_series(RUNS);
             step(&format!("{}, {fault}: {series:.1?}", self.program));
             series
         });
@@ -110,29 +116,51 @@ impl Contestant<'_> {
         all
     }
 
-    /// On a cluster with the program's own defaults. `redis`: the directory of its own example. `image`: an archive.
-    fn measure_waits(&self, redis: &Path, image: &str) -> Waits {
-        let file = |name| redis.join(name).display().to_string();
-        self.run(&["up", "--no-golden", "--accel", "tcg", "--etcd", "1", "--workers", "2"]);
+    /// `redis`: the directory of the program's own example. `image`: an archive.
+    fn measure_waits(&self, redis: &Path, image: &Path) -> Waits {
+        let first = self.try_run(&["drill", "run", &redis.join("everysec.toml").to_string_lossy()]);
+        step(&first.out);
         // Without a disk stall, the old program may miss the loss.
-        let first = self.try_run(&["drill", "run", &file("everysec.toml")]);
-        assert!([0, 3].contains(&first.code), "{}{}", first.out, first.err);
-        // The two programs draw different schedules for a search, but the same ones for a sweep. The partition lasts for 60 s.
-        let (faults, out) = ("kill-pod,power-off,partition-api", self.path("sweep"));
-        self.run(&["drill", "sweep", &file("always.toml"), "--faults", faults, "--runs", "1", "--out", &out, "--budget", "24h"]);
-        std::fs::remove_dir_all(out).expect("removed");
-        let (series, time_dilation) = (self.last_series(), self.rig.dilation());
-        let waits = Waits {
-            time_dilation,
+        assert!([0, 3].contains(&first.code), "{}", first.err);
+        assert!(
+            !first.out.contains("Bad file format"),
+            "Redis has not started again, so the times mean nothing; repeat the benchmark"
+        );
+        Waits {
             first_verdict_s: first.took.as_secs_f64(),
-            schedules_s: series.seconds,
-            power_cut_s: series.outages_s.into_iter().fold(f64::NAN, f64::max) * time_dilation as f64,
-            image_load_s: self.run(&["image", "load", image]).took.as_secs_f64(),
-        };
-        step(&format!("{}: {waits:.0?}", self.program));
-        self.run(&["down"]);
-        waits
+            power_cut_s: self.last_series(1).outages_s[0] * self.rig.dilation() as f64,
+            image_load_s: self.run(&["image", "load", &image.to_string_lossy()]).took.as_secs_f64(),
+        }
     }
+
+    /// The two programs draw different schedules for a search, but the same ones for a sweep. The partition lasts for 60 s.
+    fn measure_schedules(&self, redis: &Path) -> Series {
+        let (file, out) = (redis.join("always.toml").display().to_string(), self.path("sweep"));
+        let faults = ["kill-pod", "power-off", "partition-api"];
+        self.run(&["drill", "sweep", &file, "--faults", &faults.join(","), "--runs", "1", "--out", &out, "--budget", "24h"]);
+        std::fs::remove_dir_all(out).expect("removed");
+        self.last_series(faults.len())
+    }
+}
+
+/// Measures 10ca78c5 and then today's program. Each gets an emulated cluster with its own defaults, and the directory of its own
+/// example of Redis.
+fn old_and_new<T: Debug>(measure: impl Fn(&Contestant, &Path) -> T) -> [Emulated<T>; 2] {
+    let old_program = std::env::var("KTCW_ONE_FACTOR_PROGRAM").expect("started by setup/e2e.sh");
+    let (rig, directory) = (&Rig::emulated("bench"), tempfile::tempdir().expect("a directory"));
+    let (_guard, directory) = (Remove(rig), directory.path());
+    let extract =
+        r#"cd "$1"; git -C "$0" archive 10ca78c5:examples/redis | tar --extract; ln -s "$0/examples/redis/image.tar" ."#;
+    command("sh", &["-ec", extract, env!("CARGO_MANIFEST_DIR"), &directory.to_string_lossy()]).exits(0);
+    let new_redis = Path::new(&example("redis/always")).with_file_name("");
+    [(old_program.as_str(), directory), ("ktcw-vm", &new_redis)].map(|(program, redis)| {
+        let contestant = Contestant { program, rig, directory };
+        contestant.run(&["up", "--no-golden", "--accel", "tcg", "--etcd", "1", "--workers", "2"]);
+        let result = Emulated { time_dilation: rig.dilation(), measured: measure(&contestant, redis) };
+        step(&format!("{program}: {result:.0?}"));
+        contestant.run(&["down"]);
+        result
+    })
 }
 
 /// The longest gap of the first probe. The formats of the two programs have only its text in common, such as `1 min 02 s`.
@@ -163,25 +191,31 @@ fn a_search_judges_more_runs_than_the_old_sweep_and_workers_boot_faster() {
 }
 
 #[test]
-fn an_emulated_cluster_with_one_controller_waits_less() {
-    let old_program = std::env::var("KTCW_ONE_FACTOR_PROGRAM").expect("started by setup/e2e.sh");
-    let (rig, directory) = (&Rig::emulated("bench"), tempfile::tempdir().expect("a directory"));
-    let (_guard, directory) = (Remove(rig), directory.path());
-    let prepare = r#"cd "$1"; git -C "$0" archive 10ca78c5:examples/redis | tar --extract
-        ln -s "$0/examples/redis/image.tar" .; head -c 300M /dev/urandom >data"#;
-    command("sh", &["-ec", prepare, env!("CARGO_MANIFEST_DIR"), &directory.to_string_lossy()]).exits(0);
-    let image = &save_image_of(&directory.join("data"), directory, "large:1", "amd64").display().to_string();
-    let redis = Path::new(&example("redis/always")).with_file_name("");
-    let old = Contestant { program: &old_program, rig, directory }.measure_waits(directory, image);
-    let new = Contestant { program: "ktcw-vm", rig, directory }.measure_waits(&redis, image);
+fn an_emulated_cluster_gives_its_first_verdict_sooner() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let data = directory.path().join("data");
+    command("sh", &["-c", r#"head -c 300M /dev/urandom >"$0""#, &data.to_string_lossy()]).exits(0);
+    let image = save_image_of(&data, directory.path(), "large:1", "amd64");
+    let [old, new] = old_and_new(|contestant, redis| contestant.measure_waits(redis, &image));
+    let ratio = |figure: fn(&Waits) -> f64| figure(&new.measured) / figure(&old.measured);
     judged(
         "waits",
         json!({ "old": old, "new": new }),
         &[
-            ("time to the first verdict / the old one", new.first_verdict_s / old.first_verdict_s, 0.6, ""),
-            ("time for the same schedules / the old one", new.schedules_s / old.schedules_s, 1.0 / 1.6, ""),
-            ("outage after a power cut / the old one", new.power_cut_s / old.power_cut_s, 0.85, ""),
-            ("image load / the old one", new.image_load_s / old.image_load_s, 0.8, ""),
+            ("time to the first verdict / the old one", ratio(|waits| waits.first_verdict_s), 0.6, ""),
+            ("outage after a power cut / the old one", ratio(|waits| waits.power_cut_s), 0.85, ""),
+            ("image load / the old one", ratio(|waits| waits.image_load_s), 0.8, ""),
         ],
+    );
+}
+
+#[test]
+fn an_emulated_cluster_runs_more_schedules_an_hour() {
+    let [old, new] = old_and_new(|contestant, redis| contestant.measure_schedules(redis));
+    let ratio = new.measured.seconds / old.measured.seconds;
+    judged(
+        "schedules",
+        json!({ "old": old, "new": new }),
+        &[("time for the same schedules / the old one", ratio, 1.0 / 1.6, "")],
     );
 }
