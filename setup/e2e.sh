@@ -192,7 +192,7 @@ private start
 choose_mode
 say "$suite: mode $mode ($reason)"
 # Most of these tests wait in cluster time.
-if [ "$mode:$suite" = tcg:full ]; then deadline=${KTCW_E2E_DEADLINE:-$((deadline * 8))}; fi
+case $mode:$suite in tcg:full | tcg:bench) deadline=${KTCW_E2E_DEADLINE:-$((deadline * 8))} ;; esac
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi
 

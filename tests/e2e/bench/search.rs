@@ -155,6 +155,8 @@ fn old_and_new<T: Debug>(measure: impl Fn(&Contestant, &Path) -> T) -> [Emulated
     let new_redis = Path::new(&example("redis/always")).with_file_name("");
     [(old_program.as_str(), directory), ("ktcw-vm", &new_redis)].map(|(program, redis)| {
         let contestant = Contestant { program, rig, directory };
+        // The old program measures the host for only a second. The aftermath of earlier work could double its factor.
+        command("sh", &["-c", "sync; sleep 15"]).exits(0);
         contestant.run(&["up", "--no-golden", "--accel", "tcg", "--etcd", "1", "--workers", "2"]);
         let result = Emulated { time_dilation: rig.dilation(), measured: measure(&contestant, redis) };
         step(&format!("{program}: {result:.0?}"));

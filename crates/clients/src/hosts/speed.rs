@@ -6,6 +6,8 @@ use ktcw_model::host::HostError;
 
 /// The result of `speed.sh` on an idle core of the reference host, an AMD EPYC (Zen 3) in a cloud VM.
 const REFERENCE_ROUNDS: f64 = 2600.0;
+/// A cluster keeps its factor for life, so a short disturbance must not decide it. Right after `down`, a host can seem half as fast.
+const SAMPLES: usize = 5;
 
 /// The computing power that a host has for emulated VMs.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -20,17 +22,26 @@ impl Cpus {
     /// The reference host, with which others are compared.
     pub const REFERENCE: Cpus = Cpus { cores: 2, speed: 1.0 };
 
-    /// Loads as many cores as this number of VMs would, for a second. Under a CPU quota, the speed depends on that number.
+    /// Loads as many cores as this number of VMs would, for a few seconds, and returns the best second. Under a CPU quota, the speed
+    /// depends on that number.
     ///
     /// # Errors
     /// [`HostError::Script`] if the test prints no usable numbers, and those of [`Shell::run`].
     pub fn measure(shell: &Shell, vms: usize) -> Result<Cpus, HostError> {
         let action = "measure the speed of the CPUs";
-        let output = shell.run(action, &format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh")))?;
-        let invalid =
-            || HostError::Script { place: shell.name().to_owned(), action, reason: format!("invalid output {output:?}") };
-        parse(&output).ok_or_else(invalid)
+        let script = format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh"));
+        fastest(|| {
+            let output = shell.run(action, &script)?;
+            let invalid =
+                || HostError::Script { place: shell.name().to_owned(), action, reason: format!("invalid output {output:?}") };
+            parse(&output).ok_or_else(invalid)
+        })
     }
+}
+
+fn fastest(mut sample: impl FnMut() -> Result<Cpus, HostError>) -> Result<Cpus, HostError> {
+    let first = sample()?;
+    (1..SAMPLES).try_fold(first, |best, _| sample().map(|next| if next.speed > best.speed { next } else { best }))
 }
 
 fn parse(output: &str) -> Option<Cpus> {
@@ -48,6 +59,12 @@ mod tests {
     fn the_speed_is_the_mean_of_the_cores() {
         assert_eq!(parse("2\n650\n1950\n"), Some(Cpus { cores: 2, speed: 0.5 }));
         assert_eq!(["", "2\n", "0\n5\n", "2\n0\n", "2\nfast\n"].map(parse), [None; 5]);
+    }
+
+    #[test]
+    fn a_short_disturbance_does_not_count() {
+        let mut samples = [0.24, 0.30, 0.48, 0.37, 0.38].map(|speed| Cpus { cores: 2, speed }).into_iter();
+        assert_eq!(fastest(|| Ok(samples.next().expect("a sample"))).expect("a result").speed, 0.48);
     }
 
     #[test]

@@ -93,7 +93,16 @@ impl Search {
 
     /// The schedules that decide the length of the control run. `limit`: after how many the search stops, if that is known.
     pub fn sample(&self, space: &Space, limit: Option<usize>) -> Vec<Schedule> {
-        self.schedules(space, 0).take(limit.unwrap_or(SAMPLE).min(SAMPLE)).collect()
+        if limit.is_some_and(|limit| self.runs.len() >= limit) {
+            return Vec::new();
+        }
+        let all: Vec<Schedule> = self.schedules(space, 0).take(SAMPLE).collect();
+        let wanted = &all[..limit.unwrap_or(SAMPLE).min(all.len())];
+        match (&self.control, self.control_drill(&space.drill, wanted)) {
+            // A limit that has been raised once may be raised again, which should not cost a control run each time.
+            (Some(control), Some(drill)) if !control.covers(&drill) => all,
+            _ => wanted.to_vec(),
+        }
     }
 
     /// The drill for the control run, which is as long as the longest of these schedules. `None`: there is none.
