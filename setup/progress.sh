@@ -30,7 +30,11 @@ if [ "$step" -gt 1 ] && [ -s "$state" ]; then read -r began expected <"$state"; 
 { mkdir -p "$target" && echo "$began $((expected + seconds[step]))" >"$state"; } 2>/dev/null || true
 
 # The time that this host needs, in percent of the reference's. speed.rs explains the test, and has the same reference.
-percent=$(LC_ALL=C bash "$root/crates/clients/src/hosts/speed.sh" "$cores" | awk 'NR > 1 { sum += $1 } END { print int(260000 * (NR - 1) / (sum + 1)) }')
+sample() {
+  LC_ALL=C bash "$root/crates/clients/src/hosts/speed.sh" "$cores" | awk 'NR > 1 { sum += $1 } END { print int(260000 * (NR - 1) / (sum + 1)) }'
+}
+# The median, because a single second can be off by half.
+percent=$({ sample && sample && sample; } | sort -n | sed -n 2p)
 if [ "$expected" -ge 60 ]; then
   measured=$(((EPOCHSECONDS - began) * 100 / expected))
   # A much quicker build has found its work in a cache.

@@ -4,15 +4,22 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, PipeReader, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+
+use ktcw_model::host_time;
+use nix::poll::{PollFd, PollFlags, poll};
 
 use super::ImageError;
 
 /// Number of output lines in the error of a failed tool.
 const TAIL: usize = 15;
+
+/// How often a silent tool is reported. Go compiles Kubernetes for many minutes without any output, which looks like a hung download.
+const SILENCE_MS: u16 = 60_000;
 
 /// Inside a private libvirt, which cannot download anything: the network namespace from which it was started.
 const OUTER_NETWORK: &str = "/run/libvirt/outer-network";
@@ -57,7 +64,8 @@ impl Tool {
         self
     }
 
-    /// Runs the tool and appends its output to `log`. `on_progress` gets the lines selected by [`progress_line`].
+    /// Runs the tool and appends its output to `log`. `on_progress` gets the lines selected by [`progress_line`], and one for each
+    /// minute without output.
     ///
     /// # Errors
     /// [`ImageError::Tool`] when it cannot be started or does not succeed.
@@ -83,7 +91,12 @@ impl Tool {
         let mut last = VecDeque::with_capacity(TAIL + 1);
         let mut lines = BufReader::new(output);
         let mut line = Vec::new();
+        let started = host_time::now();
         loop {
+            if stays_silent(&lines, SILENCE_MS) {
+                on_progress(&format!("still working after {} min", (host_time::now() - started).as_secs() / 60));
+                continue;
+            }
             line.clear();
             // Limit the length of a line, so that a tool cannot fill our memory.
             let read = (&mut lines).take(64 * 1024).read_until(b'\n', &mut line);
@@ -215,6 +228,11 @@ fn progress_line(line: &str) -> Option<&str> {
     heading.or_else(|| line.starts_with("go: downloading ").then(|| &line[4..]))
 }
 
+/// Waits for output or for its end, and returns whether the time ran out first.
+fn stays_silent(output: &BufReader<PipeReader>, timeout_ms: u16) -> bool {
+    output.buffer().is_empty() && poll(&mut [PollFd::new(output.get_ref().as_fd(), PollFlags::POLLIN)], timeout_ms) == Ok(0)
+}
+
 fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("failed with exit code {code}"),
@@ -256,6 +274,20 @@ mod tests {
         assert_eq!(last.len(), TAIL);
         assert_eq!(last.last().unwrap(), "no space left");
         assert!(error.to_string().contains("no space left"));
+    }
+
+    #[test]
+    fn unread_output_and_its_end_are_not_silence() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        let mut output = BufReader::new(reader);
+        writer.write_all(b"one\ntwo\n").unwrap();
+        for _ in 0..2 {
+            assert!(!stays_silent(&output, 0));
+            output.skip_until(b'\n').unwrap();
+        }
+        assert!(stays_silent(&output, 0));
+        drop(writer);
+        assert!(!stays_silent(&output, SILENCE_MS));
     }
 
     #[test]

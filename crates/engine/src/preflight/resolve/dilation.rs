@@ -1,4 +1,4 @@
-//! Chooses the time dilation of a new cluster, and estimates how long its `up` takes. The constants were measured on the reference host
+//! Chooses the time dilation of a new cluster, and estimates how long its `up` takes. The constants apply to the reference host
 //! (`Cpus::REFERENCE`).
 
 use crate::error::OpError;
