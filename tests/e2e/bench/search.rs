@@ -35,7 +35,7 @@ struct Series {
 /// What a user without KVM waits for, in real time.
 #[derive(Debug, Serialize)]
 struct Waits {
-    first_verdict_s: f64,
+    schedules_s: f64,
     power_cut_s: f64,
     image_load_s: f64,
 }
@@ -116,30 +116,32 @@ impl Contestant<'_> {
         all
     }
 
-    /// `redis`: the directory of the program's own example. `image`: an archive.
-    fn measure_waits(&self, redis: &Path, image: &Path) -> Waits {
+    /// In seconds. `redis`: the directory of the program's own example.
+    fn measure_first_verdict(&self, redis: &Path) -> f64 {
         let first = self.try_run(&["drill", "run", &redis.join("everysec.toml").to_string_lossy()]);
         step(&first.out);
         // Without a disk stall, the old program may miss the loss.
         assert!([0, 3].contains(&first.code), "{}", first.err);
         assert!(
             !first.out.contains("Bad file format"),
-            "Redis has not started again, so the times mean nothing; repeat the benchmark"
+            "Redis has not started again, so the time means nothing; repeat the benchmark"
         );
-        Waits {
-            first_verdict_s: first.took.as_secs_f64(),
-            power_cut_s: self.last_series(1).outages_s[0] * self.rig.dilation() as f64,
-            image_load_s: self.run(&["image", "load", &image.to_string_lossy()]).took.as_secs_f64(),
-        }
+        first.took.as_secs_f64()
     }
 
-    /// The two programs draw different schedules for a search, but the same ones for a sweep. The partition lasts for 60 s.
-    fn measure_schedules(&self, redis: &Path) -> Series {
+    /// The two programs draw different schedules for a search, but the same ones for a sweep. `image`: an archive.
+    fn measure_waits(&self, redis: &Path, image: &Path) -> Waits {
         let (file, out) = (redis.join("always.toml").display().to_string(), self.path("sweep"));
+        // In the order in which both programs run them. The partition lasts for 60 s.
         let faults = ["kill-pod", "power-off", "partition-api"];
         self.run(&["drill", "sweep", &file, "--faults", &faults.join(","), "--runs", "1", "--out", &out, "--budget", "24h"]);
         std::fs::remove_dir_all(out).expect("removed");
-        self.last_series(faults.len())
+        let series = self.last_series(faults.len());
+        Waits {
+            schedules_s: series.seconds,
+            power_cut_s: series.outages_s[1] * self.rig.dilation() as f64,
+            image_load_s: self.run(&["image", "load", &image.to_string_lossy()]).took.as_secs_f64(),
+        }
     }
 }
 
@@ -194,6 +196,13 @@ fn a_search_judges_more_runs_than_the_old_sweep_and_workers_boot_faster() {
 
 #[test]
 fn an_emulated_cluster_gives_its_first_verdict_sooner() {
+    let [old, new] = old_and_new(|contestant, redis| contestant.measure_first_verdict(redis));
+    let ratio = new.measured / old.measured;
+    judged("first-verdict", json!({ "old": old, "new": new }), &[("time to the first verdict / the old one", ratio, 0.6, "")]);
+}
+
+#[test]
+fn an_emulated_cluster_runs_schedules_and_loads_images_faster() {
     let directory = tempfile::tempdir().expect("a directory");
     let data = directory.path().join("data");
     command("sh", &["-c", r#"head -c 300M /dev/urandom >"$0""#, &data.to_string_lossy()]).exits(0);
@@ -204,20 +213,9 @@ fn an_emulated_cluster_gives_its_first_verdict_sooner() {
         "waits",
         json!({ "old": old, "new": new }),
         &[
-            ("time to the first verdict / the old one", ratio(|waits| waits.first_verdict_s), 0.6, ""),
+            ("time for the same schedules / the old one", ratio(|waits| waits.schedules_s), 1.0 / 1.6, ""),
             ("outage after a power cut / the old one", ratio(|waits| waits.power_cut_s), 0.85, ""),
             ("image load / the old one", ratio(|waits| waits.image_load_s), 0.8, ""),
         ],
-    );
-}
-
-#[test]
-fn an_emulated_cluster_runs_more_schedules_an_hour() {
-    let [old, new] = old_and_new(|contestant, redis| contestant.measure_schedules(redis));
-    let ratio = new.measured.seconds / old.measured.seconds;
-    judged(
-        "schedules",
-        json!({ "old": old, "new": new }),
-        &[("time for the same schedules / the old one", ratio, 1.0 / 1.6, "")],
     );
 }
