@@ -24,17 +24,20 @@ for step in 3 2 1 0; do
   later=${titles[step]}${later:+, $later}
 done
 
-# When the builds began, and the estimate for those that have been started. Packages depend on the network, and on a password.
-state=$target/up-progress began=$EPOCHSECONDS expected=0
-if [ "$step" -gt 1 ] && [ -s "$state" ]; then read -r began expected <"$state"; fi
-{ mkdir -p "$target" && echo "$began $((expected + seconds[step]))" >"$state"; } 2>/dev/null || true
-
 # The time that this host needs, in percent of the reference's. speed.rs explains the test, and has the same reference.
 sample() {
   LC_ALL=C bash "$root/crates/clients/src/hosts/speed.sh" "$cores" | awk 'NR > 1 { sum += $1 } END { print int(260000 * (NR - 1) / (sum + 1)) }'
 }
+
+# Each step passes on when the builds began, the estimate for those that have been started, and the result of the speed test.
+state=$target/up-progress began=$EPOCHSECONDS expected=0 percent=
+if [ "$step" -gt 0 ] && [ -s "$state" ]; then read -r began expected percent <"$state"; fi
 # The median, because a single second can be off by half.
-percent=$({ sample && sample && sample; } | sort -n | sed -n 2p)
+[ -n "$percent" ] || percent=$({ sample && sample && sample; } | sort -n | sed -n 2p)
+# The time for packages says nothing about the host: it depends on the network, and on a password.
+[ "$step" -gt 1 ] || began=$EPOCHSECONDS expected=0
+{ mkdir -p "$target" && echo "$began $((expected + seconds[step])) $percent" >"$state"; } 2>/dev/null || true
+
 if [ "$expected" -ge 60 ]; then
   measured=$(((EPOCHSECONDS - began) * 100 / expected))
   # A much quicker build has found its work in a cache.

@@ -98,10 +98,10 @@ impl Estimate {
     /// The new estimate, if the event changes it. The first one is rough, so the actual progress
     /// replaces it.
     fn after(event: &Event, now: Duration, current: Option<Estimate>) -> Option<Estimate> {
-        // Measured with the default cluster.
+        // Measured with emulated clusters of four and five VMs.
         let percent_done = match event {
             Event::Estimate { remaining } => return Some(Estimate { begin: now, end: now + *remaining }),
-            Event::StageFinished { stage: Stage::Etcd, changed: true, .. } => 30,
+            Event::StageFinished { stage: Stage::Etcd, changed: true, .. } => 36,
             Event::StageStarted { stage: Stage::Verify } => 93,
             _ => return None,
         };
@@ -304,7 +304,7 @@ mod tests {
         // The image build before the first estimate does not count.
         let first = Estimate::after(&Event::Estimate { remaining: minutes(20) }, minutes(30), None);
         assert_eq!(first.map(|estimate| estimate.end), Some(minutes(50)));
-        assert_eq!(Estimate::after(&etcd, minutes(33), first).map(|estimate| estimate.end), Some(minutes(40)));
+        assert_eq!(Estimate::after(&etcd, minutes(39), first).map(|estimate| estimate.end), Some(minutes(55)));
         assert!(Estimate::after(&etcd, minutes(1), None).is_none(), "only an emulated cluster has an estimate");
     }
 }
