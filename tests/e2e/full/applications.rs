@@ -3,7 +3,7 @@
 use super::verdicts::Application;
 use crate::evidence::Remove;
 use crate::examples::{copy_example, example, has_lost_writes, run_expecting};
-use crate::image_archives::save_image_of;
+use crate::image_archives::{save_image, save_image_of};
 use crate::registry::Registry;
 use crate::rig::{Rig, eventually, image_programs, step};
 use ktcw_drill::report::text;
@@ -178,10 +178,28 @@ fn a_reused_control_run_is_repeated_before_a_failure() {
     });
 }
 
+/// Passes if the image `hello:2` runs.
+const HELLO_DRILL: &str = "name = 'hello'\nsetup.command = 'kubectl run hello --image hello:2'\nrecovery.observe = '4 s'
+    probe = [{ condition = 'Ready pod/hello' }]\nthen = [{ at = '0 s', command = 'true' }]";
+
+#[test]
+fn an_image_that_the_base_snapshot_lacks_is_reloaded_only_once() {
+    on_a_new_cluster(1, |rig, directory| {
+        let file = directory.join("hello.toml");
+        std::fs::write(&file, HELLO_DRILL).expect("written");
+        rig.run(&["snapshot", "save", "before-drills"]).exits(0);
+        rig.run(&["image", "load", &save_image(directory, "hello:2", "amd64").to_string_lossy()]).exits(0);
+        let reloads = |flag: &str| {
+            let ran = rig.run(&["drill", "run", "--yes", &file.to_string_lossy(), flag]).exits(0);
+            ran.err.matches("loading docker.io/library/hello:2").count()
+        };
+        assert_eq!(reloads("--repeat=2"), 1);
+        assert_eq!(reloads("--fresh-setup"), 0);
+    });
+}
+
 #[test]
 fn a_tag_that_is_pushed_again_repeats_the_setup() {
-    const DRILL: &str = "name = 'tag'\nsetup.command = 'kubectl run hello --image hello:2'\nrecovery.observe = '4 s'
-        probe = [{ condition = 'Ready pod/hello' }]\nthen = [{ at = '0 s', command = 'true' }]";
     on_a_new_cluster(1, |rig, directory| {
         let write = |name: &str, text: &str| {
             std::fs::write(directory.join(name), text).expect("written");
@@ -202,7 +220,7 @@ fn a_tag_that_is_pushed_again_repeats_the_setup() {
         };
         let run = || {
             let is_reused =
-                rig.run(&["drill", "run", "--yes", &write("tag.toml", DRILL)]).exits(0).err.contains("setup: reusing");
+                rig.run(&["drill", "run", "--yes", &write("tag.toml", HELLO_DRILL)]).exits(0).err.contains("setup: reusing");
             (is_reused, rig.kubectl("get pod hello -o jsonpath={.status.containerStatuses[0].imageID}"))
         };
         push("first");
