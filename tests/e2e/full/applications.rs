@@ -188,13 +188,17 @@ fn an_image_that_the_base_snapshot_lacks_is_reloaded_only_once() {
         let file = directory.join("hello.toml");
         std::fs::write(&file, HELLO_DRILL).expect("written");
         rig.run(&["snapshot", "save", "before-drills"]).exits(0);
-        rig.run(&["image", "load", &save_image(directory, "hello:2", "amd64").to_string_lossy()]).exits(0);
+        let archive = save_image(directory, "hello:2", "amd64").display().to_string();
+        rig.run(&["image", "load", &archive]).exits(0);
         let reloads = |flag: &str| {
             let ran = rig.run(&["drill", "run", "--yes", &file.to_string_lossy(), flag]).exits(0);
-            ran.err.matches("loading docker.io/library/hello:2").count()
+            ran.err.matches("again, because the snapshot is older").count()
         };
         assert_eq!(reloads("--repeat=2"), 1);
         assert_eq!(reloads("--fresh-setup"), 0);
+        step("the same archive gets another name");
+        rig.run(&["image", "load", &archive, "--name", "other:1"]).exits(0);
+        assert_eq!(reloads("--repeat=2"), 1);
     });
 }
 

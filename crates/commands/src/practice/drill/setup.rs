@@ -82,6 +82,11 @@ fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
     Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
 }
 
+/// Covers the images' names too, because `image load --name` gives a known archive another one.
+fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Result<String, OpError> {
+    digest(&archives.map(|archive| (&archive.file, &archive.images)).collect::<Vec<_>>())
+}
+
 impl Runner<'_> {
     /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
     pub(super) async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
@@ -106,13 +111,12 @@ impl Runner<'_> {
             self.save(&base, "the setups of drills start here", Checks::MustPass).await?;
         }
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
-        let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
+        let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
         let command = command_digest(setup, drill.directory(), tools::var)?;
         let name = snapshot_name(&format!(
             "drill-{}",
-            digest(&(base_taken, files, archives, command, drill.namespaces(), &drill.unready))?
+            digest(&(base_taken, files, images_digest(archives.iter().copied())?, command, drill.namespaces(), &drill.unready))?
         ))?;
-        let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
         if !Box::pin(self.can_reuse(&name, setup, &archives)).await? {
             let base = Box::pin(self.with_loaded_images(base, base_taken, loaded)).await?;
             self.restore(&base).await?;
@@ -143,7 +147,7 @@ impl Runner<'_> {
         if loaded.iter().all(|archive| archive.loaded <= taken) {
             return Ok(base);
         }
-        let images: Vec<_> = loaded.iter().map(|archive| (&archive.file, &archive.images)).collect();
+        let images = images_digest(loaded.iter())?;
         let (name, note) =
             (snapshot_name(&format!("drill-{}", digest(&(taken, images))?))?, format!("{BASE} with your loaded images"));
         if !self.has_snapshot(&name)? {
