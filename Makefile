@@ -15,7 +15,7 @@ export MIRROR ?=
 VERSIONS ?=
 
 ktcw := bin/ktcw-vm
-scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/image.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
 progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))
@@ -92,14 +92,14 @@ examples: ## build the container images of examples/ (only some: APPS=redis)
 .PHONY: test
 test: ## run the quick tests, which need no VM image
 	@setup/install.sh build run test $(if $(CI),ci)
-	@setup/test.sh
+	@tests/quick.sh
 	@setup/go.sh test
 
 .PHONY: e2e
 e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
 	@setup/e2e.sh e2e
-	@setup/native.sh test
+	@tests/drills_native/run.sh test
 
 .PHONY: e2e-full
 e2e-full: ## run all tests with VMs, or continue that (hours; only some: PARTS=labs)
@@ -109,7 +109,7 @@ e2e-full: ## run all tests with VMs, or continue that (hours; only some: PARTS=l
 .PHONY: conformance
 conformance: setup images ## run the Kubernetes conformance suite (results in target/conformance)
 	@setup/install.sh e2e
-	@setup/conformance.sh $(ARGS)
+	@tests/conformance/run.sh $(ARGS)
 
 # KTCW_SOAK_SECONDS and KTCW_SOAK_SEED change its length and order.
 .PHONY: soak
@@ -120,7 +120,7 @@ soak: ## run random operations on one cluster for an hour
 .PHONY: bench
 bench: ## run the benchmarks (results in target/bench)
 	@setup/install.sh build run test $(if $(CI),ci)
-	@setup/native.sh bench
+	@tests/drills_native/run.sh bench
 	@setup/e2e.sh bench
 
 .PHONY: bench-build

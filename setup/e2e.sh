@@ -127,7 +127,7 @@ finish() {
   trap - EXIT INT TERM
   if [ -n "$tests" ] && kill "$tests" 2>/dev/null; then wait "$tests" || true; fi
   [ "$status" -eq 0 ] || keep_evidence
-  "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&- || say "the simulated hosts in $work/hosts were not removed"
+  "$root/tests/e2e/hosts.sh" "$work/hosts" remove 8>&- || say "the simulated hosts in $work/hosts were not removed"
   private stop || say "the private libvirt of $namespace did not stop"
   rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,times,output}
   # After sudo, give the files back to the caller, so that `make clean` works.
@@ -137,7 +137,7 @@ finish() {
 
 # Cleans up after a run that was killed. This run holds the lock, so no other run uses these files.
 sweep() {
-  "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&-
+  "$root/tests/e2e/hosts.sh" "$work/hosts" remove 8>&-
   if [ -e "$work/lv" ] && [ -s "$work/namespace" ]; then
     "$daemons" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
   fi
@@ -216,8 +216,8 @@ case $suite:$# in e2e:0 | make-up:0)
   # Elsewhere, `make up` must find out by itself that KVM does not work.
   up_flags=
   if [ "$mode" = kvm ] || [ -n "${KTCW_E2E_MODE:-}" ]; then up_flags="--accel tcg"; fi
-  part setup/front-door.sh "$deadline" env "${environment[@]}" KTCW_E2E_MODE=tcg KTCW_PROGRAM="$program" ARGS="$up_flags" \
-    "$root/setup/front-door.sh" "$work/door" cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 emulated::
+  part tests/e2e/front-door.sh "$deadline" env "${environment[@]}" KTCW_E2E_MODE=tcg KTCW_PROGRAM="$program" ARGS="$up_flags" \
+    "$root/tests/e2e/front-door.sh" "$work/door" cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 emulated::
   ;;
 esac
 

@@ -1,4 +1,4 @@
-# Common variables and functions. The other scripts in setup/ source this file.
+# Common variables and functions. The scripts in setup/ and tests/ source this file.
 # shellcheck shell=bash
 
 # On Debian, the PATH of an ordinary user lacks the directories of libvirtd, ip, dnsmasq and mke2fs.

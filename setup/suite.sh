@@ -13,9 +13,9 @@ cd "$root"
 # tests/e2e/parts.txt has the other parts.
 declare -A scripts=(
   [make-up]="setup/e2e.sh make-up"
-  [etcd-processes]="setup/native.sh test"
-  [package]="make dist && setup/installed.sh"
-  [rebuild]="setup/rebuild.sh"
+  [etcd-processes]="tests/drills_native/run.sh test"
+  [package]="make dist && tests/e2e/installed.sh"
+  [rebuild]="tests/e2e/rebuild.sh"
 )
 mapfile -t all < <(awk '/^[a-z]/ { print $1 }' tests/e2e/parts.txt && printf '%s\n' "${!scripts[@]}" | sort)
 if [ "${1:-}" = --list ]; then

@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/prepare
       - run: make dist
-      - run: setup/installed.sh
+      - run: tests/e2e/installed.sh
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file CHANGELOG.md dist/*
         env:
           GH_TOKEN: ${{ github.token }}

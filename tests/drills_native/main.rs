@@ -1,7 +1,7 @@
 //! Tests of drills on real etcd processes in network namespaces. They need root and an etcd binary.
 //! Also tests how the host's firewall and routes affect a cluster's network (`host_network`).
 //!
-//! `setup/native.sh` runs everything, with the tests that measure times first. To run a single drill:
+//! `tests/drills_native/run.sh` runs everything, with the tests that measure times first. To run a single drill:
 //! `KTCW_DRILL=leader-kill cargo test --test drills_native -- --ignored one`.
 
 #![expect(

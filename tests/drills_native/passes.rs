@@ -1,6 +1,6 @@
 //! Runs all drills of the catalogue that work on processes. All must pass.
 //!
-//! `setup/native.sh` runs these first, three clusters at a time, because their checks depend on timing.
+//! `tests/drills_native/run.sh` runs these first, three clusters at a time, because their checks depend on timing.
 
 use crate::cluster::Cluster;
 use crate::injector::Native;

@@ -1,5 +1,5 @@
 //! What every user without KVM gets: three controllers and two workers under time dilation, with the image's own kernel.
-//! In `make e2e`, `setup/front-door.sh` creates the cluster with `make up`. Each test starts from its golden snapshot.
+//! In `make e2e`, `tests/e2e/front-door.sh` creates the cluster with `make up`. Each test starts from its golden snapshot.
 
 use crate::clocks::clocks_are_right;
 use crate::cluster::{NODES, SIZE};

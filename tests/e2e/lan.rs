@@ -1,10 +1,10 @@
-//! Simulated physical hosts, named nuc1, nuc2 and so on. `setup/test-hosts.sh` creates them.
+//! Simulated physical hosts, named nuc1, nuc2 and so on. `tests/e2e/hosts.sh` creates them.
 
 use crate::rig::{Finished, JSON, Rig, artefacts, command, program};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/setup/test-hosts.sh");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/hosts.sh");
 pub(crate) const THREE: [&str; 2] = ["--hosts", "nuc1,nuc2,nuc3"];
 
 /// Dropping it removes the hosts, and all that this computer knows about them.

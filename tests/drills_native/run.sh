@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Usage: setup/native.sh test|bench [libtest arguments…]
+# Usage: tests/drills_native/run.sh test|bench [libtest arguments…]
 # Runs drills against real etcd processes, each in its own network namespace. Needs root or sudo.
 #
 # `test` runs the tests, `bench` the benchmark of leader-kill. etcd comes from the cache of `ktcw-vm image build`.
 # Results and the output of failed tests are in target/bench. KTCW_NO_BROWSER=1 skips the tests that need a browser.
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root"
 
 suite=${1:-}
 [ $# -eq 0 ] || shift
-case $suite in test | bench) ;; *) die 2 "usage: setup/native.sh test|bench [libtest arguments…]" ;; esac
+case $suite in test | bench) ;; *) die 2 "usage: tests/drills_native/run.sh test|bench [libtest arguments…]" ;; esac
 # Timeout in seconds for each part of the suite.
 deadline=${KTCW_NATIVE_DEADLINE:-600}
 
@@ -23,7 +23,7 @@ if [ -z "${KTCW_NATIVE_BINARY:-}" ]; then
   export KTCW_NATIVE_BINARY
 fi
 if [ "$EUID" -ne 0 ]; then
-  as_root "$root/setup/native.sh" "$suite" "$@"
+  as_root "$root/tests/drills_native/run.sh" "$suite" "$@"
   exit
 fi
 

@@ -3,16 +3,16 @@
 # network namespace connects them; the caller is 10.99.0.1, and host number N is 10.99.0.(10+N), named nucN. Run it as root, in a network
 # namespace of your own.
 #
-#   test-hosts.sh DIR power-on N      creates or boots a host; log in as root with the key DIR/key
-#   test-hosts.sh DIR power-off N     pulls its plug: its link goes down and all its processes are killed
-#   test-hosts.sh DIR unplug N        pulls its network cable
-#   test-hosts.sh DIR plug N          connects the cable again
-#   test-hosts.sh DIR new-key N       gives it another SSH host key, as a reinstallation does
-#   test-hosts.sh DIR exec N CMD…     runs a command on it, even if it is unplugged
-#   test-hosts.sh DIR remove          removes all hosts and DIR; works in any namespace
+#   hosts.sh DIR power-on N      creates or boots a host; log in as root with the key DIR/key
+#   hosts.sh DIR power-off N     pulls its plug: its link goes down and all its processes are killed
+#   hosts.sh DIR unplug N        pulls its network cable
+#   hosts.sh DIR plug N          connects the cable again
+#   hosts.sh DIR new-key N       gives it another SSH host key, as a reinstallation does
+#   hosts.sh DIR exec N CMD…     runs a command on it, even if it is unplugged
+#   hosts.sh DIR remove          removes all hosts and DIR; works in any namespace
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
-setup=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
 usage() { sed -n '6,12s/^# *//p' "$0" >&2 && exit 2; }
 [ $# -ge 2 ] || usage
@@ -25,7 +25,7 @@ select_host() {
   namespace=ktcw-nuc$1-$(cksum <<<"$dir" | cut -d ' ' -f 1)
 }
 
-private() { "$setup/../crates/commands/src/hosts/private_libvirt/daemons.sh" "$namespace" "$home/libvirt" "$@"; }
+private() { "$here/../../crates/commands/src/hosts/private_libvirt/daemons.sh" "$namespace" "$home/libvirt" "$@"; }
 
 create_lan() {
   [ -e "$dir/key" ] || ssh-keygen -q -t ed25519 -N '' -C '' -f "$dir/key"
@@ -62,7 +62,7 @@ power_on() {
   ip -n "$namespace" address add "10.99.0.1$number/24" dev eth0
   ip -n "$namespace" link set dev eth0 up
   # The daemons must not keep the caller's pipes open.
-  unshare --uts setsid "$setup/test-hosts.sh" "$dir" boot "$number" </dev/null >>"$home/boot.log" 2>&1 || { cat "$home/boot.log" >&2 && exit 1; }
+  unshare --uts setsid "$tests/e2e/hosts.sh" "$dir" boot "$number" </dev/null >>"$home/boot.log" 2>&1 || { cat "$home/boot.log" >&2 && exit 1; }
   ip link set dev "$port" up
 }
 

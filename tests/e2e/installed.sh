@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Usage: setup/installed.sh
+# Usage: tests/e2e/installed.sh
 # Tests the files of `make dist` as docs/installing.md describes them: in a bare Debian container without systemd, Rust or Go, installs the
 # package, imports the image from a web server on the loopback interface, and creates and verifies a cluster with every add-on.
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root"
 
 if [ "$EUID" -ne 0 ]; then
-  as_root "$root/setup/installed.sh"
+  as_root "$root/tests/e2e/installed.sh"
   exit
 fi
 [ -e dist/SHA256SUMS ] || die 2 "dist/ is missing or incomplete; run: make dist"

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Usage: setup/conformance.sh [OPTIONS of `ktcw-vm up`]
+# Usage: tests/conformance/run.sh [OPTIONS of `ktcw-vm up`]
 # Runs the Kubernetes conformance suite on a cluster named "conformance", and deletes the cluster once all tests have passed.
 # After Ctrl-C or a failure, the same command runs the remaining tests. To start over, delete target/conformance.
 #
 # KTCW_CONFORMANCE_PARALLEL: number of tests that run at the same time (default: 6).
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 
 version=$(go -C "$root/tests/conformance" list -m -f '{{.Version}}' k8s.io/kubernetes)
 ktcw=${KTCW_PROGRAM:-$target/debug/ktcw-vm}
@@ -16,7 +16,7 @@ if [ -z "${KTCW_CONFORMANCE:-}" ]; then
   "$root/setup/images.sh" "$ktcw" --kubernetes "$version"
   KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
   export KTCW_CONFORMANCE
-  exec "$root/bin/ktcw-vm" libvirt exec -- "$root/setup/conformance.sh" "$@"
+  exec "$root/bin/ktcw-vm" libvirt exec -- "$root/tests/conformance/run.sh" "$@"
 fi
 suite=$KTCW_CONFORMANCE
 export KTCW_CLUSTER=conformance no_proxy='*' NO_PROXY='*'

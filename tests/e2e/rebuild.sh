@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Usage: setup/rebuild.sh
+# Usage: tests/e2e/rebuild.sh
 # Checks that builds are reproducible: builds the Go programs of the VM image again without a compiler cache, and compares them.
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root"
 
 cargo build --locked --bin ktcw-vm

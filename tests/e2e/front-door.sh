@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Usage: setup/front-door.sh DIR COMMAND…
+# Usage: tests/e2e/front-door.sh DIR COMMAND…
 # Tests `make up`, `make verify` and `make down` as the README shows them, and that `make down` leaves nothing behind.
 # Runs COMMAND while the cluster exists. The variable ARGS has further options for `make up`.
 # Uses the program KTCW_PROGRAM, new directories in DIR and a private libvirt.
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root"
 
-dir=${1:?usage: setup/front-door.sh DIR COMMAND…}
+dir=${1:?usage: tests/e2e/front-door.sh DIR COMMAND…}
 shift
 [ ! -e "$dir" ] || die 2 "$dir already exists"
 mkdir -p "$dir"

@@ -3,7 +3,7 @@
 # the simulation, which only compute, run beside the others with a lower priority.
 set -euo pipefail
 # shellcheck source=setup/env.sh
-. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../setup/env.sh"
 cd "$root"
 
 computing=(apply:: snapshot:: simulation::)
