@@ -87,7 +87,7 @@ dist: ## create the files of a release in dist/
 .PHONY: examples
 examples: ## build the container images of examples/ (only some: APPS=redis)
 	@setup/install.sh build run test
-	@for app in $(or $(APPS),redis nats nats-releases etcd postgresql cloudnative-pg); do setup/test-images.sh $$app >/dev/null || exit; done
+	@for app in $(or $(APPS),redis nats nats-releases etcd postgresql cloudnative-pg); do setup/container-images.sh examples/$$app >/dev/null || exit; done
 
 .PHONY: test
 test: ## run the quick tests, which need no VM image

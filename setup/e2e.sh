@@ -13,7 +13,7 @@
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
 #   KTCW_HELM           the program helm; this and the next two lines only if tests/e2e/needs.txt asks for them
-#   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh
+#   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/container-images.sh
 #   KTCW_…_PROGRAM      the programs of setup/baseline.sh, which `build_need` names
 #   XDG_STATE_HOME      an empty directory
 #
@@ -71,14 +71,14 @@ build_need() {
     ingress) setup/images.sh "$program" --addons ingress ;;
     old-versions) setup/images.sh "$program" --kubernetes 1.36 --etcd-version 3.6 ;;
     helm) export_output KTCW_HELM setup/tool.sh helm ;;
-    conformance | prometheus | shop) export_output "KTCW_${1^^}" setup/test-images.sh "$1" ;;
+    conformance | prometheus | shop) export_output "KTCW_${1^^}" setup/container-images.sh "tests/$1" ;;
     old-program) export_output KTCW_OLD_PROGRAM setup/baseline.sh e3c7842 ;;
     one-factor-program) export_output KTCW_ONE_FACTOR_PROGRAM setup/baseline.sh 10ca78c5 ;;
     ports-program) export_output KTCW_LOCAL_PORTS_PROGRAM setup/baseline.sh 1c95c2fe ;;
     sweeping-program) export_output KTCW_SWEEPING_PROGRAM setup/baseline.sh 5dbc908a ;;
     undilated-program) export_output KTCW_UNDILATED_PROGRAM setup/baseline.sh b74a4dd ;;
-    valkey | mongodb) setup/test-images.sh "$1" >/dev/null || say "without the images of examples/$1, its test will fail" ;;
-    *) setup/test-images.sh "$1" >/dev/null ;;
+    valkey | mongodb) setup/container-images.sh "examples/$1" >/dev/null || say "without the images of examples/$1, its test will fail" ;;
+    *) setup/container-images.sh "examples/$1" >/dev/null ;;
   esac
 }
 

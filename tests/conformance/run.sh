@@ -14,7 +14,7 @@ ktcw=${KTCW_PROGRAM:-$target/debug/ktcw-vm}
 # Build first: the VMs may be in a network namespace without internet access.
 if [ -z "${KTCW_CONFORMANCE:-}" ]; then
   "$root/setup/images.sh" "$ktcw" --kubernetes "$version"
-  KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
+  KTCW_CONFORMANCE=$("$root/setup/container-images.sh" "$root/tests/conformance")
   export KTCW_CONFORMANCE
   exec "$root/bin/ktcw-vm" libvirt exec -- "$root/tests/conformance/run.sh" "$@"
 fi
