@@ -16,12 +16,13 @@ VERSIONS ?=
 
 ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/image.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
-program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
+program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)
 progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))
 # Go's compiler cache is as large as a cluster. `make up` uses its own, and deletes it once the image is built.
 temporary_go_cache :=
-up: temporary_go_cache := $(or $(CARGO_TARGET_DIR),target)/go-build
+up: temporary_go_cache := $(target)/go-build
 
 ##@ Cluster
 
@@ -98,13 +99,17 @@ test: ## run the quick tests, which need no VM image
 .PHONY: e2e
 e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
-	@setup/e2e.sh e2e
-	@tests/drills_native/run.sh test
+	@setup/e2e.sh run --ci
 
 .PHONY: e2e-full
-e2e-full: ## run all tests with VMs, or continue that (hours; only some: PARTS=labs)
+e2e-full: ## run the core tests with VMs that have no pass (options: SINCE=2027-01-31 BUDGET=2h PARTS=labs)
 	@setup/install.sh build run test e2e $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
-	@setup/suite.sh $(PARTS)
+	@setup/e2e.sh run $(addprefix --part=,$(PARTS)) $(addprefix --tier=,$(TIER)) $(addprefix --since=,$(SINCE)) \
+	  $(addprefix --budget=,$(BUDGET)) $(if $(FAIL_FAST),--fail-fast) $(if $(UNCHANGED),--unchanged)
+
+.PHONY: e2e-clean
+e2e-clean: ## delete the clusters that the tests have kept
+	@if [ -e $(target)/e2e/sandbox ] || [ -e $(target)/e2e/kept ]; then setup/e2e.sh clean; fi
 
 .PHONY: conformance
 conformance: setup images ## run the Kubernetes conformance suite (results in target/conformance)
@@ -115,18 +120,18 @@ conformance: setup images ## run the Kubernetes conformance suite (results in ta
 .PHONY: soak
 soak: ## run random operations on one cluster for an hour
 	@setup/install.sh build run test $(if $(CI),ci)
-	@setup/e2e.sh soak
+	@setup/e2e.sh run --part soak --since now
 
 .PHONY: bench
 bench: ## run the benchmarks (results in target/bench)
 	@setup/install.sh build run test $(if $(CI),ci)
 	@tests/drills_native/run.sh bench
-	@setup/e2e.sh bench
+	@setup/e2e.sh run --part bench --since now
 
-.PHONY: bench-build
-bench-build: ## compare build times with those of an older commit
-	@setup/install.sh build run
-	@setup/bench-build.sh
+.PHONY: compare
+compare: ## compare the times of up and of a drill with those of another commit (COMMIT=main)
+	@setup/install.sh build run test
+	@KTCW_BASELINE="$(or $(COMMIT),$(error name the other commit: make compare COMMIT=main))" setup/e2e.sh run --part compare --since now
 
 .PHONY: newest
 newest: ## try newer releases of Kubernetes, etcd, containerd and CoreDNS (results in target/newest)
@@ -138,7 +143,7 @@ lint: ## check formatting, layers, lints and licences
 	cargo fmt --all --check
 	setup/layers.sh
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo clippy --locked --test e2e --test drills_native -- -D warnings # `--all-targets` leaves them out, as `cargo test` does
+	cargo clippy --locked --workspace --test drills_native -- -D warnings # `--all-targets` leaves it out, as `cargo test` does
 	@setup/go.sh fmt
 	shellcheck -x $(scripts)
 	"$$(setup/tool.sh actionlint)" .github/workflows/*.yml
@@ -170,7 +175,7 @@ pictures: build ## update the pictures in docs/ (needs a running cluster and tmu
 ##@ Housekeeping
 
 .PHONY: clean
-clean: ## delete build results, but not the cache
+clean: e2e-clean ## delete build results, but not the cache
 	cargo clean
 	rm -rf dist
 

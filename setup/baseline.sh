@@ -1,20 +1,17 @@
 #!/usr/bin/env bash
 # Usage: setup/baseline.sh COMMIT
-# Builds the program and the VM image of an older commit for `make bench`, and prints the path of a script that runs that program.
+# Builds the program and the VM image of another commit for `make compare`, and prints the path of a script that runs that program.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
-commit=${1:?usage: setup/baseline.sh COMMIT}
+# A name such as HEAD~1 moves, so the cache uses the hash.
+commit=$(git -C "$root" rev-parse --verify --short=12 "${1:?usage: setup/baseline.sh COMMIT}^{commit}")
 work=$cache/baseline-$commit
 if [ ! -x "$work/program" ]; then
   say "building $commit; this takes a few minutes"
   mkdir -p "$work/source"
   git -C "$root" archive "$commit" | tar --extract --directory "$work/source"
-  # Shares Go's compiler cache with today's images. These flags only skip debug information that the linker drops anyway.
-  use_image_go_settings
-  [ ! -e "$work/source/src/image/build.rs" ] ||
-    sed -i "s|\"GOFLAGS\", \"\"|\"GOFLAGS\", \"$GOFLAGS\"|" "$work/source/src/image/build.rs"
   # The program waits for VMs, so a debug build is as fast as a release build.
   cargo build --locked --manifest-path "$work/source/Cargo.toml" --target-dir "$work/target" --bin ktcw-vm
   install "$work/target/debug/ktcw-vm" "$work/program"

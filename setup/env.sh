@@ -37,20 +37,6 @@ use_image_go_settings() {
   export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
 }
 
-# Reads the list of tests/e2e that libtest prints. Prints a line for each part that has one of them: its name, and then those tests.
-# Tests that `make e2e-full` does not run with their part are in `other`.
-group_by_part() {
-  awk 'FILENAME != "-" { if (/^[a-z]/) for (i = 2; i <= NF; i++) { prefix[++rules] = $i; part[rules] = $1 }; next }
-    sub(/: test$/, "") {
-      for (i = 1; i <= rules && index($0, prefix[i]) != 1; i++);
-      if (i > rules && !/^(bench|emulated|soak)::/) { print "no part in tests/e2e/parts.txt has " $0 >"/dev/stderr"; failed = 1 }
-      name = i > rules ? "other" : part[i]
-      if (!(name in tests)) order[++parts] = name
-      tests[name] = tests[name] " " $0
-    }
-    END { for (i = 1; i <= parts; i++) print order[i] tests[order[i]]; exit failed }' "$root/tests/e2e/parts.txt" -
-}
-
 # built_program NAME: the path of the newest etcd, hyperkube or pause that `ktcw-vm image build` has compiled.
 built_program() {
   local newest

@@ -1,37 +1,22 @@
 #!/usr/bin/env bash
-# Usage: tests/e2e/front-door.sh DIR COMMAND…
+# Usage: tests/e2e/front-door.sh COMMAND…
 # Tests `make up`, `make verify` and `make down` as the README shows them, and that `make down` leaves nothing behind.
-# Runs COMMAND while the cluster exists. The variable ARGS has further options for `make up`.
-# Uses the program KTCW_PROGRAM, new directories in DIR and a private libvirt.
+# Runs COMMAND while the cluster exists. The runner of the VM tests starts this script, points ktcw-vm at its sandbox, and cleans up.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root"
 
-dir=${1:?usage: tests/e2e/front-door.sh DIR COMMAND…}
-shift
-[ ! -e "$dir" ] || die 2 "$dir already exists"
+dir=${KTCW_E2E_SANDBOX:?start this with: setup/e2e.sh run make_up::}
 mkdir -p "$dir"
-export KTCW_NETNS=ktcw-door-$$ KTCW_LIBVIRT_DIR=$dir/libvirt XDG_STATE_HOME=$dir/state KUBECONFIG=$dir/kubeconfig
-unset KTCW_CLUSTER KTCW_CONNECT KTCW_STATE_DIR MAKEFLAGS SIZE VERSIONS
-
-private() { "$daemons" "$KTCW_NETNS" "$KTCW_LIBVIRT_DIR" "$@"; }
-
-finish() {
-  local status=$?
-  trap - EXIT
-  if [ -e "/run/netns/$KTCW_NETNS" ]; then
-    [ -z "${KTCW_E2E_ARTEFACTS:-}" ] || timeout 120 bin/ktcw-vm support bundle "$KTCW_E2E_ARTEFACTS/front-door.tar.gz" || true
-    timeout 120 bin/ktcw-vm down --yes || true
-    private stop || say "the private libvirt of $KTCW_NETNS did not stop"
-  fi
-  rm -rf -- "$dir"
-  exit "$status"
-}
-trap finish EXIT
+unset MAKEFLAGS SIZE VERSIONS
+# On other hosts, `make up` must find out by itself that KVM does not work.
+export ARGS=
+if [ "$KTCW_E2E_MODE" = kvm ] || [ -n "$KTCW_E2E_REQUESTED_MODE" ]; then ARGS="--accel tcg"; fi
+export KTCW_E2E_MODE=tcg
 
 # Use a private libvirt even if the host has one.
-if [ -d /run/systemd/system ] || [ -S /run/libvirt/libvirt-sock ]; then private start; fi
+if [ -d /run/systemd/system ] || [ -S /run/libvirt/libvirt-sock ]; then "$daemons" "$KTCW_NETNS" "$KTCW_LIBVIRT_DIR" start; fi
 
 # Invalid settings must be rejected before the image build, which would create its cache directory.
 if KTCW_CACHE_DIR=$dir/no-image make up SIZE="--etcd 2"; then die 1 "make up accepted an even number of etcd members"; fi

@@ -9,12 +9,13 @@
 #   hosts.sh DIR plug N          connects the cable again
 #   hosts.sh DIR new-key N       gives it another SSH host key, as a reinstallation does
 #   hosts.sh DIR exec N CMD…     runs a command on it, even if it is unplugged
-#   hosts.sh DIR remove          removes all hosts and DIR; works in any namespace
+#   hosts.sh DIR power-off-all   pulls the plugs of all hosts; works in any namespace
+#   hosts.sh DIR remove          also deletes DIR
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
-usage() { sed -n '6,12s/^# *//p' "$0" >&2 && exit 2; }
+usage() { sed -n '6,13s/^# *//p' "$0" >&2 && exit 2; }
 [ $# -ge 2 ] || usage
 dir=$(realpath -m "$1") verb=$2
 shift 2
@@ -82,8 +83,9 @@ power_off() {
   ip netns delete "$namespace"
 }
 
-if [ "$verb" = remove ]; then
+if [ "$verb" = power-off-all ] || [ "$verb" = remove ]; then
   for n in $(seq 9); do select_host "$n" && power_off; done
+  [ "$verb" = remove ] || exit 0
   if [ "$(cat /sys/class/net/lan/address 2>/dev/null)" = 02:99:00:00:00:01 ]; then ip link delete lan; fi
   rm -rf -- "${dir:?}"/{nuc[1-9],key,key.pub,lock}
   [ ! -d "$dir" ] || rmdir "$dir"

@@ -35,11 +35,6 @@ install_and_use() {
   echo "installed the package after $SECONDS s"
   ktcw-vm image import "$1"
   echo "imported the image after $SECONDS s"
-  if [ -n "$2" ]; then
-    echo "that is $((100 * SECONDS / $2)) % of the $2 s of the source build in make bench-build; the target is at most 10 %"
-  else
-    echo "to compare that with the source build, run make bench-build first"
-  fi
   if grep -q KTCW_FAIL_AT /usr/bin/ktcw-vm; then echo "the packaged program has failpoints" && return 1; fi
   ls /usr/share/man/man1/ktcw-vm-up.1.gz /usr/share/bash-completion/completions/ktcw-vm
 
@@ -75,10 +70,9 @@ cp /etc/hosts "$work/root/etc"
 printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$work/root/usr/sbin/policy-rc.d"
 
 url=$(grep -om 1 'http://[0-9.:]*/' "$work/server.log")$(basename dist/*-image-x86_64.tar.gz)
-build_seconds=$(awk '$1 == "HEAD" && NF == 5 { sum += $3 } END { print sum }' "$target/bench/build.txt" 2>/dev/null) || true
 # The end of the PID namespace ends all daemons and VMs.
 timeout --signal=KILL 3600 unshare --mount --pid --fork --kill-child \
   env -i PATH=/usr/sbin:/usr/bin HOME=/root http_proxy="${http_proxy:-}" https_proxy="${https_proxy:-}" no_proxy=127.0.0.1 bash -euo pipefail \
   -c "$(declare -f enter_container install_and_use); enter_container \"\$1\"; install_and_use \"\${@:2}\"" \
-  bash "$work/root" "$url" "$build_seconds" </dev/null
+  bash "$work/root" "$url" </dev/null
 say "the package and the image work without a checkout or compilers"

@@ -1,6 +1,6 @@
 //! Boots the disks of a cluster with QEMU alone, for comparison.
 
-use crate::rig::{Rig, artefacts, command, eventually, virsh};
+use crate::support::rig::{Rig, command, eventually, target, virsh};
 use std::io::Read as _;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 pub(crate) fn floor(rig: &Rig, round: usize) -> f64 {
     let plan = rig.plan();
     let nodes = plan["nodes"].as_array().expect("nodes");
-    let place = tempfile::tempdir_in(artefacts().parent().expect("the target directory")).expect("a directory");
+    let place = tempfile::tempdir_in(target()).expect("a directory");
     let mut vms = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
         let domain = node["domain"]["name"].as_str().expect("a name");

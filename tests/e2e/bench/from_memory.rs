@@ -1,25 +1,20 @@
 //! What starting from memory saves: the time of `up` and of forks, and the host's memory.
 
 use super::bare_qemu::floor;
-use super::{ROUNDS, UP_TIMEOUT, judged, measured_up, measured_up_of, median, qemu_memory_gib};
-use crate::clocks::clocks_are_right;
-use crate::evidence::Remove;
-use crate::rig::{Rig, command, program, step};
-use crate::running_drill::CONTROLLERS;
+use super::{ROUNDS, UP_TIMEOUT, judged, measured_up, median, qemu_memory_gib};
+use crate::support::clocks::clocks_are_right;
+use crate::support::rig::{Rig, step};
+use crate::support::running_drill::CONTROLLERS;
 use serde_json::json;
 use std::time::Duration;
 
 /// `KTCW_BENCH_ROUNDS`: how often to measure. The first `up` on a host also captures the memory images; the median leaves that
 /// out.
-#[test]
-fn a_cold_up_and_a_fork() {
+pub(crate) fn a_cold_up_and_a_fork() {
     let rounds = std::env::var("KTCW_BENCH_ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().expect("a number"));
-    let old_program = std::env::var("KTCW_OLD_PROGRAM").expect("started by setup/e2e.sh");
     let clusters = ["bench", "copy"].map(Rig::native);
-    let (_guards, [rig, copy]) = (clusters.each_ref().map(Remove), &clusters);
+    let [rig, copy] = &clusters;
     let measure = |round| {
-        let old = measured_up_of(&old_program, rig, UP_TIMEOUT);
-        command(&old_program, &["down", "--yes", "-c", rig.cluster]).exits(0);
         let new = measured_up(rig, UP_TIMEOUT);
         rig.run(&["snapshot", "save", "one"]).exits(0);
         let fork = rig.run(&["fork", "one", "--as", copy.cluster]).exits(0);
@@ -27,7 +22,7 @@ fn a_cold_up_and_a_fork() {
         let bare_qemu_s = floor(rig, round);
         rig.run(&["down", "--yes"]).exits(0);
         let seconds = json!({
-            "old_ready": old.ready_s, "old_ssh": old.ssh_s, "old_up": old.whole_s, "ready": new.ready_s, "ssh": new.ssh_s,
+            "ready": new.ready_s, "ssh": new.ssh_s,
             "up": new.whole_s, "fork": fork.took.as_secs_f64(), "bare_qemu": bare_qemu_s,
         });
         step(&seconds.to_string());
@@ -38,26 +33,15 @@ fn a_cold_up_and_a_fork() {
         median(&rounds.iter().filter_map(|round| Some(round[of].as_f64()? / round[to].as_f64()?)).collect::<Vec<_>>())
     };
     let figures = [
-        ("until workers are Ready / old build", ratio("ready", "old_ready"), 0.6, ""),
         ("VMs until SSH / bare QEMU", ratio("ssh", "bare_qemu"), 0.4, ""),
         ("verified fork / cold up", ratio("fork", "up"), 0.2, ""),
     ];
     judged("from-memory", json!({ "rounds_s": rounds }), &figures);
 }
 
-struct RemoveForks;
-
-impl Drop for RemoveForks {
-    fn drop(&mut self) {
-        program(&["down", "--yes", "--prefix", "clone-"]);
-    }
-}
-
 /// The original and `clone-1` run; the other eight are paused.
-#[test]
-fn ten_clusters() {
+pub(crate) fn ten_clusters() {
     let [rig, running] = ["bench", "clone-1"].map(Rig::native);
-    let _guards = (RemoveForks, Remove(&rig));
     rig.up_with_golden(&["--etcd", "3", "--workers", "0"]).exits(0);
     let first_gib = qemu_memory_gib("bench-", &["Pss:"], 3);
     let forking = rig.run(&["fork", "golden", "--count", "9", "--prefix", "clone-", "--paused"]).exits(0);

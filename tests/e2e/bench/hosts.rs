@@ -2,17 +2,14 @@
 //! hosts share this computer's processors and disk, so they encrypt and write three copies of the image where real hosts write one each.
 
 use super::{SIZE, judged, median};
-use crate::evidence::Remove;
-use crate::lan::{Lan, THREE};
-use crate::rig::{Rig, step};
+use crate::support::lan::{Lan, THREE};
+use crate::support::rig::{Rig, step};
 use serde_json::json;
 
 const ROUNDS: usize = 3;
 
-#[test]
-fn three_hosts_are_nearly_as_fast_as_one() {
+pub(crate) fn three_hosts_are_nearly_as_fast_as_one() {
     let (lan, rig) = (Lan::of(3), Rig::native("bench"));
-    let _guard = Remove(&rig);
     let timed_up = |hosts: &[&str]| {
         rig.run(&["down", "--yes"]).exits(0);
         rig.up(&[&SIZE[..], hosts].concat()).exits(0).took.as_secs_f64()

@@ -1,9 +1,8 @@
 //! An upgrade compared with a cold `up`, and its gaps compared with those of two drills.
 
 use super::{SIZE, judged, median};
-use crate::evidence::Remove;
-use crate::rig::{Rig, step};
-use crate::upgrade::{OLD, upgrade_unless_crashed};
+use crate::cases::upgrades::{OLD, upgrade_unless_crashed};
+use crate::support::rig::{Rig, step};
 use serde_json::{Value, json};
 
 /// Exit code of a drill that proves nothing, for example on a busy host.
@@ -12,11 +11,9 @@ const INVALID: i32 = 4;
 const CRASHES: usize = 3;
 
 /// `KTCW_UPGRADE_ROUNDS`: how often to upgrade and go back (default: 20). A lost write fails the run.
-#[test]
-fn upgrades_there_and_back() {
+pub(crate) fn upgrades_there_and_back() {
     let wanted: usize = std::env::var("KTCW_UPGRADE_ROUNDS").map_or(20, |rounds| rounds.parse().expect("a number"));
     let rig = Rig::native("bench");
-    let _guard = Remove(&rig);
     let up_s = rig.up(&SIZE).exits(0).took.as_secs_f64();
     let drill = |name| {
         let mut runs = (0..3).map(|_| rig.run_json(&["drill", "run", name]));

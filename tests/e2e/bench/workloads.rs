@@ -1,16 +1,13 @@
 //! The cost of real workloads: the add-ons, loading an image, and installing a large operator.
 
 use super::{SIZE, judged, median, resident_gib};
-use crate::evidence::Remove;
-use crate::image_archives::save_image_of;
-use crate::rig::{ALL_ADDONS, Rig, command, step};
+use crate::support::image_archives::save_image_of;
+use crate::support::rig::{ALL_ADDONS, PROGRAM, Rig, command, step};
 use serde_json::{Map, json};
 use std::time::Duration;
 
-#[test]
-fn workloads_meet_their_targets() {
+pub(crate) fn workloads_meet_their_targets() {
     let rig = Rig::native("bench");
-    let _guard = Remove(&rig);
     let (bare_s, bare_gib) = up_and_idle(&rig, &["--addons", "none", "--controller-mem", "1280"]);
     rig.run(&["down", "--yes"]).exits(0);
     let (default_s, default_gib) = up_and_idle(&rig, &[ALL_ADDONS]);
@@ -45,7 +42,7 @@ fn load_image(rig: &Rig) -> (f64, f64) {
         save_image_of(&data, place.path(), name, "amd64").display().to_string()
     };
     let upload = "\"$0\" ssh -c bench worker-0 -- 'cat >plain.tar && sync' <\"$1\"";
-    command("sh", &["-c", upload, env!("CARGO_BIN_EXE_ktcw-vm"), &random_image("plain:1")]).exits(0);
+    command("sh", &["-c", upload, PROGRAM, &random_image("plain:1")]).exits(0);
     let plain = rig.run(&["ssh", "worker-0", "--", "ctr -n k8s.io images import plain.tar"]).exits(0);
     let load = rig.run(&["image", "load", &random_image("loaded:1")]).exits(0);
     (load.took.as_secs_f64(), plain.took.as_secs_f64())
@@ -77,7 +74,7 @@ fn install_operator(rig: &Rig) -> (f64, u32) {
     };
     std::thread::scope(|scope| {
         let installing = scope.spawn(|| {
-            let apply = ["600", env!("CARGO_BIN_EXE_ktcw-vm"), "kubectl", "-c", rig.cluster, "apply", "-f"];
+            let apply = ["600", PROGRAM, "kubectl", "-c", rig.cluster, "apply", "-f"];
             let applied = command("timeout", &[&apply[..], &[&file.path().to_string_lossy()]].concat()).exits(0);
             assert_eq!(applied.out.matches(" created").count(), 200);
             std::thread::sleep(Duration::from_secs(30));

@@ -1,0 +1,59 @@
+//! Runs the drills in `examples/`. A test names their images as its needs.
+
+use super::drill_runs::expect_verdict;
+use super::rig::{ROOT, Rig, step};
+use ktcw_drill::report::{Report, text};
+use ktcw_drill::verdict::DrillOutcome;
+use serde_json::Value;
+use std::path::Path;
+
+pub(crate) fn example(name: &str) -> String {
+    format!("{}/examples/{name}.toml", ROOT)
+}
+
+/// Writes an example to `copy`, changed by `edit`. The copy still finds the example's manifests and images.
+pub(crate) fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) {
+    let original = example(name);
+    let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
+    std::fs::write(copy, format!("directory = {home:?}\n{}", edit(&drill))).expect("written");
+}
+
+/// The report of a run that must have this verdict, after a control run that has passed.
+#[track_caller]
+pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
+    let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
+    let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
+    step(&text(&report, false));
+    expect_verdict(&run, verdict);
+    assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
+    assert!(!report.record.is_control, "the control run did not pass:\n{}", text(&report, false));
+    assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
+    report
+}
+
+/// Continues the search in `directory` until `schedules` have run. Returns its summary and its exit code.
+pub(crate) fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules: usize) -> (Value, i32) {
+    let (out, schedules) = (directory.display().to_string(), schedules.to_string());
+    let words = ["drill", "search", file, "--yes", "--seed", "1", "--budget", "24h", "--out", &out, "--schedules", &schedules];
+    let run = rig.run_json(&[&words, flags].concat());
+    step(&run.err);
+    // No caller expects an INVALID run.
+    let run = if run.code == 4 { run.exits(0) } else { run };
+    (run.json(), run.code)
+}
+
+/// Adds one schedule at a time, all of which must be valid. Returns the summary, and the number of schedules.
+pub(crate) fn search_until_it_fails(rig: &Rig, file: &str, directory: &Path, flags: &[&str], within: usize) -> (Value, usize) {
+    for schedules in 1..=within {
+        match search(rig, file, directory, flags, schedules) {
+            (_, 0) => {}
+            (summary, 3) if summary["failures"][0].is_object() => return (summary, schedules),
+            (summary, code) => panic!("exit code {code}: {summary}"),
+        }
+    }
+    panic!("{file} has not failed in {within} schedules");
+}
+
+pub(crate) fn has_lost_writes(report: &Report) -> bool {
+    report.judgement.data.as_ref().is_some_and(|data| !data.lost.is_empty())
+}
