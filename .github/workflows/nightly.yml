@@ -10,47 +10,60 @@ permissions:
 env:
   MIRROR: ${{ vars.DEBIAN_MIRROR }}
 jobs:
-  list:
-    runs-on: ubuntu-24.04
-    outputs:
-      goals: ${{ steps.list.outputs.goals }}
-    steps:
-      - uses: actions/checkout@v5
-      - id: list
-        # Naming the shell turns on pipefail. Without it, an error would leave only the soak test in the matrix.
-        shell: bash
-        run: |
-          goals=$(setup/suite.sh --list | jq --null-input --raw-input --compact-output '[inputs | "e2e-full PARTS=" + .] + ["soak"]')
-          echo "goals=$goals" >>"$GITHUB_OUTPUT"
   vms:
-    needs: list
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     env:
-      # A test that hangs must fail before the job is cancelled, or its evidence would be lost.
-      KTCW_E2E_DEADLINE: 6000
       # Without this, a change that breaks KVM would make the tests fall back to emulation.
       KTCW_E2E_MODE: kvm
     strategy:
       fail-fast: false
       matrix:
-        goal: ${{ fromJSON(needs.list.outputs.goals) }}
+        # `make test` checks that these are all parts of tests/e2e/parts, except for the benchmarks.
+        part:
+          - commands
+          - smoke
+          - labs
+          - drills
+          - etcd
+          - faults
+          - workloads
+          - hosts
+          - release
+          - default-cluster
+          - killed-drills
+          - interruptions
+          - sizes
+          - forks
+          - software
+          - pods
+          - verdicts
+          - setups
+          - databases
+          - searches
+          - nats-searches
+          - upgrades
+          - more-hosts
+          - lost-hosts
+          - docs
+          - rebuild
+          - soak
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
-      - if: matrix.goal == 'e2e-full PARTS=search-valkey' || matrix.goal == 'e2e-full PARTS=mongodb'
+      - if: matrix.part == 'searches' || matrix.part == 'databases'
         uses: mamba-org/setup-micromamba@v2
-      - run: sudo --preserve-env env "PATH=$PATH" make setup images ${{ matrix.goal }}
+      # The budget ends before the job is cancelled, which would lose the logs.
+      - run: sudo --preserve-env env "PATH=$PATH" make e2e-full PARTS=${{ matrix.part }} SINCE=now BUDGET=220m
       - if: failure()
         run: sudo chown --recursive "$USER" target
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: evidence-${{ strategy.job-index }}
+          name: evidence-${{ matrix.part }}
           path: |
             target/bench
-            target/e2e-artefacts
-            target/suite
+            target/e2e/logs
   checks:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

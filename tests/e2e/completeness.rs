@@ -90,3 +90,10 @@ pub(crate) fn the_page_of_last_runs_is_what_the_record_says() {
     }
     assert!(std::fs::read_to_string(path).expect("the page") == page, "docs/last-runs.md is out of date; run: setup/e2e.sh page");
 }
+
+pub(crate) fn the_nightly_workflow_has_a_job_for_each_part() {
+    let (_, matrix) = include_str!("../../.github/workflows/nightly.yml").split_once(" part:\n").expect("a matrix");
+    let jobs: Vec<&str> = matrix.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
+    let parts = suite().parts.into_iter().filter(|part| part.tier != Tier::Benchmark || part.name == "soak");
+    assert_eq!(jobs, parts.map(|part| part.name).collect::<Vec<_>>());
+}
