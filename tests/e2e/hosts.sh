@@ -63,7 +63,7 @@ power_on() {
   ip -n "$namespace" address add "10.99.0.1$number/24" dev eth0
   ip -n "$namespace" link set dev eth0 up
   # The daemons must not keep the caller's pipes open.
-  unshare --uts setsid "$tests/e2e/hosts.sh" "$dir" boot "$number" </dev/null >>"$home/boot.log" 2>&1 || { cat "$home/boot.log" >&2 && exit 1; }
+  unshare --uts setsid "$here/hosts.sh" "$dir" boot "$number" </dev/null >>"$home/boot.log" 2>&1 || { cat "$home/boot.log" >&2 && exit 1; }
   ip link set dev "$port" up
 }
 
