@@ -13,8 +13,9 @@ tests=(cargo test --locked --workspace --no-fail-fast)
 whole_lines() { grep --text --line-buffered ''; }
 
 "${tests[@]}" --no-run
+# These modules are all in libraries, and the harness of tests/e2e would refuse several filters.
 # A pipeline runs both in the foreground, where Ctrl-C reaches them, and fails if either does.
 {
-  { nice "${tests[@]}" -- "${computing[@]}" </dev/null 2>&1 | whole_lines >&3; } |
+  { nice "${tests[@]}" --lib -- "${computing[@]}" </dev/null 2>&1 | whole_lines >&3; } |
     { "${tests[@]}" -- --test-threads=$(($(nproc) * 2)) "${computing[@]/#/--skip=}" </dev/null 2>&1 | whole_lines; }
 } 3>&1
