@@ -84,7 +84,7 @@ fn commands() -> Vec<Test> {
             "snapshot delete",
         ]),
         on(PAIR, 2.0, snapshots::up_restores_the_golden_snapshot_after_down),
-        on(PAIR, 3.0, recovery::a_snapshot_of_etcd_is_restored_into_members_without_data),
+        on(PAIR, 7.0, recovery::a_snapshot_of_etcd_is_restored_into_members_without_data),
         on(PAIR, 4.0, pods::a_worker_stops_after_its_pods).proves(&["stop", "start"]),
         on(PAIR, 2.5, forks::a_fork_continues_from_memory_with_its_own_identities).proves(&["snapshot fork", "open"]),
         on(PAIR, 2.0, forks::a_paused_fork_has_the_data_of_its_snapshot).proves(&["fork"]),

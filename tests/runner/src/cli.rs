@@ -26,6 +26,7 @@ const TIME_TO_STOP: Duration = Duration::from_secs(60);
 /// For building one need. An older Kubernetes takes half an hour.
 const BUILD_LIMIT: Duration = Duration::from_hours(2);
 const EXIT_FAILED: u8 = 1;
+const EXIT_USAGE: u8 = 2;
 const EXIT_INCOMPLETE: u8 = 4;
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -34,7 +35,9 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[command(name = "setup/e2e.sh", bin_name = "setup/e2e.sh")]
 enum Verb {
     /// Run tests, and record the results
-    #[command(after_help = "Exit codes: 0 all have passed, 1 a test has failed, 4 tests are left, 130 interrupted")]
+    #[command(
+        after_help = "Exit codes: 0 all have passed, 1 a test has failed, 2 usage error, 4 tests are left, 130 interrupted"
+    )]
     Run {
         #[command(flatten)]
         selection: Selection,
@@ -48,7 +51,7 @@ enum Verb {
         #[arg(long, hide = true, env = "KTCW_E2E_STARTED")]
         started: Option<Timestamp>,
     },
-    /// List the tests that `run` would run with the same options, in their order
+    /// List the tests that `run` would run without a budget, in their order
     List {
         #[command(flatten)]
         selection: Selection,
@@ -86,9 +89,14 @@ pub fn main(suite: &Suite, root: &Path, program: &Path, arguments: impl Iterator
 
 fn dispatch(verb: Verb, suite: &Suite, checkout: Checkout, program: &Path, home: &Path) -> Result<u8> {
     let mut clusters = Clusters::new(Sandbox::new(&checkout.root, program, home.join("sandbox")), home.join("kept"));
+    if let Verb::Run { selection, .. } | Verb::List { selection } = &verb
+        && let Err(error) = selection.matching(suite)
+    {
+        eprintln!("error: {error}");
+        return Ok(EXIT_USAGE);
+    }
     match verb {
         Verb::Run { selection, budget, fail_fast, started } => {
-            selection.matching(suite)?;
             let _lock = lock(home)?;
             let spent = started.and_then(|started| Timestamp::now().duration_since(started).try_into().ok()).unwrap_or_default();
             let deadline = budget.map(|budget| Instant::now() + budget.saturating_sub(TIME_TO_STOP).saturating_sub(spent));
@@ -115,8 +123,13 @@ fn dispatch(verb: Verb, suite: &Suite, checkout: Checkout, program: &Path, home:
 
 fn lock(home: &Path) -> Result<File> {
     fs::create_dir_all(home)?;
-    let file = File::create(home.join("lock"))?;
-    file.try_lock().map_err(|_| format!("another call of the runner is using {}; wait for it, or stop it", home.display()))?;
+    let mut file = File::options().create(true).append(true).open(home.join("lock"))?;
+    if file.try_lock().is_err() {
+        let holder = fs::read_to_string(home.join("lock"))?;
+        return Err(format!("tests are already running, in process {holder}; wait for them, or stop them: kill {holder}").into());
+    }
+    file.set_len(0)?;
+    write!(file, "{}", std::process::id())?;
     Ok(file)
 }
 
@@ -136,7 +149,7 @@ fn run(
     clusters.accel = mode.up_options(&test_kernel(&recorder.home));
     let (suite, record) = (recorder.suite, recorder.checkout.record()?);
     let queue = selection.queue(suite, &record, mode)?;
-    println!("tests to run: {}; virtualization: {}", queue.len(), mode.name());
+    println!("tests to run: {}; virtualization: {}", queue.len(), mode.describe());
 
     let commit = if recorder.is_enabled { recorder.checkout.head()? } else { String::new() };
     let mut executor = Executor { recorder, clusters, record, mode, commit, is_changed: false, deadline, built: [].into() };
@@ -147,7 +160,7 @@ fn run(
     }
     let code = report(suite, &summary?);
     if stays {
-        println!("The cluster of the last test is still running, until the next call.");
+        println!("The cluster of the last test is still running, until the next run.");
         println!("To inspect it: setup/e2e.sh exec ktcw-vm status\nTo delete all clusters of the tests: make e2e-clean");
     }
     Ok(code)
@@ -186,13 +199,17 @@ fn report(suite: &Suite, summary: &Summary) -> u8 {
     code
 }
 
+/// The header and the total go to standard error, so that scripts get only the tests.
 fn list(queue: &[Entry<'_>], record: &Record) {
+    eprintln!("{:<18} {:<9} {:>9}  {:<10} TEST", "PART", "CLUSTER", "ESTIMATE", "LAST RUN");
     for Entry { part, test } in queue {
         let result = record.standing_of(&test.name).map_or("no record", |run| run.outcome.name());
-        let (cluster, minutes) = (test.place.shape().map_or("-", |shape| shape.name), test.estimate.as_secs_f64() / 60.0);
+        let (cluster, minutes) = (test.place.shape().map_or("own", |shape| shape.name), test.estimate.as_secs_f64() / 60.0);
         // The reader of a pipe may have seen enough.
         let _ = writeln!(std::io::stdout(), "{:<18} {cluster:<9} {minutes:>5.1} min  {result:<10} {}", part.name, test.name);
     }
+    let hours = page::hours(queue.iter().map(|entry| entry.test.estimate));
+    eprintln!("{} in all, about {hours:.1} hours without KVM, and the time to create any missing cluster", queue.len());
 }
 
 /// Replaces this process, so it returns only an error.

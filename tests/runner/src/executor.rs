@@ -52,6 +52,7 @@ impl Recorder<'_> {
         println!("the last call was killed during {}; cleaning up", run.test);
         let last_sign = fs::metadata(self.logs_of(&run).join("output.log")).and_then(|log| log.modified());
         run.duration = last_sign.ok().and_then(|time| time.duration_since(run.started.into()).ok()).unwrap_or_default();
+        remove(&self.logs_of(&run))?;
         self.finish(&run)
     }
 
@@ -105,7 +106,8 @@ impl Execute for Executor<'_> {
     }
 
     fn execute(&mut self, entry: Entry<'_>, is_repeated: bool) -> Result<Outcome> {
-        println!("\nrunning {}{}", entry.test.name, if is_repeated { " once more" } else { "" });
+        let minutes = self.estimate(entry).as_secs().div_ceil(60);
+        println!("\nrunning {}{} (about {minutes} min)", entry.test.name, if is_repeated { " once more" } else { "" });
         let mut run = Run {
             started: Timestamp::from_second(Timestamp::now().as_second())?,
             commit: self.commit.clone(),
@@ -200,9 +202,9 @@ impl Executor<'_> {
     fn save_evidence(&self, logs: &Path) {
         let sandbox = &self.clusters.sandbox;
         for cluster in sandbox.clusters().iter().filter(|_| sandbox.is_running()) {
-            let bundle = logs.join(format!("{cluster}.tar.gz"));
+            let bundle = logs.join(format!("{cluster}-support-bundle.tar.gz"));
             for arguments in [&["support", "bundle", &bundle.to_string_lossy()][..], &["verify"]] {
-                let log = logs.join(format!("{cluster}.log"));
+                let log = logs.join(format!("{cluster}-verify.log"));
                 let _ = supervise(&mut sandbox.ktcw(cluster, arguments, SHORT), &log, self.deadline, false);
             }
         }

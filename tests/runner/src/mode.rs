@@ -32,6 +32,15 @@ impl Mode {
         }
     }
 
+    /// In words for a reader.
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            Mode::Kvm => "KVM",
+            Mode::KvmTestKernel => "KVM with the test kernel",
+            Mode::Tcg => "emulated",
+        }
+    }
+
     /// The reverse of [`Mode::name`].
     pub fn parse(name: &str) -> Option<Mode> {
         clap::ValueEnum::from_str(name, false).ok()

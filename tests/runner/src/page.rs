@@ -1,6 +1,5 @@
 //! Generates `docs/last-runs.md` from the record.
 
-use crate::mode::Mode;
 use crate::record::{Outcome, Record, Run};
 use crate::suite::{Part, Suite, Test, Tier};
 use std::time::Duration;
@@ -41,7 +40,7 @@ fn headline(suite: &Suite, record: &Record) -> String {
     let missing = passes.iter().filter(|pass| pass.is_none()).count();
     match passes.iter().flatten().min_by_key(|run| run.started) {
         Some(oldest) if missing == 0 => format!("every core test has passed since {}", date(oldest)),
-        _ => format!("no pass for {missing} of {} core tests", passes.len()),
+        _ => format!("{missing} of {} core tests have no recorded pass", passes.len()),
     }
 }
 
@@ -57,11 +56,7 @@ fn summary_row(name: &str, tests: &[&Test], record: &Record) -> String {
 fn test_row(run: &Run) -> String {
     let attempt = if run.is_repeated { ", at the second attempt" } else { "" };
     let changes = if run.is_changed { " with changes" } else { "" };
-    let mode = match run.mode {
-        Mode::Kvm => "KVM",
-        Mode::KvmTestKernel => "KVM, test kernel",
-        Mode::Tcg => "emulated",
-    };
+    let mode = run.mode.describe();
     let (outcome, minutes) = (run.outcome.name(), run.duration.as_secs_f64() / 60.0);
     format!("| `{}` | {outcome}{attempt} | {} | `{}`{changes} | {mode} | {minutes:.1} |\n", run.test, date(run), run.commit)
 }
@@ -96,8 +91,8 @@ mod tests {
     #[test]
     fn the_first_line_has_the_oldest_pass_or_the_tests_without_one() {
         assert!(page(&ALL_PASS).starts_with("# Last runs: every core test has passed since 2027-01-03\n"));
-        assert!(page(&ALL_PASS[3..]).starts_with("# Last runs: no pass for 2 of 6 core tests\n"));
-        assert!(page(&[&ALL_PASS[..], &["07 kvm failed status"]].concat()).starts_with("# Last runs: no pass for 1 of 6"));
+        assert!(page(&ALL_PASS[3..]).starts_with("# Last runs: 2 of 6 core tests have no recorded pass\n"));
+        assert!(page(&[&ALL_PASS[..], &["07 kvm failed status"]].concat()).starts_with("# Last runs: 1 of 6"));
     }
 
     #[test]

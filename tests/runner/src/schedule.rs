@@ -8,7 +8,7 @@ use jiff::Timestamp;
 /// The tests that the caller asks for. Without any of the first four options, that is the core.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Selection {
-    /// Tests with this name, or else those whose names contain it. They run even if they have passed, unless you add --since
+    /// The name of a test, or a part of several names. These tests run even if they have passed, unless you add --since
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     /// Only the tests of these parts
@@ -20,7 +20,7 @@ pub(crate) struct Selection {
     /// Only the tests of `make e2e`, even if they have passed
     #[arg(long)]
     pub ci: bool,
-    /// Only tests without a pass since this date or time in UTC, such as 2027-01-31, 2027-01-31T18:00 or now [default: without any pass]
+    /// Only tests without a pass since this date or time in UTC, such as 2027-01-02, 2027-01-02T18:00 or now [default: without any pass]
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub since: Option<Timestamp>,
     /// Ignore passes from a tree with uncommitted changes
@@ -35,7 +35,7 @@ fn parse_date(text: &str) -> Result<Timestamp, String> {
         _ if text == "now" => Ok(now),
         Ok(date) if date > now => Err("that is in the future, so no pass would ever count".into()),
         Ok(date) => Ok(date),
-        Err(_) => Err("use a date such as 2027-01-31, a time such as 2027-01-31T18:00, or now".into()),
+        Err(_) => Err("use a date such as 2027-01-02, a time such as 2027-01-02T18:00, or now".into()),
     }
 }
 
@@ -57,6 +57,9 @@ impl Selection {
         };
         let mut entries: Vec<Entry<'a>> = suite.entries().filter(is_in_scope).collect();
         if let Some(unknown) = self.names.iter().find(|name| !entries.iter().any(|entry| is_named(entry, name))) {
+            if let Some(entry) = suite.entries().find(|entry| is_named(entry, unknown)) {
+                return Err(format!("{} is in the part {}, which the other options leave out", entry.test.name, entry.part.name));
+            }
             return Err(format!("no test matches {unknown}; to see them all: setup/e2e.sh list --tier core,extended,benchmark"));
         }
         entries.retain(|entry| self.names.is_empty() || self.names.iter().any(|name| is_named(entry, name)));

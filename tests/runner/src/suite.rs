@@ -23,7 +23,7 @@ pub struct Part {
 pub enum Tier {
     /// Proves each command, drill, lab and kind of fault once. Two cores can finish it without KVM.
     Core,
-    /// Valuable but long. For hosts with KVM.
+    /// Longer tests, for hosts with KVM.
     Extended,
     /// Measurements with targets.
     Benchmark,
