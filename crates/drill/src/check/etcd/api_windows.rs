@@ -185,6 +185,17 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
     if lost.is_none() && !samples.iter().any(|sample| is_conclusive(record, sample.at, to) && sample.nodes.contains_key(&node)) {
         return Check::new("not-ready", title, Verdict::Unknown, "there are no samples from after the time limit");
     }
+    if let Some(lost) = lost {
+        // If the API did not answer just before, the node may have changed at any time since it was last seen Ready.
+        let mut earlier = samples.iter().rev().filter(|sample| sample.at.since(inject) < lost).peekable();
+        let has_gap = earlier.peek().is_some_and(|sample| !sample.nodes.contains_key(&node));
+        let last_ready =
+            earlier.find(|sample| sample.nodes.contains_key(&node)).map_or(Duration::ZERO, |sample| sample.at.since(inject));
+        if has_gap && ((last_ready < from && from <= lost) || (last_ready < to && to < lost)) {
+            let seen = format!("between {} and {}; the API did not answer in that time", human(last_ready), human(lost));
+            return Check::new("not-ready", title, Verdict::Unknown, seen);
+        }
+    }
     let verdict = if lost.is_some_and(|lost| lost >= from && lost <= to) { Verdict::Pass } else { Verdict::Fail };
     Check::new("not-ready", title, verdict, lost.map_or("never".to_owned(), human))
 }

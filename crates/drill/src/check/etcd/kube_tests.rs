@@ -319,3 +319,23 @@ fn an_expectation_for_pods_is_reported_on_a_cluster_without_workers() {
         assert_eq!((check.verdict, check.waived), (Verdict::Unknown, !has_kubelets));
     }
 }
+
+#[test]
+fn a_gap_in_the_samples_cannot_decide_when_a_node_was_noticed() {
+    // The fault begins at 2 s, and the limits are 1 to 2 s after it.
+    let verdict = |ready_until_ms: u64, unseen_until_ms: u64| {
+        let judgement = judged(|r| {
+            for sample in &mut with_api(r).samples {
+                sample.nodes = match sample.at {
+                    at if at <= At(ready_until_ms * 1000) => [("worker-0".to_owned(), "True".to_owned())].into(),
+                    at if at < At(unseen_until_ms * 1000) => [].into(),
+                    _ => [("worker-0".to_owned(), "Unknown".to_owned())].into(),
+                };
+            }
+        });
+        judgement.checks.iter().find(|check| check.id == "not-ready").map(|check| check.verdict).expect("judged")
+    };
+    assert_eq!([verdict(3500, 4500), verdict(2500, 3500)], [Verdict::Unknown; 2], "the gap includes a limit");
+    assert_eq!([verdict(4200, 4800), verdict(4500, 0), verdict(1700, 2300)], [Verdict::Fail; 3]);
+    assert_eq!(verdict(3200, 3800), Verdict::Pass);
+}
