@@ -16,6 +16,10 @@ use std::time::Duration;
 const SECRET_PATTERN: &str =
     "PRIVATE KEY-----|client-key-data: [A-Za-z0-9+/]{24}|eyJ[A-Za-z0-9_-]{16,}\\.eyJ[A-Za-z0-9_-]{16,}\\.";
 
+/// Its clients use the keys of both etcd and the API.
+const BRIEF_DRILL: &str =
+    "name = 'audit'\nfault = { type = 'slow', delay_ms = 5 }\ntarget.node = 'worker-0'\nhold = '1 s'\nload.api = true";
+
 /// A word that appears nowhere else.
 fn planted() -> String {
     format!("ktcw-audit-{}", uuid::Uuid::new_v4().simple())
@@ -95,7 +99,9 @@ pub(crate) fn logs_and_reports_contain_no_secret(rig: &Rig) {
     rig.run(&["snapshot", "save", "audited"]).exits(0);
     rig.run(&["fault", "inject", "slow", "delay_ms=5", "--target", "node=worker-0"]).exits(0);
     rig.repair();
-    passing_report(rig, "kubelet-stop", &[]);
+    let drill = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
+    std::fs::write(&drill, BRIEF_DRILL).expect("written");
+    passing_report(rig, &drill.path().to_string_lossy(), &[]);
     let (words, planted) = (words(&rig.dir()), planted());
     step(&format!("searching for {} strings from {} secrets", words.len(), secrets(&rig.dir()).len()));
     let wanted = tempfile::NamedTempFile::new().expect("a file");
