@@ -32,7 +32,7 @@ pub(super) fn parts() -> Vec<Part> {
 /// Tests that leave the cluster unchanged come first, so that they share one restore.
 fn commands() -> Vec<Test> {
     vec![
-        up(PAIR, 5.0).proves(&["up"]),
+        up(PAIR, 6.0).proves(&["up"]),
         on(PAIR, 0.5, creation::a_new_cluster_passes_verify).leaves_unchanged().proves(&["verify"]),
         on(PAIR, 0.3, creation::vms_share_no_identity).leaves_unchanged(),
         on(PAIR, 0.5, creation::a_second_up_changes_nothing).leaves_unchanged(),
@@ -49,7 +49,7 @@ fn commands() -> Vec<Test> {
         on(PAIR, 0.1, tools::ssh_returns_the_exit_code_and_plan_shows_the_files_of_nodes).leaves_unchanged().proves(&["ssh"]),
         on(PAIR, 0.1, tools::the_proxy_forwards_to_the_api).leaves_unchanged().proves(&["proxy"]),
         on(PAIR, 0.2, tools::the_console_opens_a_root_shell).leaves_unchanged().proves(&["console"]),
-        on(PAIR, 0.3, tools::a_node_that_is_low_on_memory_is_reported).leaves_unchanged().proves(&["doctor"]),
+        on(PAIR, 1.0, tools::a_node_that_is_low_on_memory_is_reported).leaves_unchanged().proves(&["doctor"]),
         on(PAIR, 0.1, certificates::a_user_gets_a_kubeconfig_with_the_rights_of_their_group)
             .leaves_unchanged()
             .proves(&["certs user"]),
@@ -84,14 +84,14 @@ fn commands() -> Vec<Test> {
             "snapshot delete",
         ]),
         on(PAIR, 2.0, snapshots::up_restores_the_golden_snapshot_after_down),
-        on(PAIR, 7.0, recovery::a_snapshot_of_etcd_is_restored_into_members_without_data),
+        on(PAIR, 5.5, recovery::a_snapshot_of_etcd_is_restored_into_members_without_data),
         on(PAIR, 4.0, pods::a_worker_stops_after_its_pods).proves(&["stop", "start"]),
-        on(PAIR, 2.5, forks::a_fork_continues_from_memory_with_its_own_identities).proves(&["snapshot fork", "open"]),
-        on(PAIR, 2.0, forks::a_paused_fork_has_the_data_of_its_snapshot).proves(&["fork"]),
-        on(PAIR, 2.0, forks::run_gives_a_command_its_own_cluster_and_deletes_it).proves(&["run"]),
-        on(PAIR, 6.0, secrets::logs_and_reports_contain_no_secret).proves(&["support bundle"]),
-        on(PAIR, 4.0, growth::certificates_are_renewed_during_writes).proves(&["certs renew"]),
-        on(PAIR, 5.0, growth::a_worker_comes_and_goes).spoils_snapshot().proves(&["node add", "node remove"]),
+        on(PAIR, 6.0, forks::a_fork_continues_from_memory_with_its_own_identities).proves(&["snapshot fork", "open"]),
+        on(PAIR, 4.5, forks::a_paused_fork_has_the_data_of_its_snapshot).proves(&["fork"]),
+        on(PAIR, 4.5, forks::run_gives_a_command_its_own_cluster_and_deletes_it).proves(&["run"]),
+        on(PAIR, 3.5, secrets::logs_and_reports_contain_no_secret).proves(&["support bundle"]),
+        on(PAIR, 9.0, growth::certificates_are_renewed_during_writes).proves(&["certs renew"]),
+        on(PAIR, 3.0, growth::a_worker_comes_and_goes).spoils_snapshot().proves(&["node add", "node remove"]),
         on(PAIR, 7.0, disks::a_backup_brings_a_volume_into_a_new_cluster)
             .spoils_snapshot()
             .proves(&["snapshot export", "snapshot import"]),
