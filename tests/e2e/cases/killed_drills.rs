@@ -2,6 +2,7 @@
 //! etcd processes.
 
 use super::creation::is_gone;
+use crate::support::drill_runs::kind_of;
 use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{Rig, eventually, step, virsh};
 use crate::support::running_drill::{CONTROLLERS, RunningDrill, on, residue};
@@ -59,9 +60,7 @@ pub(crate) const BY_FAULT: [Row; 17] = [
 pub(crate) fn every_kind_of_fault_has_a_row() {
     let rows = [&BY_REPAIRER[..], &BY_FAULT].concat();
     let drills = built_in().expect("the catalogue");
-    let kind = |drill: &ktcw_drill::file::drill::Drill| {
-        serde_json::to_value(&drill.fault).expect("json")["type"].as_str().expect("a type").to_owned()
-    };
+    let kind = |drill: &ktcw_drill::file::drill::Drill| kind_of(drill.fault.as_ref().expect("a fault"));
     let killed: BTreeSet<String> = drills.iter().filter(|drill| rows.iter().any(|row| row.0 == drill.name)).map(kind).collect();
     assert_eq!(killed, drills.iter().map(kind).collect());
 }

@@ -7,6 +7,7 @@ use crate::cases::{
     pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services, settings, snapshots, software, tools,
     upgrades, verdicts,
 };
+use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
 use ktcw_drill::file::drill::Drill;
 use ktcw_engine::lab_format::catalogue::{self as lab_catalogue, Lab};
@@ -158,11 +159,6 @@ fn drill(drill: Drill) -> Test {
         _ => 3.5,
     };
     named(format!("drill::{name}"), shape, minutes, move |rig| drills::passes(rig, &name)).injects(kind)
-}
-
-/// Its `type` in a drill file.
-fn kind_of(fault: &Fault) -> String {
-    serde_json::to_value(fault).expect("JSON")["type"].as_str().expect("a type").to_owned()
 }
 
 /// What needs three members, apart from drills and labs.

@@ -4,6 +4,7 @@ use super::body::{self, Cause};
 use super::kernel_crashes::healthy;
 use super::rig::{Finished, Rig, step};
 use ktcw_drill::verdict::DrillOutcome;
+use ktcw_fault::model::fault::Fault;
 use serde_json::Value;
 
 /// Runs a drill that must pass and returns its table row.
@@ -51,4 +52,9 @@ pub(crate) fn expect_verdict(run: &Finished, verdict: DrillOutcome) {
         body::note_cause(Cause::of_exit("ktcw-vm drill", code, run.code));
     }
     assert_eq!(run.code, code, "the verdict should be {verdict:?}: {}", run.err);
+}
+
+/// Its `type` in a drill file.
+pub(crate) fn kind_of(fault: &Fault) -> String {
+    serde_json::to_value(fault).expect("JSON")["type"].as_str().expect("a type").to_owned()
 }
