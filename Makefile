@@ -19,7 +19,7 @@ scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/
 target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)
-progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))
+progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@)
 # Go's compiler cache is as large as a cluster. `make up` uses its own, and deletes it once the image is built.
 temporary_go_cache :=
 up: temporary_go_cache := $(target)/go-build
@@ -69,6 +69,7 @@ setup: ## install dependencies and get access to libvirt
 .PHONY: build
 build: ## build the program (bin/ktcw-vm)
 	$(progress)
+	$(if $(KTCW_PROGRAM),,@setup/install.sh build)
 	$(if $(KTCW_PROGRAM),@:,cargo build --locked --bin ktcw-vm)
 
 .PHONY: images

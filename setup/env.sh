@@ -1,8 +1,8 @@
 # Common variables and functions. The scripts in setup/ and tests/ source this file.
 # shellcheck shell=bash
 
-# On Debian, the PATH of an ordinary user lacks the directories of libvirtd, ip, dnsmasq and mke2fs.
-PATH=$PATH:/usr/sbin:/sbin
+# On Debian, the PATH of an ordinary user lacks the directories of libvirtd, ip, dnsmasq and mke2fs. Tests set the root.
+PATH=$PATH:${KTCW_SYSTEM_ROOT:-}/usr/sbin:${KTCW_SYSTEM_ROOT:-}/sbin
 export PATH
 HOME=${HOME:-$(getent passwd "$EUID" | cut -d: -f6)}
 export HOME
@@ -36,6 +36,9 @@ version_at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = 
 use_image_go_settings() {
   export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
 }
+
+# Whether a VM image was built or imported, of any version.
+has_image() { [ -n "$(find "$cache/images" -maxdepth 2 -name image.json -print -quit 2>/dev/null)" ]; }
 
 # built_program NAME: the path of the newest etcd, hyperkube or pause that `ktcw-vm image build` has compiled.
 built_program() {

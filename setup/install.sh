@@ -1,85 +1,85 @@
 #!/usr/bin/env bash
 # Usage: setup/install.sh [build] [run] [test] [e2e] [browser] [ci] [dist]   (default: build run)
-# Installs missing dependencies on Debian and Ubuntu. On other distributions, lists them and exits with code 69.
+# Installs what is missing of requirements.txt on Debian and Ubuntu. On other distributions, lists it and exits with code 69.
 # `browser` is for tests of the HTML report. `ci` is for tests that only run in CI: they need an SSH server.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
-# Group, test, Debian package. The tests look for files instead of installed packages, so that they work on every distribution.
-needs() {
-  cat <<'TABLE'
-build cmd:pkg-config                        pkg-config
-build pc:libvirt                            libvirt-dev
-build cmd:protoc                            protobuf-compiler
-build include:google/protobuf/empty.proto   libprotobuf-dev
-build cmd:cc                                gcc
-build include:stdio.h                       libc6-dev
-run   cmd:qemu-system-x86_64                qemu-system-x86
-run   cmd:qemu-img                          qemu-utils
-run   cmd:libvirtd,virtqemud                libvirt-daemon-system
-run   driver:qemu                           libvirt-daemon-driver-qemu
-run   driver:network                        libvirt-daemon-system
-run   driver:storage                        libvirt-daemon-system
-run   lib:faketime/libfaketimeMT.so.1       libfaketime
-run   cmd:virtlogd                          libvirt-daemon-system
-run   cmd:virsh                             libvirt-clients
-run   cmd:dnsmasq                           dnsmasq-base
-run   cmd:iptables                          iptables
-run   cmd:nft                               nftables
-run   cmd:ip                                iproute2
-run   cmd:ping                              iputils-ping
-run   cmd:mmdebstrap                        mmdebstrap
-run   cmd:gpg                               gpg
-run   file:/usr/share/keyrings/debian-archive-keyring.gpg,/usr/share/keyrings/debian-archive-keyring.pgp debian-archive-keyring
-run   file:/etc/ssl/certs/ca-certificates.crt ca-certificates
-run   cmd:newuidmap                         uidmap
-run   cmd:mke2fs                            e2fsprogs
-run   cmd:zstd                              zstd
-run   cmd:setpriv                           util-linux
-run   cmd:curl                              curl
-test  cmd:xmllint                           libxml2-utils
-test  cmd:isoinfo                           genisoimage
-test  python:yaml                           python3-yaml
-test  cmd:shellcheck                        shellcheck
-test  cmd:openssl                           openssl
-test  cmd:ssh-keygen                        openssh-client
-test  cmd:jq                                jq
-e2e   python:pytest                         python3-pytest
-e2e   cmd:psql                              postgresql-client
-e2e   cmd:docker-registry                   docker-registry
-e2e   cmd:skopeo                            skopeo
-e2e   cmd:sshd                              openssh-server
-e2e   cmd:wg                                wireguard-tools
-e2e   cmd:wireguard-go                      wireguard-go
-browser cmd:chromium,chromium-browser,google-chrome chromium
-ci    cmd:sshd                              openssh-server
-dist  cmd:dpkg-shlibdeps                    dpkg-dev
-TABLE
-}
+# Tests imitate other hosts with these variables.
+system=${KTCW_SYSTEM_ROOT:-}
+os_release=${KTCW_OS_RELEASE:-/etc/os-release}
+
+os_value() { sed -n "s/^$1=//p" "$os_release" 2>/dev/null | tr -d "\"'"; }
+
+# This distribution's column in requirements.txt, from 0, and its install command. crates/image/src/distro.rs has the same names.
+column='' installer=''
+for id in $(os_value ID) $(os_value ID_LIKE); do
+  case $id in
+    debian | ubuntu) column=0 installer="apt-get install" ;;
+    fedora) column=1 installer="dnf install" ;;
+    rhel | centos | rocky | almalinux | ol | amzn) column=2 installer="dnf install" ;;
+    arch | archlinux) column=3 installer="pacman -S" ;;
+    suse | sles | opensuse*) column=4 installer="zypper install" ;;
+    *) continue ;;
+  esac
+  break
+done
 
 present() {
   local what=${1#*:} name
   case $1 in
-    cmd:* | file:*) # any of a comma-separated list
+    cmd:* | file:*)
       for name in ${what//,/ }; do
-        case $1 in
-          cmd:*) if command -v "$name" >/dev/null; then return 0; fi ;;
-          file:*) if [ -e "$name" ]; then return 0; fi ;;
+        case $name in
+          /*) if [ -e "$system$name" ]; then return 0; fi ;;
+          *) if command -v "$name" >/dev/null; then return 0; fi ;;
         esac
       done
       return 1
       ;;
     pc:*) command -v pkg-config >/dev/null && pkg-config --exists "$what" ;;
-    include:*) compgen -G "/usr/include/$what" >/dev/null || compgen -G "/usr/local/include/$what" >/dev/null ||
-      compgen -G "/usr/include/*-linux-gnu*/$what" >/dev/null ;;
-    lib:*) compgen -G "/usr/lib*/$what" >/dev/null || compgen -G "/usr/lib/*-linux-gnu*/$what" >/dev/null ;;
-    driver:*) compgen -G "/usr/lib*/libvirt/connection-driver/libvirt_driver_$what.so" >/dev/null ||
-      compgen -G "/usr/lib/*-linux-gnu*/libvirt/connection-driver/libvirt_driver_$what.so" >/dev/null ;;
+    # An unknown distribution may keep these anywhere.
+    include:*) [ -z "$column" ] || exists "$what" /usr/include /usr/local/include /usr/include/x86_64-linux-gnu ;;
+    lib:*) [ -z "$column" ] || exists "$what" /usr/lib /usr/lib64 /usr/lib/x86_64-linux-gnu ;;
     # Only the system's Python finds packaged modules, and it may not be the first on the PATH.
     python:*) /usr/bin/python3 -c "import $what" 2>/dev/null || python3 -c "import $what" 2>/dev/null ;;
     *) die 2 "unknown test: $1" ;;
   esac
+}
+
+# exists FILE DIRECTORY…
+exists() {
+  local directory
+  for directory in "${@:2}"; do
+    if [ -e "$system$directory/$1" ]; then return 0; fi
+  done
+  return 1
+}
+
+wants() { [[ " ${groups[*]} " == *" $1 "* ]]; }
+
+# Fills three lists: the names of what is missing, its packages, and the names for which this distribution has no known package.
+find_missing() {
+  local of name rest group package
+  local -a fields
+  missing=() packages=() unpackaged=()
+  while read -r of name rest; do
+    read -ra fields <<<"$rest"
+    # Distributions often have too old a Go, so `toolchains` checks it.
+    [ "$name" != go ] || continue
+    for group in ${of//,/ }; do
+      if ! wants "$group" || present "${fields[5]}"; then continue; fi
+      missing+=("$name")
+      package=${column:+${fields[column]}}
+      if [ "${package:--}" = - ]; then
+        unpackaged+=("$name")
+      elif [[ " ${packages[*]} " != *" $package "* ]]; then
+        packages+=("$package")
+      fi
+      break
+    done
+  done < <(grep -v '^#' "$root/setup/requirements.txt")
 }
 
 # Checks Rust and Go. Distributions have too old versions, so the user must install them.
@@ -87,7 +87,9 @@ toolchains() {
   local want have bad=0
   want=$(sed -n 's/^rust-version *= *"\(.*\)"/\1/p' "$root/Cargo.toml")
   have=$(cd "$root" && cargo --version 2>/dev/null | cut -d' ' -f2) || have=
-  if [ -z "$have" ]; then
+  if ! wants build; then
+    :
+  elif [ -z "$have" ]; then
     say "cargo is missing: install Rust $want or newer with rustup (https://rustup.rs), then open a new shell"
     bad=1
   elif ! version_at_least "$have" "$want"; then
@@ -95,8 +97,10 @@ toolchains() {
     bad=1
   fi
   want=$(sed -n 's/^go \([0-9.]*\)$/\1/p' "$root"/images/*/go.mod | sort -V | tail -n 1)
-  have=$(cd / && GOTOOLCHAIN=local go env GOVERSION 2>/dev/null | sed 's/^go//; s/ .*//') || have=
-  if [ -z "$have" ]; then
+  have=$(cd / && GOTOOLCHAIN=local go env GOVERSION 2>/dev/null | sed 's/^go//; s/[ -].*//') || have=
+  if ! wants image && ! wants test; then
+    :
+  elif [ -z "$have" ]; then
     say "go is missing: install Go $want or newer (https://go.dev/doc/install); Kubernetes and etcd are built from source"
     bad=1
   elif ! version_at_least "$have" "$want" && ! go_switches "$want"; then
@@ -118,7 +122,10 @@ qemu_is_unsafe() {
   [ "${KTCW_KEEP_QEMU:-}" != 1 ] && [ -n "${1:-}" ] && ! version_at_least "$1" "$safe_qemu"
 }
 
-qemu_here() { qemu-system-x86_64 --version 2>/dev/null | sed -n 's/^QEMU emulator version \([0-9][0-9.]*\).*/\1/p'; }
+qemu_here() {
+  { qemu-system-x86_64 --version || "$system/usr/libexec/qemu-kvm" --version || true; } 2>/dev/null |
+    sed -n 's/^QEMU emulator version \([0-9][0-9.]*\).*/\1/p'
+}
 
 # Shows the output of apt-get only if it fails.
 apt_get() {
@@ -174,45 +181,55 @@ indextargets() {
 
 # The VM image needs a Debian mirror. On Ubuntu, apt has none, so the user must provide one.
 check_mirror() {
-  local id
-  id=$(sed -n 's/^ID=//p' /etc/os-release 2>/dev/null | tr -d '"')
-  if [ "$id" = debian ] || [ -n "${MIRROR:-}" ] || ! command -v apt-get >/dev/null; then return; fi
-  if [ -n "$(find "$cache/images" -maxdepth 2 -name image.json -print -quit 2>/dev/null)" ]; then return; fi
+  if [ "$(os_value ID)" = debian ] || [ -n "${MIRROR:-}" ] || has_image; then return; fi
   # shellcheck disable=SC2016  # apt's own placeholders
   if grep -qE ' Debian$|/debian/? ' <(apt-get indextargets --format '$(REPO_URI) $(ORIGIN)' 'Created-By: Packages'); then return; fi
   say "the VM image is built from Debian packages, but apt has no Debian mirror configured"
   die "$EX_HOST" "choose one from www.debian.org/mirror/list and run: make up MIRROR=http://ARCHIVE/debian"
 }
 
+# Tells the user what to install, on a distribution where this script cannot.
+explain() {
+  local name
+  name=$(os_value PRETTY_NAME)
+  [ "${#missing[@]}" -eq 0 ] || say "${name:-this host} lacks: ${missing[*]}"
+  [ "${#packages[@]}" -eq 0 ] || say "to install them: sudo $installer ${packages[*]}"
+  if [ "$column" = 2 ] && [[ " ${packages[*]} " == *-devel\ * ]]; then say "the -devel packages are in the repository CRB (CodeReady Builder)"; fi
+  [ "${#unpackaged[@]}" -eq 0 ] || say "no package is known here for: ${unpackaged[*]}; setup/requirements.txt has Debian's"
+  if [[ " ${unpackaged[*]} " == *" mmdebstrap "* ]]; then
+    say "to do without the tools for the VM image, build it on Debian, and import it: see docs/installing.md"
+  fi
+  if [[ " ${unpackaged[*]} " == *" chromium "* ]]; then say "to skip the tests that need a browser: make e2e KTCW_NO_BROWSER=1"; fi
+  [ "$upgrade" = no ] || say "install QEMU $safe_qemu or newer; older versions crash VMs without KVM"
+}
+
 [ $# -gt 0 ] || set -- build run
 for group; do
   case $group in build | run | test | e2e | browser | ci | dist) ;; *) die 2 "unknown group '$group'; use build, run, test, e2e, browser, ci or dist" ;; esac
 done
-case " $* " in *" build "*) toolchains ;; esac
-case " $* " in *" run "*) check_mirror ;; esac
+groups=("$@") upgrade=no can_install=no
+if [ "$column" = 0 ] && command -v apt-get >/dev/null; then can_install=yes; fi
+# Where this script installs, it installs everything. Elsewhere it demands only what this host cannot do without, as `doctor` does.
+if wants run && { [ "$can_install" = yes ] || [ ! -e "$system/dev/kvm" ]; }; then
+  groups+=(emulation)
+  if qemu_is_unsafe "$(qemu_here)"; then upgrade=yes; fi
+fi
+if wants run && [ "$can_install" = yes ]; then
+  groups+=(image rootless extra)
+elif wants run && ! has_image; then
+  groups+=(image)
+  [ "$EUID" -eq 0 ] || groups+=(rootless)
+fi
 
-missing=() packages=()
-while read -r group seen package; do
-  case " $* " in *" $group "*) ;; *) continue ;; esac
-  present "$seen" || {
-    missing+=("${seen#*:} ($package)")
-    case " ${packages[*]} " in *" $package "*) ;; *) packages+=("$package") ;; esac
-  }
-done < <(needs)
-upgrade=no
-case " $* " in *" run "*) if qemu_is_unsafe "$(qemu_here)"; then upgrade=yes; fi ;; esac
-[ "${#missing[@]}" -gt 0 ] || [ "$upgrade" = yes ] || exit 0
-
-# shellcheck source=/dev/null
-. /etc/os-release
-case " ${ID:-} ${ID_LIKE:-} " in *" debian "* | *" ubuntu "*) debian=yes ;; *) debian=no ;; esac
-if [ "$debian" = no ] || ! command -v apt-get >/dev/null; then
-  say "on ${PRETTY_NAME:-this distribution}, install the missing dependencies yourself (Debian's package names in brackets):"
-  [ "${#missing[@]}" -eq 0 ] || printf '  %s\n' "${missing[@]}" >&2
-  [ "$upgrade" = no ] || say "also install QEMU $safe_qemu or newer; older versions crash VMs without KVM"
-  case " ${packages[*]} " in *" chromium "*) say "to skip the tests that need a browser: make e2e KTCW_NO_BROWSER=1" ;; esac
+find_missing
+if [ "$can_install" = no ] && { [ "${#missing[@]}" -gt 0 ] || [ "$upgrade" = yes ]; }; then
+  explain
+  toolchains
   exit "$EX_HOST"
 fi
+toolchains
+if wants image; then check_mirror; fi
+[ "${#missing[@]}" -gt 0 ] || [ "$upgrade" = yes ] || exit 0
 
 if [ "$EUID" -ne 0 ]; then
   command -v sudo >/dev/null || die "$EX_HOST" "missing packages: ${packages[*]}; run this as root, because sudo is not installed"
@@ -220,17 +237,14 @@ if [ "$EUID" -ne 0 ]; then
 fi
 apt_get update || say "apt-get update failed; using the existing package lists"
 if ! browser_available; then
-  groups=() rest=()
-  for group; do [ "$group" = browser ] || groups+=("$group"); done
-  for package in "${packages[@]}"; do [ "$package" = chromium ] || rest+=("$package"); done
-  set -- "${groups[@]}"
-  packages=("${rest[@]}")
+  groups=("${groups[@]/browser/}")
+  find_missing
 fi
 if [ "$upgrade" = no ] && qemu_is_unsafe "$(qemu_candidate)"; then
   # QEMU must be installed anyway, so install the newer version now.
   case " ${packages[*]} " in *" qemu-"*) upgrade=yes ;; esac
 fi
-if [ "$upgrade" = yes ] && qemu_from_backports "${VERSION_CODENAME:?no VERSION_CODENAME in /etc/os-release}"; then
+if [ "$upgrade" = yes ] && qemu_from_backports "$(os_value VERSION_CODENAME)"; then
   rest=()
   for package in "${packages[@]}"; do
     case $package in qemu-system-x86 | qemu-utils) ;; *) rest+=("$package") ;; esac
@@ -240,9 +254,5 @@ fi
 if [ "${#packages[@]}" -gt 0 ]; then apt_install "${packages[@]}"; fi
 
 # Check again: a package may not contain the expected file.
-status=0
-while read -r group seen package; do
-  case " $* " in *" $group "*) ;; *) continue ;; esac
-  present "$seen" || { say "${seen#*:} is missing even after installing $package" && status=$EX_HOST; }
-done < <(needs)
-exit "$status"
+find_missing
+[ "${#missing[@]}" -eq 0 ] || die "$EX_HOST" "still missing after installing ${packages[*]}: ${missing[*]}"

@@ -43,6 +43,7 @@ fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
         // Any existing directory makes systemd appear to be running.
         ("KTCW_SYSTEMD_DIR", env!("CARGO_MANIFEST_DIR")),
         ("KTCW_AS_ROOT", "1"),
+        ("KTCW_SYSTEM_ROOT", "/nonexistent"),
         // Any existing file will do.
         ("KTCW_KEYRING", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")),
         ("COLUMNS", "100"),

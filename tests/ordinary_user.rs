@@ -225,14 +225,14 @@ fn the_user_owns_the_files_root_built_even_after_a_failure() {
 fn programs_that_look_inside_uses_are_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| std::fs::read_to_string(root.join(name)).expect("read");
-    let (page, installer) = (read("docs/look-inside.md"), read("setup/install.sh"));
+    let (page, installer) = (read("docs/look-inside.md"), read("setup/requirements.txt"));
     let words = page.lines().filter_map(|line| line.strip_prefix("$ ")?.split(' ').next());
     let mut programs: Vec<&str> = words.filter(|word| !word.contains('=') && !["ktcw-vm", "kill"].contains(word)).collect();
     programs.sort_unstable();
     programs.dedup();
     assert_eq!(programs, ["curl"], "the page uses a new command: is it a shell builtin, or must it be installed?");
     for program in programs {
-        let needed = installer.lines().any(|line| line.starts_with(&format!("run   cmd:{program} ")));
-        assert!(needed, "{program} is not a runtime dependency in setup/install.sh");
+        let needed = installer.lines().any(|line| line.starts_with("extra ") && line.ends_with(&format!(" cmd:{program}")));
+        assert!(needed, "{program} is not a runtime dependency in setup/requirements.txt");
     }
 }

@@ -188,8 +188,9 @@ fn a_missing_browser_is_an_error_unless_the_test_is_skipped() {
 /// `make test` must install one of the browsers that this test uses.
 #[test]
 fn make_e2e_installs_a_supported_browser() {
-    let needs = format!("browser cmd:{} chromium", BROWSERS.join(","));
-    assert!(include_str!("../../setup/install.sh").lines().any(|line| line == needs), "{needs}");
+    let needs = format!(" cmd:{}", BROWSERS.join(","));
+    let mut requirements = include_str!("../../setup/requirements.txt").lines();
+    assert!(requirements.any(|line| line.starts_with("browser ") && line.ends_with(&needs)), "{needs}");
     let (_, recipe) = include_str!("../../Makefile").split_once("\ne2e: ").expect("make e2e");
     let installs = recipe.lines().nth(1).expect("its first line");
     assert!(installs.contains("setup/install.sh") && installs.contains("$(if $(KTCW_NO_BROWSER),,browser)"), "{installs}");

@@ -1,5 +1,6 @@
 //! Suggests install commands: detects the host's Linux distribution, and knows its package names for the tools that we need.
 
+use crate::requirements;
 use std::fmt::Write as _;
 
 /// Distributions with the same package manager and package names.
@@ -47,36 +48,6 @@ pub fn init_system() -> Init {
     if running { Init::Systemd } else { Init::None }
 }
 
-/// A program or file, and its package on Debian, Fedora, RHEL, Arch and openSUSE. Empty: no known package.
-#[rustfmt::skip]
-const PACKAGES: &[(&str, [&str; 5])] = &[
-    ("libvirtd",           ["libvirt-daemon-system",  "libvirt-daemon-kvm", "libvirt-daemon-kvm", "libvirt",                "libvirt-daemon-qemu"]),
-    ("qemu-system-x86_64", ["qemu-system-x86",        "qemu-kvm",           "qemu-kvm",           "qemu-system-x86",        "qemu-x86"]),
-    ("qemu-img",           ["qemu-utils",             "qemu-img",           "qemu-img",           "qemu-img",               "qemu-img"]),
-    ("libfaketime",        ["libfaketime",            "libfaketime",        "",                   "libfaketime",            ""]),
-    ("dnsmasq",            ["dnsmasq-base",           "dnsmasq",            "dnsmasq",            "dnsmasq",                "dnsmasq"]),
-    ("iptables",           ["iptables",               "iptables-nft",       "iptables-nft",       "iptables",               "iptables"]),
-    ("ip",                 ["iproute2",               "iproute",            "iproute",            "iproute2",               "iproute2"]),
-    ("ssh",                ["openssh-client",         "openssh-clients",    "openssh-clients",    "openssh",                "openssh-clients"]),
-    ("bridge",             ["iproute2",               "iproute",            "iproute",            "iproute2",               "iproute2"]),
-    ("virsh",              ["libvirt-clients",        "libvirt-client",     "libvirt-client",     "libvirt",                "libvirt-client"]),
-    ("nft",                ["nftables",               "nftables",           "nftables",           "nftables",               "nftables"]),
-    ("ping",               ["iputils-ping",           "iputils",            "iputils",            "iputils",                "iputils"]),
-    ("wg",                 ["wireguard-tools",        "wireguard-tools",    "wireguard-tools",    "wireguard-tools",        "wireguard-tools"]),
-    ("apt-get",            ["apt",                    "apt",                "",                   "apt",                    ""]),
-    ("mmdebstrap",         ["mmdebstrap",             "mmdebstrap",         "",                   "",                       ""]),
-    (KEYRING,              ["debian-archive-keyring", "debian-keyring",     "",                   "debian-archive-keyring", ""]),
-    ("go",                 ["golang-go",              "golang",             "golang",             "go",                     "go"]),
-    ("mke2fs",             ["e2fsprogs",              "e2fsprogs",          "e2fsprogs",          "e2fsprogs",              "e2fsprogs"]),
-    ("tar",                ["tar",                    "tar",                "tar",                "tar",                    "tar"]),
-    ("unshare",            ["util-linux",             "util-linux",         "util-linux",         "util-linux",             "util-linux"]),
-    ("setpriv",            ["util-linux",             "util-linux",         "util-linux",         "util-linux",             "util-linux"]),
-    ("newuidmap",          ["uidmap",                 "shadow-utils",       "shadow-utils",       "shadow",                 "shadow"]),
-];
-
-/// The keyring that verifies Debian packages.
-pub(crate) const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-
 impl Family {
     /// Parses an os-release file. Uses `ID`, or the first known distribution in `ID_LIKE`.
     pub fn of(os_release: &str) -> Family {
@@ -102,9 +73,8 @@ impl Family {
 
     /// The package that contains the program, if known.
     pub(crate) fn package(self, program: &str) -> Option<&'static str> {
-        let column = self.column()?;
-        let (_, names) = PACKAGES.iter().find(|(name, _)| *name == program)?;
-        names.get(column).copied().filter(|name| !name.is_empty())
+        let requirement = requirements::all().find(|requirement| requirement.name == program)?;
+        requirement.packages.get(self.column()?).copied().filter(|name| *name != "-")
     }
 
     /// A hint that installs these programs, and names those without a known package.
@@ -202,12 +172,12 @@ mod tests {
 
     #[test]
     fn all_packages_are_known_for_debian_and_vm_packages_for_every_family() {
-        for (program, _) in PACKAGES {
+        for program in requirements::all().map(|requirement| requirement.name) {
             assert!(Family::Debian.package(program).is_some(), "{program}");
             assert_eq!(Family::Other.package(program), None);
         }
         for family in ALL.into_iter().filter(|family| *family != Family::Other) {
-            for program in ["libvirtd", "qemu-system-x86_64", "qemu-img", "dnsmasq", "iptables", "ip"] {
+            for program in ["build", "run"].into_iter().flat_map(requirements::of).map(|requirement| requirement.name) {
                 assert!(family.package(program).is_some(), "{family:?} {program}");
             }
         }

@@ -26,6 +26,7 @@ mod preflight;
 mod prune;
 mod recipes;
 pub mod release;
+pub mod requirements;
 pub mod seed;
 mod steps;
 mod toolchain;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::command::{self, Namespaces};
-use super::{ImageError, mirror};
+use super::{ImageError, mirror, requirements};
 use crate::distro::{self, Family};
 
 /// A missing program or file, and the package of this distribution that contains it, if known.
@@ -23,14 +23,13 @@ impl fmt::Display for MissingTool {
     }
 }
 
-/// Tools needed by a build.
-const TOOLS: &[&str] = &["apt-get", "mke2fs", "go", "mmdebstrap", "qemu-img", "tar", "unshare", "setpriv"];
+/// The name of the keyring that verifies Debian packages, among the requirements.
+const KEYRING: &str = "debian-archive-keyring";
 
-/// Additional tools needed by unprivileged users.
-const TOOLS_WITHOUT_ROOT: &[&str] = &["newuidmap"];
-
-/// Possible paths of the keyring that verifies Debian packages.
-const KEYRINGS: &[&str] = &[distro::KEYRING, "/usr/share/keyrings/debian-archive-keyring.pgp"];
+/// Its possible paths.
+fn keyrings() -> Vec<String> {
+    requirements::of("image").filter(|requirement| requirement.name == KEYRING).flat_map(|keyring| keyring.candidates()).collect()
+}
 
 /// Checks the tools, the keyring, the namespaces, and the Debian mirror: `mirror`, or the one configured for apt.
 ///
@@ -56,7 +55,7 @@ pub(super) fn keyring() -> Option<PathBuf> {
 }
 
 fn find_keyring(configured: Option<PathBuf>, exists: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    let known = || KEYRINGS.iter().map(PathBuf::from).collect();
+    let known = || keyrings().into_iter().map(PathBuf::from).collect();
     configured.map_or_else(known, |path| vec![path]).into_iter().find(|path| exists(path))
 }
 
@@ -66,10 +65,9 @@ fn as_root(namespaces: Namespaces) -> bool {
 }
 
 fn missing_tools(family: Family, root: bool, installed: impl Fn(&str) -> bool, keyring: bool) -> Vec<MissingTool> {
-    let extra = if root { &[] } else { TOOLS_WITHOUT_ROOT };
-    let keyring = (!keyring).then_some(distro::KEYRING);
-    let tools = TOOLS.iter().chain(extra).copied().filter(|program| !installed(program));
-    tools.chain(keyring).map(|program| MissingTool { program, package: family.package(program) }).collect()
+    let tools = requirements::of("image").chain(requirements::of("rootless").filter(|_| !root)).map(|tool| tool.name);
+    let is_missing = |name: &&str| if *name == KEYRING { !keyring } else { !installed(name) };
+    tools.filter(is_missing).map(|program| MissingTool { program, package: family.package(program) }).collect()
 }
 
 /// A command that installs the missing tools, and what to do about tools without a package.
@@ -92,10 +90,11 @@ mod tests {
     fn all_missing_tools_are_reported_at_once() {
         let family = Family::Debian;
         let missing = missing_tools(family, false, |_| false, false);
-        assert_eq!(missing.len(), TOOLS.len() + TOOLS_WITHOUT_ROOT.len() + 1);
+        let all: Vec<&str> = ["image", "rootless"].into_iter().flat_map(requirements::of).map(|tool| tool.name).collect();
+        assert_eq!(missing.len(), all.len());
         let error = ImageError::MissingTools { missing, family };
         let message = error.to_string();
-        for program in TOOLS.iter().chain(TOOLS_WITHOUT_ROOT) {
+        for program in all {
             assert!(message.contains(program), "{program} is not in: {message}");
         }
         insta::assert_snapshot!(error.hint().unwrap());
@@ -130,7 +129,8 @@ mod tests {
 
     #[test]
     fn both_paths_of_the_keyring_are_tried() {
-        for keyring in KEYRINGS {
+        assert_eq!(keyrings().len(), 2);
+        for keyring in &keyrings() {
             assert_eq!(find_keyring(None, |path| path == Path::new(keyring)), Some(keyring.into()));
         }
         assert_eq!(find_keyring(None, |_| false), None);

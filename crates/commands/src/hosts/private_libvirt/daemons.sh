@@ -68,9 +68,10 @@ remove_stale_bridges() {
 }
 
 start() {
-    for program in libvirtd virtlogd virsh unshare nsenter ip dnsmasq qemu-system-x86_64; do
+    for program in libvirtd virtlogd virsh unshare nsenter ip dnsmasq; do
         command -v "$program" >/dev/null || fail "$program is not installed"
     done
+    [ -x /usr/libexec/qemu-kvm ] || command -v qemu-system-x86_64 >/dev/null || fail "qemu-system-x86_64 is not installed"
     if [ ! -e "/run/netns/$namespace" ]; then
         ip netns add "$namespace"
         touch "$state/made-namespace"

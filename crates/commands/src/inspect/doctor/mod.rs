@@ -15,6 +15,7 @@ use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Record, State};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_image::distro::{self, Family, Init};
+use ktcw_image::requirements::{self, Requirement};
 use ktcw_model::event::Events;
 use ktcw_model::host::HostError;
 use ktcw_model::plan::{Accel, CpuModel, plan};
@@ -49,7 +50,7 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
                 findings.push(Finding::missing("libvirt", error.message, solution));
                 // Perhaps libvirt is not installed.
                 if env.libvirt.as_deref().is_none_or(is_local) {
-                    findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
+                    findings.extend(programs(family, distro::init_system(), requirements::exists));
                     findings.extend(processor());
                 }
             }
@@ -99,7 +100,7 @@ fn libvirt(
         findings.extend(problem.map(|problem| Finding::note("clock", format!("{name}: {problem}"), preflight::hosts::SET_CLOCK)));
     }
     if host.is_local() {
-        findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
+        findings.extend(programs(family, distro::init_system(), requirements::exists));
         findings.extend(processor());
     }
     let accel = accel(spec, &facts, image, family, &mut findings);
@@ -154,24 +155,14 @@ fn route_conflict(dir: &ClusterDir, host: &dyn Host) -> Option<Finding> {
     Some(Finding::missing("route", conflict.message, conflict.hint))
 }
 
-/// Required programs: name, alternatives to look for, and purpose.
-const PROGRAMS: &[(&str, &[&str], &str)] = &[
-    ("libvirtd", &["libvirtd", "virtqemud"], "manages the VMs"),
-    ("qemu-system-x86_64", &["qemu-system-x86_64", "/usr/libexec/qemu-kvm"], "runs the VMs"),
-    ("qemu-img", &["qemu-img"], "creates disks"),
-    ("dnsmasq", &["dnsmasq"], "for libvirt networks"),
-    ("iptables", &["iptables", "nft"], "or nft, for libvirt networks"),
-    ("ip", &["ip"], "for libvirt networks"),
-];
-
 /// Lists all missing programs, with one command that installs them.
-fn programs(family: Family, init: Init, installed: impl Fn(&str) -> bool) -> Option<Finding> {
-    let missing: Vec<_> = PROGRAMS.iter().filter(|(_, any, _)| !any.iter().any(|name| installed(name))).collect();
-    if missing.is_empty() {
+fn programs(family: Family, init: Init, exists: impl Fn(&str) -> bool) -> Option<Finding> {
+    let can_check = |requirement: &Requirement| family != Family::Other || !requirement.is_library();
+    let is_missing = |requirement: &Requirement| !requirement.candidates().iter().any(|candidate| exists(candidate));
+    let names: Vec<&str> = requirements::of("run").filter(can_check).filter(is_missing).map(|missing| missing.name).collect();
+    if names.is_empty() {
         return None;
     }
-    let message: Vec<String> = missing.iter().map(|(name, _, why)| format!("{name} ({why})")).collect();
-    let names: Vec<&str> = missing.iter().map(|(name, ..)| *name).collect();
     let mut solution = family.install(&names);
     if names.contains(&"libvirtd") {
         solution.push_str(match init {
@@ -179,7 +170,7 @@ fn programs(family: Family, init: Init, installed: impl Fn(&str) -> bool) -> Opt
             Init::None => "; then: ktcw-vm libvirt start",
         });
     }
-    Some(Finding::missing("programs", message.join(", "), solution))
+    Some(Finding::missing("programs", names.join(", "), solution))
 }
 
 /// Refuses a host that is not x86_64, like the guests.
@@ -294,17 +285,16 @@ mod tests {
     #[test]
     fn missing_programs_are_reported_together_with_one_install_command() {
         let finding = programs(Family::Debian, Init::Systemd, |_| false).expect("everything is missing");
-        for (name, ..) in PROGRAMS {
+        for Requirement { name, .. } in requirements::of("run") {
             assert!(finding.message.contains(name), "{name}: {}", finding.message);
         }
-        let message = |family, there: &[&str]| {
-            programs(family, Init::Systemd, |name| there.contains(&name)).map(|finding| finding.solution)
-        };
-        let some = ["virtqemud", "/usr/libexec/qemu-kvm", "qemu-img", "nft", "ip"];
-        assert_eq!(message(Family::Suse, &some), Some(Some("sudo zypper install dnsmasq".to_owned())));
-        let most = ["qemu-system-x86_64", "qemu-img", "dnsmasq", "iptables", "ip"];
-        let with_systemd = message(Family::Fedora, &most).flatten();
-        let without = programs(Family::Fedora, Init::None, |name| most.contains(&name)).and_then(|finding| finding.solution);
+        let lacking =
+            |family, init, absent: &[&str]| programs(family, init, |name| !absent.contains(&name)).and_then(|it| it.solution);
+        // Newer hosts have virtqemud and qemu-kvm instead.
+        let solution = lacking(Family::Suse, Init::Systemd, &["libvirtd", "qemu-system-x86_64", "dnsmasq"]);
+        assert_eq!(solution.as_deref(), Some("sudo zypper install dnsmasq"));
+        let [with_systemd, without] =
+            [Init::Systemd, Init::None].map(|init| lacking(Family::Fedora, init, &["libvirtd", "virtqemud"]));
         insta::assert_snapshot!([with_systemd, without].map(|solution| solution.expect("libvirt is missing")).join("\n"));
         assert_eq!(programs(Family::Other, Init::None, |_| true).map(|finding| finding.message), None);
     }

@@ -1,0 +1,74 @@
+//! What a host needs. The list is `setup/requirements.txt`, which `make` checks too, before anything is compiled.
+
+use std::path::Path;
+
+const LIST: &str = include_str!("../../../setup/requirements.txt");
+
+/// Where the known distributions keep libraries.
+const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/lib/x86_64-linux-gnu"];
+
+/// A program or a file that a host needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Requirement {
+    /// For messages, and for [`Family::install`](crate::distro::Family::install).
+    pub name: &'static str,
+    groups: &'static str,
+    /// For Debian, Fedora, RHEL, Arch Linux and openSUSE; `-` if none is known.
+    pub(crate) packages: [&'static str; 5],
+    test: &'static str,
+}
+
+pub(crate) fn all() -> impl Iterator<Item = Requirement> {
+    LIST.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
+        let [groups, name, packages @ .., test]: [&str; 8] = line.split_whitespace().collect::<Vec<_>>().try_into().ok()?;
+        Some(Requirement { name, groups, packages, test })
+    })
+}
+
+/// The requirements of a group, such as `run` or `image`. The list's header explains the groups.
+pub fn of(group: &str) -> impl Iterator<Item = Requirement> {
+    all().filter(move |requirement| requirement.groups.split(',').any(|own| own == group))
+}
+
+impl Requirement {
+    /// The names of programs and the absolute paths of which one must exist.
+    pub fn candidates(&self) -> Vec<String> {
+        match self.test.split_once(':') {
+            Some(("lib", file)) => LIBRARIES.map(|directory| format!("{directory}/{file}")).into(),
+            Some((_, names)) => names.split(',').map(str::to_owned).collect(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Whether it is a library, which an unknown distribution may keep anywhere.
+    pub fn is_library(&self) -> bool {
+        self.test.starts_with("lib:")
+    }
+}
+
+/// Whether one of [`Requirement::candidates`] exists on this host. For tests, `KTCW_SYSTEM_ROOT` goes before an absolute path.
+pub fn exists(candidate: &str) -> bool {
+    match candidate.strip_prefix('/') {
+        Some(path) => Path::new(&std::env::var_os("KTCW_SYSTEM_ROOT").unwrap_or_else(|| "/".into())).join(path).exists(),
+        None => crate::command::installed(candidate),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_is_a_requirement() {
+        assert_eq!(all().count(), LIST.lines().filter(|line| !line.starts_with('#')).count());
+    }
+
+    #[test]
+    fn the_debian_package_depends_on_everything_that_runs_vms() {
+        let (_, rest) = include_str!("../../../Cargo.toml").split_once("depends = \"\"\"").expect("its dependencies");
+        let depends: Vec<&str> = rest.split('"').next().expect("a list").split([',', ' ', '\\', '\n']).collect();
+        for requirement in ["run", "emulation", "extra"].into_iter().flat_map(of) {
+            assert!(depends.contains(&requirement.packages[0]), "{}", requirement.name);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! `make` and `doctor` on other distributions. Stand-ins have the names and print the versions that the programs have there.
+
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
+#![expect(clippy::disallowed_methods, reason = "tests create executable stand-ins, and start processes")]
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::process::Command;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// What the scripts themselves run.
+const SHELL_TOOLS: [&str; 13] =
+    ["bash", "sh", "make", "env", "dirname", "sed", "tr", "grep", "cut", "sort", "head", "tail", "find"];
+
+/// The files of some packages of Fedora and RHEL. A program prints the text after its name.
+const PACKAGES: &[(&str, &[&str])] = &[
+    ("pkgconf-pkg-config", &["usr/bin/pkg-config"]),
+    ("libvirt-devel", &["usr/lib64/pkgconfig/libvirt.pc"]),
+    ("protobuf-compiler", &["usr/bin/protoc"]),
+    ("protobuf-devel", &["usr/include/google/protobuf/empty.proto"]),
+    ("gcc", &["usr/bin/cc"]),
+    ("glibc-devel", &["usr/include/stdio.h"]),
+    // Modular daemons, without libvirtd.
+    (
+        "libvirt-daemon-kvm",
+        &[
+            "usr/sbin/virtqemud",
+            "usr/sbin/virtlogd",
+            "usr/lib64/libvirt/connection-driver/libvirt_driver_qemu.so",
+            "usr/lib64/libvirt/connection-driver/libvirt_driver_network.so",
+            "usr/lib64/libvirt/connection-driver/libvirt_driver_storage.so",
+        ],
+    ),
+    ("libvirt-client", &["usr/bin/virsh"]),
+    ("qemu-kvm", &["usr/libexec/qemu-kvm QEMU emulator version 9.1.0 (qemu-kvm-9.1.0-15.el9_6.9)"]),
+    ("qemu-img", &["usr/bin/qemu-img"]),
+    ("dnsmasq", &["usr/sbin/dnsmasq"]),
+    ("iproute", &["usr/sbin/ip"]),
+    ("nftables", &["usr/sbin/nft"]),
+    ("util-linux", &["usr/bin/unshare", "usr/bin/setpriv"]),
+    ("shadow-utils", &["usr/bin/newuidmap"]),
+    ("libfaketime", &["usr/lib64/faketime/libfaketimeMT.so.1"]),
+    ("apt", &["usr/bin/apt-get"]),
+    ("mmdebstrap", &["usr/bin/mmdebstrap"]),
+    ("debian-keyring", &["usr/share/keyrings/debian-archive-keyring.gpg"]),
+    ("gnupg2", &["usr/bin/gpg"]),
+    ("e2fsprogs", &["usr/sbin/mke2fs"]),
+    ("tar", &["usr/bin/tar"]),
+    ("zstd", &["usr/bin/zstd"]),
+];
+
+/// A new installation with Rust and Go.
+struct Host {
+    distribution: &'static str,
+    root: tempfile::TempDir,
+}
+
+impl Host {
+    fn new(distribution: &'static str) -> Host {
+        let host = Host { distribution, root: tempfile::tempdir().expect("a directory") };
+        host.add("usr/bin/go go1.99.1-X:nodwarf5");
+        host.write("usr/bin/cargo", "[ \"$1\" = --version ] && echo 'cargo 1.999.0 (Fedora 1.999.0-1.fc44)' || echo compiling");
+        for tool in SHELL_TOOLS {
+            symlink(Path::new("/usr/bin").join(tool), host.root.path().join("usr/bin").join(tool)).expect("linked");
+        }
+        host
+    }
+
+    fn write(&self, file: &str, script: &str) {
+        let path = self.root.path().join(file);
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("created");
+        std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("written");
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).expect("chmod");
+    }
+
+    fn add(&self, file: &str) {
+        match file.split_once(' ').unwrap_or((file, "")) {
+            ("usr/bin/pkg-config", _) => self.write(file, "[ -e \"$KTCW_SYSTEM_ROOT/usr/lib64/pkgconfig/$2.pc\" ]"),
+            (path, output) => self.write(path, &format!("echo '{output}'")),
+        }
+    }
+
+    fn install(&self, packages: &BTreeSet<String>) {
+        for package in packages {
+            let (_, files) = PACKAGES.iter().find(|(name, _)| name == package).unwrap_or_else(|| panic!("no package {package}"));
+            files.iter().for_each(|file| self.add(file));
+        }
+    }
+
+    /// Whether the command has succeeded, and all of its output.
+    fn run(&self, words: &[&str]) -> (bool, String) {
+        let root = self.root.path();
+        let mut command = Command::new("/usr/bin/env");
+        command.args(words).current_dir(ROOT).env_clear().env("PATH", root.join("usr/bin")).env("HOME", root);
+        command.env("KTCW_SYSTEM_ROOT", root).env("KTCW_SYSTEMD_DIR", root).env("MIRROR", "http://mirror.example/debian");
+        command.env("KTCW_OS_RELEASE", Path::new(ROOT).join("tests/fixtures/os-release").join(self.distribution));
+        command.env("KTCW_CONNECT", "qemu+unix:///system?socket=/nonexistent").env("KTCW_LIBVIRT_DIR", "/nonexistent");
+        let output =
+            command.env("KTCW_KEYRING", root.join("usr/share/keyrings/debian-archive-keyring.gpg")).output().expect("it starts");
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    fn doctor(&self) -> BTreeSet<String> {
+        packages_in(&self.run(&[env!("CARGO_BIN_EXE_ktcw-vm"), "doctor"]).1)
+    }
+}
+
+/// The packages of all install commands in an output.
+fn packages_in(output: &str) -> BTreeSet<String> {
+    let commands = output.split("sudo dnf install ").skip(1).filter_map(|rest| rest.split([';', '(', '\n']).next());
+    commands.flat_map(str::split_whitespace).map(str::to_owned).collect()
+}
+
+#[test]
+fn on_fedora_one_install_command_comes_before_the_build_and_satisfies_doctor_too() {
+    let host = Host::new("fedora");
+    for target in ["build", "up"] {
+        let (succeeded, output) = host.run(&["make", target]);
+        assert!(!succeeded && !output.contains("compiling") && packages_in(&output).contains("libvirt-devel"), "{output}");
+    }
+    let packages = packages_in(&host.run(&["make", "up"]).1);
+    let for_the_build = packages_in(&host.run(&["make", "build"]).1);
+    // `doctor` finds out about libfaketime when it can ask libvirt about KVM.
+    let rest = packages.difference(&for_the_build).filter(|package| *package != "libfaketime");
+    assert_eq!(host.doctor(), rest.cloned().collect());
+
+    host.install(&packages);
+    assert_eq!(host.run(&["setup/install.sh", "build", "run"]), (true, String::new()));
+    assert_eq!(host.doctor(), BTreeSet::new());
+    assert!(host.run(&["make", "build"]).1.contains("compiling"));
+}
+
+#[test]
+fn rhel_needs_no_tools_for_an_imported_image_and_its_old_qemu_only_matters_without_kvm() {
+    let host = Host::new("rocky");
+    host.add("dev/kvm");
+    let check = || host.run(&["setup/install.sh", "build", "run"]);
+    host.install(&packages_in(&check().1));
+    let (succeeded, output) = check();
+    assert!(!succeeded && output.contains("mmdebstrap") && packages_in(&output).is_empty(), "{output}");
+    assert_eq!(host.doctor(), BTreeSet::new());
+
+    host.add(".cache/ktcw-vm/images/imported/image.json");
+    host.add("usr/libexec/qemu-kvm QEMU emulator version 6.2.0 (qemu-kvm-6.2.0-53.module+el8.10.0)");
+    std::fs::remove_file(host.root.path().join("usr/bin/go")).expect("removed");
+    assert_eq!(check(), (true, String::new()));
+    std::fs::remove_file(host.root.path().join("dev/kvm")).expect("removed");
+    let (succeeded, output) = check();
+    assert!(!succeeded && output.contains("libfaketime") && output.contains("QEMU 8.2"), "{output}");
+}
+
+#[test]
+fn the_first_make_up_announces_the_documented_build_time() {
+    let output = Host::new("fedora").run(&["make", "up"]).1;
+    let (_, rest) = output.split_once(" take ").expect("a time");
+    let range = rest.split_inclusive("minutes").next().expect("a range");
+    assert!(range.contains(" to ") && include_str!("../docs/build-times.md").contains(range), "{output}");
+}
