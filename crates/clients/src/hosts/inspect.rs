@@ -2,7 +2,7 @@
 
 use super::Shell;
 use crate::faketime;
-use crate::hosts::subnet::{HostRoute, parse_routes};
+use crate::hosts::subnet::{HostRoute, parse_policy_routes, parse_routes, policy_routes_script};
 use crate::ssh::quote;
 use jiff::Timestamp;
 use ktcw_model::host::HostError;
@@ -28,7 +28,7 @@ pub struct SystemFacts {
     pub clock_ahead_ms: i64,
     /// Free MiB in the directory of the storage pools.
     pub free_disk_mib: Option<u64>,
-    /// The IPv4 routes of its main table.
+    /// Its IPv4 routes.
     pub routes: Vec<HostRoute>,
 }
 
@@ -38,10 +38,11 @@ pub struct SystemFacts {
 /// Those of [`Shell::run`]. A fact that cannot be read is not an error.
 pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError> {
     let script = format!(
-        "{}inspect {} {}",
+        "{}inspect {} {} {}",
         include_str!("inspect.sh"),
         quote(&pool_root.to_string_lossy()),
-        quote(&faketime::test_command())
+        quote(&faketime::test_command()),
+        quote(&policy_routes_script())
     );
     let before = Timestamp::now().as_millisecond();
     let text = shell.run("inspect the system", &script)?;
@@ -63,7 +64,7 @@ fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
         faketime: section("faketime") == "works",
         clock_ahead_ms: section("time").parse().map_or(0, |time: i64| time.saturating_sub(time.clamp(before, after.max(before)))),
         free_disk_mib: section("free-disk").split_whitespace().last().and_then(|mib| mib.parse().ok()),
-        routes: parse_routes(section("routes")),
+        routes: [parse_routes(section("routes")), parse_policy_routes(section("policy-routes"))].concat(),
     }
 }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Prints facts about a host, each after a line "@@ NAME". Changes nothing. $1: the directory of the storage pools.
-# $2: a command that tests libfaketime.
+# $2: a command that tests libfaketime. $3: one that prints the routes of other tables than the main one.
 section() { printf '\n@@ %s\n' "$1"; }
 optional() {
   section "$1"
@@ -15,6 +15,7 @@ inspect() {
   optional os-release cat /etc/os-release
   optional cpuinfo sed '/^$/q' /proc/cpuinfo
   optional routes cat /proc/net/route
+  optional policy-routes sh -c "$3"
   optional faketime sh -c "$2 && echo works"
   section missing
   for program in virsh qemu-img dnsmasq ip bridge nft ping wg; do command -v "$program" >/dev/null || echo "$program"; done

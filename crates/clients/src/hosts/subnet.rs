@@ -1,13 +1,16 @@
 //! Chooses a /24 network for a cluster that does not overlap the host's routes or other libvirt networks.
 //! The candidates depend on the cluster's name, so the same name usually gets the same network.
 
+use super::shell::run_with_timeout;
 use ipnet::Ipv4Net;
 use ktcw_model::host::ObservedNetwork;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
 use std::net::Ipv4Addr;
+use std::process::Command;
+use std::time::Duration;
 
-/// A route of the host's main table.
+/// A route of the host: one of its main table, or one of another table that the kernel uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostRoute {
     /// The destination; `0.0.0.0/0` for the default route.
@@ -90,19 +93,21 @@ pub fn choose_subnet(
     Err(taken.unwrap_or(SubnetError::NoneFree { tried: 0, last: Ipv4Net::default(), holder: "unknown".to_owned() }))
 }
 
-/// 64 networks in 192.168.64.0/18, then 256 in 172.24.0.0/16 and 256 in 10.201.0.0/16. The order within each block starts at an
-/// offset derived from the cluster's name, so that clusters rarely compete for the same network.
+/// The blocks of /24 networks to choose from: their first two numbers, their lowest third number, and how many networks they have.
+const BLOCKS: [([u8; 2], u16, u16); 3] = [([192, 168], 64, 64), ([172, 24], 0, 256), ([10, 201], 0, 256)];
+
+/// The order within each block starts at an offset derived from the cluster's name, so that clusters rarely compete for the same network.
 fn candidates(cluster: &ClusterName) -> impl Iterator<Item = Ipv4Net> {
     let [a, b, ..] = *identity::uuid(cluster, "subnet").as_bytes();
     let start = u16::from_be_bytes([a, b]);
-    let block = move |first: [u8; 2], low: u16, size: u16| {
+    let block = move |(first, low, size): ([u8; 2], u16, u16)| {
         (0..size).map(move |i| {
             // Below `low + size`, which is at most 256.
             let third = u8::try_from(low + (start % size + i) % size).unwrap_or(u8::MAX);
             Ipv4Net::new_assert(Ipv4Addr::new(first[0], first[1], third, 0), 24)
         })
     };
-    block([192, 168], 64, 64).chain(block([172, 24], 0, 256)).chain(block([10, 201], 0, 256))
+    BLOCKS.into_iter().flat_map(block)
 }
 
 fn overlap(a: Ipv4Net, b: Ipv4Net) -> bool {
@@ -121,7 +126,37 @@ fn occupies_range(route: &HostRoute) -> bool {
 /// The routes in the current network namespace; empty if they cannot be read. A conflict that is missed here is reported later by
 /// libvirt, which refuses to start the network.
 pub fn host_routes() -> Vec<HostRoute> {
-    std::fs::read_to_string("/proc/net/route").map(|text| parse_routes(&text)).unwrap_or_default()
+    let mut shell = Command::new("/bin/sh");
+    let output = run_with_timeout(&mut shell, policy_routes_script().as_bytes(), Duration::from_secs(10));
+    let mut routes = std::fs::read_to_string("/proc/net/route").map(|text| parse_routes(&text)).unwrap_or_default();
+    routes.extend(output.iter().flat_map(|output| parse_policy_routes(&String::from_utf8_lossy(&output.stdout))));
+    routes
+}
+
+/// A shell script that asks the kernel where packets would go, if the host has tables besides the main one. VPNs such as Tailscale have
+/// their own. Rules decide whether a table counts, and a route in it may have exceptions, so listing the tables is not enough.
+/// It asks about the start of each route of those tables, and about every candidate.
+pub(crate) fn policy_routes_script() -> String {
+    let candidates: Vec<String> =
+        BLOCKS.iter().map(|([a, b], low, size)| format!("seq -f {a}.{b}.%g.11 {low} {}", low + size - 1)).collect();
+    format!(
+        "PATH=$PATH:/usr/sbin:/sbin\n\
+         starts=$(ip -4 route show table all | sed -n '/ table local/d; / table /s/^\\([0-9][0-9.]*\\).*/\\1/p')\n\
+         [ -z \"$starts\" ] || {{ echo \"$starts\"; {}; }} | sed 's/^/route get fibmatch /' | ip -force -batch - | sort -u\n",
+        candidates.join("; ")
+    )
+}
+
+/// Parses the output of that script, such as `192.168.0.0/16 dev tailscale0 table 52`. Skips the routes of the main table.
+pub(crate) fn parse_policy_routes(text: &str) -> Vec<HostRoute> {
+    let route = |line: &str| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let value = |key: &str| words.windows(2).find(|pair| pair[0] == key).map(|pair| pair[1]);
+        let destination = words.first().filter(|_| value("table").is_some())?;
+        let net = destination.parse().or_else(|_| destination.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
+        Some(HostRoute { net, interface: value("dev")?.to_owned() })
+    };
+    text.lines().filter_map(route).collect()
 }
 
 /// Whether the network interface exists in the calling thread's network namespace.
@@ -227,6 +262,27 @@ mod tests {
         assert_eq!(choose_subnet(None, &routes, &networks, &lab, &[]), Ok(net("192.168.99.0/24")));
         assert_eq!(choose_subnet(Some(net("192.168.99.0/24")), &routes, &networks, &lab, &[]), Ok(net("192.168.99.0/24")));
         assert!(choose_subnet(Some(net("192.168.99.0/24")), &routes, &networks, &cluster("other"), &[]).is_err());
+    }
+
+    /// Runs the script against the kernel, in a network namespace of its own.
+    #[test]
+    fn a_route_in_another_table_counts_if_the_kernel_uses_it() {
+        let routes_with = |commands: &str| {
+            let script = format!(
+                "PATH=$PATH:/usr/sbin:/sbin; set -e; ip link set lo up; ip address add 100.64.0.7/32 dev lo\n\
+                 ip route add 192.168.0.0/16 dev lo table 52; ip route add 10.1.2.3 dev lo table 52; {commands}; set +e\n{}",
+                policy_routes_script()
+            );
+            let mut unshare = Command::new("unshare");
+            let output = unshare.args(["--net", "--map-root-user", "sh", "-c", &script]).output().expect("unshare");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            parse_policy_routes(&String::from_utf8_lossy(&output.stdout))
+        };
+        assert_eq!(routes_with("true"), [], "no rule leads to the table");
+        let both = [route("10.1.2.3/32", "lo"), route("192.168.0.0/16", "lo")];
+        assert_eq!(routes_with("ip rule add priority 5270 lookup 52"), both);
+        let except_the_lan = "ip rule add priority 5270 lookup 52; ip route add throw 192.168.0.0/24 table 52";
+        assert_eq!(routes_with(except_the_lan), both);
     }
 
     #[test]
