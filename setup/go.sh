@@ -20,6 +20,8 @@ case ${1:-} in
   test)
     use_image_go_settings
     go -C "$root/images/clock" test -trimpath .
+    # Only these files, because the rest of the package would compile etcd.
+    go -C "$root/images/etcd" test -trimpath presets.go presets_test.go
     go -C "$root/tests/conformance" test -trimpath .
     ;;
   fmt)

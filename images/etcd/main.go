@@ -18,6 +18,7 @@ import (
 func main() {
 	switch name := filepath.Base(os.Args[0]); name {
 	case "etcdctl":
+		yieldToOptions(os.Args[1:])
 		ctlv3.MustStart()
 	case "etcdutl":
 		if err := utl().Execute(); err != nil {

@@ -6,8 +6,6 @@ use serde::Deserialize;
 use std::net::Ipv4Addr;
 
 /// A script that runs `etcdctl` on a controller against the member at `endpoint`, with the node's own client certificate.
-///
-/// `etcdctl` refuses an option that the environment sets as well, so everything is set there.
 pub fn script(endpoint: Ipv4Addr, arguments: &str) -> String {
     format!("{}\nexec etcdctl {arguments}\n", environment(endpoint))
 }
