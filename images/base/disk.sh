@@ -23,7 +23,7 @@ tar -xpf "$tarball" -C "$root" --numeric-owner --xattrs --xattrs-include='*'
 say "copying the overlay"
 ( cd "$here/overlay" && find . -type f ) | while read -r file; do
   mode=0644
-  case $file in */bin/* | */sbin/*) mode=0755 ;; esac
+  case $file in */bin/* | */sbin/*) mode=0755 ;; */sudoers.d/*) mode=0440 ;; esac
   mkdir -p "$root/$(dirname "$file")"
   rm -f "$root/$file"
   install -m "$mode" "$here/overlay/$file" "$root/$file"
@@ -132,6 +132,8 @@ rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/apt/* "$root"/var/cache/deb
   "$root"/var/log/*.log "$root"/var/log/apt "$root"/var/lib/dpkg/*-old "$root"/var/lib/systemd/random-seed \
   "$root"/etc/ssh/ssh_host_* "$root"/etc/hostname "$root"/etc/update-motd.d/* "$root"/var/lib/dbus/machine-id \
   "$root"/run/* "$root"/tmp/* "$root"/etc/resolv.conf "$root"/etc/iscsi/initiatorname.iscsi
+# Only the build may skip flushes. A package that is installed on a node must survive a power cut.
+sed -i '/^force-unsafe-io$/d' "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
 : > "$root/etc/machine-id"
 : > "$root/etc/resolv.conf"
 mkdir -p "$root/var/log/journal"

@@ -2,7 +2,7 @@
 
 use super::SshGuests;
 use super::stream::{StreamError, copy_streams, guest_error};
-use crate::ssh::{Exit, GuestError};
+use crate::ssh::{Cmd, Exit, Guest, GuestError, quote};
 use ktcw_model::spec::NodeName;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
@@ -10,10 +10,13 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read as _, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as Pair;
+use std::time::Duration;
 use terminal_size::{Height, Width, terminal_size_of};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl SshGuests {
     /// Runs `command`, or a login shell, connected to this process's standard streams. If standard input and output are a
@@ -29,11 +32,11 @@ impl SshGuests {
         let line = command.unwrap_or("a login shell");
         let local = |error: io::Error| guest_error(node, line, StreamError::Local(error));
         let terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        let term = if terminal { Some(self.terminal_type(node).await) } else { None };
         let (mut open, mut read) = self.open_session(node).await?;
         let lost = |open: &super::command::Open| guest_error(node, line, StreamError::Lost(open.end_reason()));
         let Some(write) = open.write() else { return Err(lost(&open)) };
-        if terminal {
-            let term = std::env::var("TERM").unwrap_or_else(|_| "xterm".to_owned());
+        if let Some(term) = term {
             let (columns, rows) = window_size();
             let requested = write.request_pty(false, &term, u32::from(columns), u32::from(rows), 0, 0, &[]).await;
             requested.map_err(|_| lost(&open))?;
@@ -61,6 +64,13 @@ impl SshGuests {
                 name = signals.next() => return Err(local(io::Error::new(io::ErrorKind::Interrupted, format!("interrupted by {name}")))),
             }
         }
+    }
+
+    /// The user's `TERM` if the node knows it. Editors and pagers refuse an unknown one, and every modern terminal can act as an xterm.
+    async fn terminal_type(&self, node: &NodeName) -> String {
+        let own = std::env::var("TERM").unwrap_or_default();
+        let lookup = self.run(node, Cmd::new(format!("tput -T {} longname", quote(&own)), LOOKUP_TIMEOUT)).await;
+        if lookup.is_ok_and(|output| output.ok()) { own } else { "xterm-256color".to_owned() }
     }
 }
 
