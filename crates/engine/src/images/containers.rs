@@ -88,7 +88,7 @@ fn import_command(images: &[ArchivedImage], file: &str) -> String {
         ));
     }
     // containerd flushes its metadata, but not the layers. After a power failure it would run an image with empty files.
-    line + " && sync"
+    line + " && sync --file-system /var/lib/containerd"
 }
 
 /// The archives with images that a worker does not have. All of them if the worker does not answer.
