@@ -8,7 +8,10 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: standard
-  annotations: {storageclass.kubernetes.io/is-default-class: "true"}
+  annotations:
+    storageclass.kubernetes.io/is-default-class: "true"
+    # The kubelet applies a pod's fsGroup to a local volume, as to a cloud's disk. It ignores it for the provisioner's default, hostPath.
+    defaultVolumeType: local
 provisioner: rancher.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
@@ -112,6 +115,8 @@ data:
     #!/bin/sh
     set -eu
     mkdir -m 0777 -p "$VOL_DIR"
+    # Nothing would create the directory again after a power cut. This flushes no file of another volume.
+    busybox sync "$VOL_DIR"
   teardown: |
     #!/bin/sh
     set -eu
