@@ -39,14 +39,23 @@ data:
   Corefile: |
     .:53 {
         errors
-        health
-        ready
-        kubernetes cluster.local in-addr.arpa {
-            pods insecure
-            fallthrough in-addr.arpa
+        health {
+            # A pod that is told to end goes on answering until the nodes have stopped sending to it.
+            lameduck 5s
         }
-        forward . /etc/resolv.conf
-        cache 30
+        ready
+        kubernetes cluster.local in-addr.arpa ip6.arpa {
+            pods insecure
+            fallthrough in-addr.arpa ip6.arpa
+            ttl 30
+        }
+        forward . /etc/resolv.conf {
+            max_concurrent 1000
+        }
+        cache 30 {
+            disable success cluster.local
+            disable denial cluster.local
+        }
         loop
         reload 10s
         prometheus :9153
@@ -61,6 +70,8 @@ metadata:
   labels: {k8s-app: kube-dns}
 spec:
   replicas: 2
+  strategy:
+    rollingUpdate: {maxUnavailable: 1}
   selector:
     matchLabels: {k8s-app: kube-dns}
   template:
@@ -115,7 +126,9 @@ kind: Service
 metadata:
   name: kube-dns
   namespace: kube-system
-  labels: {k8s-app: kube-dns}
+  # `kubectl cluster-info` lists the Services with these labels.
+  labels: {k8s-app: kube-dns, kubernetes.io/cluster-service: "true", kubernetes.io/name: CoreDNS}
+  annotations: {prometheus.io/port: "9153", prometheus.io/scrape: "true"}
 spec:
   clusterIP: {{ dns_service }}
   selector: {k8s-app: kube-dns}
