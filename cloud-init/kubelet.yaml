@@ -18,8 +18,9 @@ clusterDNS:
 clusterDomain: cluster.local
 resolvConf: /etc/resolv.conf
 registerWithTaints: {{ taints }}
+staticPodPath: /etc/kubernetes/manifests
+# The node swaps to compressed memory. Its pods do not.
 failSwapOn: false
-volumePluginDir: /var/lib/kubelet/volume-plugins
 # When the node shuts down, pods get their preStop hooks and their grace period, up to this limit. Critical pods stop last.
 shutdownGracePeriod: 1h
 shutdownGracePeriodCriticalPods: 2m

@@ -1,5 +1,6 @@
 //! Cordons, drains and deletes a Kubernetes node. Respects PodDisruptionBudgets and grace periods.
 
+use super::objects::is_mirror;
 use super::objects::{full_name, grace_period, has_ended};
 use super::{Api, ApiError, if_exists};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -276,8 +277,7 @@ fn awaits_taint(node: Node) -> bool {
 
 /// Whether a drain evicts the pod. Static, DaemonSet and finished pods stay.
 pub(super) fn must_leave(pod: &Pod) -> bool {
-    let is_static = pod.annotations().contains_key("kubernetes.io/config.mirror");
-    !has_ended(pod) && !is_static && pod.owner_references().iter().all(|owner| owner.kind != "DaemonSet")
+    !has_ended(pod) && !is_mirror(pod) && pod.owner_references().iter().all(|owner| owner.kind != "DaemonSet")
 }
 
 #[cfg(test)]

@@ -63,6 +63,11 @@ pub fn grace_period(pod: &Pod) -> std::time::Duration {
     )
 }
 
+/// Whether the object only shows a static pod, which a kubelet runs from a file. Deleting the object does not affect that pod.
+pub fn is_mirror(pod: &Pod) -> bool {
+    pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key("kubernetes.io/config.mirror"))
+}
+
 /// Whether the pod's phase is `Succeeded` or `Failed`, so that its containers never run again.
 pub fn has_ended(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))

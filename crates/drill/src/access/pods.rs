@@ -5,7 +5,7 @@ use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
 use ktcw_clients::kube::Api;
-use ktcw_clients::kube::objects::{has_ended, is_serving};
+use ktcw_clients::kube::objects::{has_ended, is_mirror, is_serving};
 use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
@@ -29,7 +29,8 @@ pub fn owner(pod: &Pod) -> Option<String> {
     if may_finish && pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Succeeded")) {
         return None;
     }
-    let references = pod.metadata.owner_references.iter().flatten();
+    // All static pods of a node name it as their owner, but one cannot stand in for another.
+    let references = pod.metadata.owner_references.iter().flatten().filter(|_| !is_mirror(pod));
     let Some(owner) = references.max_by_key(|owner| owner.controller == Some(true)) else {
         return Some(format!("Pod/{}", pod.metadata.name.as_deref().unwrap_or_default()));
     };
@@ -145,9 +146,9 @@ pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
 /// `None` unless the pod has a running container, and is not being deleted.
 pub(crate) fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
-    let volumes = volumes(pod);
+    let (volumes, is_static) = (volumes(pod), is_mirror(pod));
     let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None, volumes })
+    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None, volumes, is_static })
 }
 
 /// Like `view`, with the pod's number among the pods that match a selector.

@@ -464,6 +464,7 @@ impl Application for World {
                 owner,
                 is_match,
                 replica: None,
+                is_static: false,
                 volumes: vec![if self.has(Trait::UsesEmptyDir) {
                     Volume::Other("emptyDir data".into())
                 } else {

@@ -9,7 +9,8 @@ use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
-use crate::model::target::{FaultTarget, TargetPod};
+use crate::model::target::{Chosen, FaultTarget, TargetPod};
+use crate::model::view::{ClusterView, PodView};
 use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::grace_period;
@@ -30,6 +31,16 @@ pub(super) struct DeletePod {
 impl FaultKind for DeletePod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
+    }
+
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
+        match view.pods.iter().find(|it| it.is_static && chosen.pods.contains(&it.pod)) {
+            None => Ok(()),
+            Some(PodView { pod, .. }) => Err(FaultError::not_applicable(format!(
+                "{} is a static pod, which goes on running when it is deleted from the API; use kill-pod",
+                pod.name
+            ))),
+        }
     }
 
     fn removal(&self) -> Option<Removal> {

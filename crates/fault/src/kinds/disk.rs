@@ -98,7 +98,14 @@ mod tests {
             let pod = TargetPod { namespace, name, uid, node: worker.clone(), containers: Vec::new() };
             ClusterView {
                 workers: vec![WorkerView { node: worker.clone(), ready: true, pods: 1 }],
-                pods: vec![PodView { pod, owner: None, is_match: true, replica: None, volumes: volumes.to_vec() }],
+                pods: vec![PodView {
+                    pod,
+                    owner: None,
+                    is_match: true,
+                    replica: None,
+                    is_static: false,
+                    volumes: volumes.to_vec(),
+                }],
                 foreign_claims: ["shop/longhorn".to_owned()].into(),
                 ..ClusterView::default()
             }

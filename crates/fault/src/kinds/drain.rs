@@ -29,6 +29,9 @@ impl FaultKind for Drain {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
+        if !view.pods.is_empty() && view.pods.iter().all(|it| it.is_static) {
+            return Err(FaultError::not_applicable("the application has only static pods, which a drain does not evict"));
+        }
         match view.pods.is_empty() || view.kubelets().any(|node| !chosen.nodes.contains(node)) {
             true => Ok(()),
             false => Err(FaultError::not_applicable(format!("the cluster has no other node for the pods of {}", chosen.names()))),

@@ -227,7 +227,14 @@ mod tests {
         let view = |(nth, (owner, worker)): (usize, &(&str, u8))| {
             let (name, node) = (nth.to_string(), NodeName::worker(*worker));
             let pod = TargetPod { namespace: String::new(), uid: name.clone(), name, node, containers: Vec::new() };
-            PodView { pod, owner: Some((*owner).to_owned()), is_match: nth < matching, replica: None, volumes: Vec::new() }
+            PodView {
+                pod,
+                owner: Some((*owner).to_owned()),
+                is_match: nth < matching,
+                replica: None,
+                is_static: false,
+                volumes: Vec::new(),
+            }
         };
         let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
         let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));

@@ -110,6 +110,8 @@ pub struct PodView {
     pub replica: Option<usize>,
     /// Where it keeps data, which decides whether a disk fault can affect it.
     pub volumes: Vec<Volume>,
+    /// Whether a kubelet runs it from a file, so that the API can neither delete nor evict it.
+    pub is_static: bool,
 }
 
 /// A physical host that runs nodes of the cluster.
