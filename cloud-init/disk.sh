@@ -27,9 +27,13 @@ known_sectors=
 probe=0
 blkid --probe "$device" >/dev/null || probe=$?
 if [ "$probe" = 2 ]; then
-  # An etcd member can get its data from the others, but a database would take an empty volume for a new installation.
-  [ "$name" = etcd ] || [ ! -e "$record" ] ||
-    fail "has lost its file system. Restore a snapshot, or start with empty volumes: rm $record; reboot"
+  if [ -e "$record" ] && [ "$name" = volumes ]; then
+    # A database would take an empty volume for a new installation.
+    fail "has lost its file system. Restore a snapshot, or delete this node's claims and start with an empty disk: rm $record; reboot"
+  elif [ -e "$record" ] && ! grep -qe '--initial-cluster=.*,' /etc/containers/systemd/etcd.container; then
+    # A member can get its data from the others. The only one would start a new, empty cluster.
+    fail "has lost its file system, and no other member has its data. Restore a snapshot. For one of etcd only, first: rm $record; reboot"
+  fi
   # The discard zeroes the disk, which saves the kernel from doing that in the background.
   blkdiscard --quiet "$device"
   mkfs.ext4 -q -m 0 -E nodiscard,assume_storage_prezeroed=1 "$device"
