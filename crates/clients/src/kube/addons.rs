@@ -16,22 +16,35 @@ fn record(addon: &AddonPlan) -> Value {
     json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "manifest": addon.manifest } })
 }
 
+/// The first error among the answers about an add-on's workloads. A deleted workload must not hide one that is not ready.
+fn readiness(answers: Vec<Result<(), ApiError>>) -> Result<(), ApiError> {
+    let errors = answers.into_iter().filter_map(Result::err);
+    errors.min_by_key(|error| matches!(error, ApiError::Status { status: 404, .. })).map_or(Ok(()), Err)
+}
+
 impl Api {
     /// Succeeds if all workloads of an add-on are ready. `nodes`: the number of kubelets.
     ///
     /// # Errors
-    /// [`ApiError::NotYet`] names the first workload that is not ready; status 404 means that one does not exist. Also the
-    /// [request errors](Api#errors).
+    /// [`ApiError::NotYet`] names the first workload that is not ready; status 404 means that one does not exist, and all others are
+    /// ready. Also the [request errors](Api#errors).
     pub async fn addon_ready(&self, addon: &AddonPlan, nodes: u64) -> Result<(), ApiError> {
+        let mut answers = Vec::new();
         for workload in &addon.workloads {
-            if !objects::is_workload_ready(workload, &self.get_json(&workload.path()).await?, nodes) {
-                return Err(ApiError::NotYet { what: format!("{} of the add-on {} is not ready", workload.name, addon.name) });
+            let not_ready = || ApiError::NotYet { what: format!("{} of the add-on {} is not ready", workload.name, addon.name) };
+            let object = self.get_json(&workload.path()).await;
+            answers.push(
+                object
+                    .and_then(|object| objects::is_workload_ready(workload, &object, nodes).then_some(()).ok_or_else(not_ready)),
+            );
+            if answers.last().is_some_and(|answer| matches!(answer, Err(ApiError::NoAnswer { .. }))) {
+                break;
             }
         }
-        Ok(())
+        readiness(answers)
     }
 
-    /// Succeeds if all add-ons are ready, except those whose workload the user has deleted.
+    /// Succeeds if all add-ons are ready, apart from the workloads that the user has deleted.
     pub(crate) async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError> {
         // One after the other: this is polled while the cluster is busy starting, and the status should not jump between add-ons.
         for addon in &plan.addons {
@@ -143,5 +156,19 @@ impl Api {
             self.apply(&document, true).await?;
         }
         self.apply(&record(addon), true).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_workload_does_not_hide_one_that_is_not_ready() {
+        let deleted = Err(ApiError::Status { address: [10, 0, 0, 1].into(), status: 404, body: String::new() });
+        let starting = Err(ApiError::NotYet { what: "speaker".to_owned() });
+        assert_eq!(readiness(vec![deleted.clone(), starting.clone()]), starting);
+        assert_eq!(readiness(vec![deleted.clone(), Ok(())]), deleted);
+        assert_eq!(readiness(vec![Ok(()), Ok(())]), Ok(()));
     }
 }
