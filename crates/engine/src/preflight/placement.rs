@@ -215,7 +215,7 @@ fn roomiest(env: &Env, candidates: &Fleet, spec: &ClusterSpec) -> Result<HostNam
 /// or a query to libvirt fails.
 pub fn unallocated(env: &Env, fleet: &Fleet) -> Result<Unallocated, OpError> {
     let clusters: Vec<ClusterSpec> =
-        host_registry::placed_clusters(&env.state_dir)?.iter().map(|dir| dir.spec().clone()).collect();
+        host_registry::readable_placed_clusters(&env.state_dir)?.iter().map(|dir| dir.spec().clone()).collect();
     let (found, _) = fleet.on_all(|member| {
         let (facts, seen) = member.call(|host| Ok((host.facts()?, host.observe()?)))?;
         Ok(facts.memory_mib.cast_signed() - allocated_mib(member.name(), &seen, &clusters).cast_signed())

@@ -9,6 +9,7 @@ use ktcw_model::host::Owner;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::HostName;
 use ktcw_model::suggest::did_you_mean;
+use ktcw_state::Listed;
 use ktcw_state::{ClusterDir, StoreError, files, shared};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -141,11 +142,27 @@ pub fn write_ssh_files(entry: &HostEntry, dir: &Path) -> Result<(), OpError> {
     Ok(())
 }
 
-/// The clusters that run on other hosts. Those whose directories cannot be read are left out.
+/// The clusters that run on other hosts, for commands that rely on knowing every user of a host.
+///
+/// # Errors
+/// `Kind::Failed` if the state directory cannot be listed, or a cluster in it cannot be read. That cluster may use any host.
+pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
+    let mut placed = Vec::new();
+    for Listed { name, opened } in ktcw_state::list(state_dir)? {
+        let dir = opened.map_err(|error| {
+            let error = OpError::from(error);
+            OpError { message: format!("cannot tell which hosts cluster {name} uses: {}", error.message), ..error }
+        })?;
+        placed.extend(dir.spec().placement.is_some().then_some(dir));
+    }
+    Ok(placed)
+}
+
+/// Like [`placed_clusters`], but leaves out those that cannot be read.
 ///
 /// # Errors
 /// `Kind::Failed` if the state directory itself cannot be listed.
-pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
+pub fn readable_placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
     let readable = ktcw_state::list(state_dir)?.into_iter().filter_map(|listed| listed.opened.ok());
     Ok(readable.filter(|dir| dir.spec().placement.is_some()).collect())
 }
@@ -170,5 +187,16 @@ mod tests {
         let registry = Registry::load(dir.path()).expect("readable");
         assert_eq!(registry.hosts, [entry("a", 2), entry("b", 3)]);
         assert!(Registry::parse(&format!("{}power_off = \"true\"\n", registry.to_text().expect("TOML"))).is_err());
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_be_read_may_use_any_host() {
+        let place = tempfile::tempdir().expect("a directory");
+        let spec = ktcw_model::plan::samples::spread(3, 0, &["a", "b", "c"]);
+        let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", jiff::Timestamp::now()).expect("created");
+        assert_eq!(placed_clusters(place.path()).expect("readable").len(), 1);
+        std::fs::write(dir.path().join("cluster.json"), "{").expect("written");
+        assert!(placed_clusters(place.path()).expect_err("damaged").message.contains(spec.name.as_str()));
+        assert!(readable_placed_clusters(place.path()).expect("listed").is_empty());
     }
 }

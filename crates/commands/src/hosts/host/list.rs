@@ -52,7 +52,7 @@ pub struct Capacity {
 /// `Kind::Failed` if the state directory or the registry cannot be read, or the files for `ssh` cannot be written. An unreachable host gets
 /// a row with a `problem`.
 pub fn list(env: &Env) -> Result<Vec<HostRow>, OpError> {
-    let clusters = host_registry::placed_clusters(&env.state_dir)?;
+    let clusters = host_registry::readable_placed_clusters(&env.state_dir)?;
     let members = Registry::load(&env.state_dir)?.hosts.iter().map(|entry| env.member(entry)).collect::<Result<Vec<_>, _>>()?;
     Ok(in_parallel(&members, |member| {
         let (entry, facts) = (&member.entry, member.facts());
