@@ -3,6 +3,8 @@
 use crate::support::rig::{Rig, eventually, host_time, libvirt_names, step, with_room_to_grow};
 use crate::support::writer::{all_kept, all_there, api_written_while, there_in, written_while};
 use ktcw_engine::Reason;
+use ktcw_engine::records::unfinished::certificates_pending;
+use ktcw_state::journal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -97,6 +99,11 @@ pub(crate) fn certificates_are_renewed_during_writes(rig: &Rig) {
     let lines = ran.json();
     let failed = lines.as_array().expect("lines").iter().filter(|line| line["state"] == "fail").count();
     assert_eq!((ran.code, failed), (0, 0), "{lines}");
+
+    step("the golden snapshot has the old certificates, so its restore reopens the renewal");
+    rig.run(&["down", "--keep-golden", "--yes"]).exits(0);
+    rig.run(&["up", "--no-verify"]).exits(0);
+    assert!(certificates_pending(&journal::read(&rig.dir().join("journal.jsonl")).expect("the journal")));
 }
 
 /// A worker that was removed and added again has the same plan, but is a new VM that older snapshots do not contain. The program

@@ -13,6 +13,7 @@ use crate::records;
 use crate::records::golden_record::{NAME, record};
 use crate::records::lab::{LabRecords, close_with_its_cluster};
 use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
@@ -245,7 +246,7 @@ pub(crate) async fn restore_golden(
     let RestoreRequest { dir, lock, plan, host, verify } = request;
     let cluster = plan.cluster.clone();
     let stop = env.frontend.interrupted();
-    let (journal, _) = dir.journal(lock, ktcw_state::random_id(), "up")?;
+    let (journal, history) = dir.journal(lock, ktcw_state::random_id(), "up")?;
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     let (ssh, keyring) = (dir.ssh(&names)?, Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?);
     let guests = env.systems.nodes(&plan, &ssh)?;
@@ -271,6 +272,9 @@ pub(crate) async fn restore_golden(
     })?;
     let resumed_at = Timestamp::now();
     over(Stage::Vms, "golden restore", began);
+    if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
+        events.note(message);
+    }
     let began = stage(Stage::Etcd);
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified, and its clocks may be late.");
     let setting = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);
