@@ -100,7 +100,11 @@ impl Authority {
         if plan.ca != self.ca {
             return Err(invalid("it belongs to another CA"));
         }
-        let pair = load_key(key).map_err(|reason| PkiError::Make { what: format!("certificate {}", plan.id), reason })?;
+        let not_made = |reason| PkiError::Make { what: format!("certificate {}", plan.id), reason };
+        if self.not_after <= now {
+            return Err(not_made(format!("its CA, {}, expired at {}", self.ca.common_name(), self.not_after)));
+        }
+        let pair = load_key(key).map_err(not_made)?;
         let end = end(&plan.id, now, lifetime)?.min(self.not_after);
         let mut params = params(&plan.common_name, &plan.organizations, now, end)?;
         for name in &plan.dns_names {
