@@ -11,6 +11,7 @@ use ktcw_model::secret::Secret;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::io::{Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
@@ -340,4 +341,33 @@ fn commands_over_ssh_cannot_starve_etcd() {
     };
     let ssh = weight(include_str!("../images/base/overlay/etc/systemd/system/ssh.service.d/ktcw.conf"));
     assert!(ssh < weight(include_str!("../cloud-init/etcd.container")));
+}
+
+/// Runs the node's program with a record in a temporary directory.
+#[test]
+fn a_node_keeps_each_edit_once_and_never_a_version_of_ours() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("key.pem");
+    let replace = |content: &str| {
+        let script = r#"printf %s "$2" | sha256sum | sed "s|-|$1|" | python3 -IBS "$0" "${1%/*}/record" && printf %s "$2" >"$1""#;
+        let program = concat!(env!("CARGO_MANIFEST_DIR"), "/images/base/overlay/usr/lib/ktcw/cloud-init/edited_files.py");
+        let output = Command::new("sh").args(["-c", script, program]).arg(&file).arg(content).output().expect("sh");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim_end().rsplit('/').next().unwrap_or_default().to_owned()
+    };
+    let edit = |content: &str| std::fs::write(&file, content).expect("written");
+    assert_eq!([replace("one"), replace("two")], ["", ""]);
+    // As after a restore.
+    edit("one");
+    assert_eq!(replace("three"), "");
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o640)).expect("chmod");
+    for (mine, name) in [("mine", "key.pem.edited"), ("mine too", "key.pem.edited.2"), ("mine", "key.pem.edited")] {
+        edit(mine);
+        assert_eq!(replace("three"), name);
+        let copy = directory.path().join(name);
+        assert_eq!(std::fs::read_to_string(&copy).expect("kept"), mine);
+        assert_eq!(copy.metadata().expect("kept").permissions().mode() & 0o777, 0o640);
+    }
+    edit("four");
+    assert_eq!(replace("four"), "", "the user has only anticipated the change");
 }

@@ -19,6 +19,11 @@ pub fn sha256(mut reader: impl Read) -> io::Result<String> {
     }
 }
 
+/// The digest of some bytes.
+pub fn sha256_hex(bytes: impl AsRef<[u8]>) -> String {
+    hex(&Sha256::digest(bytes))
+}
+
 /// Two digits per byte.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

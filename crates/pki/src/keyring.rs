@@ -2,6 +2,7 @@
 //! CA keys are read from disk only for signing and not kept in memory.
 
 mod paths;
+mod versions;
 
 use super::check::{self, CertificateProblem, CertificateRow, Finding};
 use super::kubeconfig::{self, Credentials, KubeconfigError, Names};
@@ -257,8 +258,8 @@ impl Keyring {
     ///
     /// # Errors
     /// [`PkiError::File`] if the CA's key cannot be read, [`PkiError::Unusable`] if its certificate is missing or either is invalid,
-    /// [`PkiError::Plan`] for several organizations or a DNS name that is not ASCII, and [`PkiError::Make`] if `lifetime` is out of
-    /// range or signing fails.
+    /// [`PkiError::Plan`] for several organizations or a DNS name that is not ASCII, and [`PkiError::Make`] if the CA has expired,
+    /// `lifetime` is out of range or signing fails.
     pub fn issue(&self, plan: &CertPlan, now: Timestamp, lifetime: Duration) -> Result<KeyCert, PkiError> {
         let key = make::key()?;
         let cert = self.authority(plan.ca)?.sign(plan, &key, now, lifetime)?;
@@ -273,7 +274,7 @@ impl Keyring {
     ///
     /// # Errors
     /// Before any file is replaced: those of [`Keyring::issue`], [`PkiError::Unusable`] if a key is missing, and [`PkiError::Mismatch`]
-    /// if a new certificate would not work, for example because its CA has expired. After a failed write ([`PkiError::File`]), some
+    /// if a new certificate would not work. After a failed write ([`PkiError::File`]), some
     /// certificates may be new and others old.
     pub fn renew(&mut self, certs: &[CertPlan], now: Timestamp, lifetime: Duration) -> Result<(), PkiError> {
         let mut made = Vec::new();

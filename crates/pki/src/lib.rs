@@ -3,7 +3,7 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod check;
-mod encryption;
+pub mod encryption;
 mod issue;
 mod keyring;
 pub mod kubeconfig;

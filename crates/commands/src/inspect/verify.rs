@@ -1,7 +1,8 @@
 //! `ktcw-vm verify`: runs all health checks from inside every node. Changes nothing.
 
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, join, join_all, select};
 use ktcw_clients::kube::Api;
+use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
@@ -54,8 +55,11 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
                 }
             }
             if lists_changes {
-                let edited = apply::edited_files(&session.plan, &*observer.guests, &session.keyring).await;
+                let (plan, guests) = (&session.plan, &*observer.guests);
+                let (edited, keys) =
+                    join(apply::edited_files(plan, guests, &session.keyring), NodeKeys::read(plan, guests, |_| true)).await;
                 checks.extend(edited.into_iter().map(|(node, files)| files_as_planned(node, &files, cluster)));
+                checks.extend((!keys.is_empty()).then(|| keys_are_stored(keys.ensure_stored(plan, &session.keyring))));
             }
         }
         Answers::NoneRunning(power) => {
@@ -122,6 +126,16 @@ fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &Cluster
         }
     };
     Check { node: Some(node), verdict, ..host_check("files.planned", summary, hint) }
+}
+
+fn keys_are_stored(result: Result<(), OpError>) -> Check {
+    let id = "files.encryption";
+    match result {
+        Ok(()) => {
+            Check { verdict: Verdict::Pass, ..host_check(id, "the cluster's directory has the nodes' keys".to_owned(), None) }
+        }
+        Err(error) => host_check(id, error.message, error.hint),
+    }
 }
 
 /// A failed check for each host that has nodes and does not answer, even if its VMs do.

@@ -3,12 +3,13 @@
 
 use crate::apply::inventory::{Inventory, ObservedNode};
 use futures::future::join_all;
-use ktcw_clients::ssh::{Cmd, Guest, quote};
-use ktcw_model::plan::{Content, FilePlan, NodePlan, PkiItem, Plan, QUADLETS};
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, put, quote, run_ok};
+use ktcw_model::digest::sha256_hex;
+use ktcw_model::plan::{Content, ENCRYPTION_CONFIG, FilePlan, NodePlan, PkiItem, Plan, QUADLETS};
+use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
-use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// File on a node with the restarts and reloads that changed files still require, one `verb unit` per line.
@@ -32,13 +33,9 @@ pub(super) fn text(file: &FilePlan, keyring: &Keyring) -> Option<Secret> {
     }
 }
 
-fn digest(text: &Secret) -> String {
-    Sha256::digest(text.expose().as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The expected digest of each compared file, by path.
 pub(super) fn digests(node: &NodePlan, keyring: &Keyring) -> BTreeMap<String, String> {
-    compared(node).filter_map(|file| Some((file.path.clone(), digest(&text(file, keyring)?)))).collect()
+    compared(node).filter_map(|file| Some((file.path.clone(), sha256_hex(text(file, keyring)?.expose())))).collect()
 }
 
 fn inspection_script(node: &NodePlan) -> String {
@@ -63,10 +60,9 @@ fn parse_inspection(answer: &str, node: &NodePlan, keyring: &Keyring, into: &mut
             actual.insert(path, sum);
         }
     }
-    let expected = digests(node, keyring);
-    into.stale.extend(
-        expected.into_iter().filter(|(path, sum)| actual.get(path.as_str()) != Some(&sum.as_str())).map(|(path, _)| path),
-    );
+    let is_stale =
+        |(path, sum): &(String, String)| actual.get(path.as_str()).is_none_or(|own| own != sum && path != ENCRYPTION_CONFIG);
+    into.stale.extend(digests(node, keyring).into_iter().filter(is_stale).map(|(path, _)| path));
     true
 }
 
@@ -107,6 +103,35 @@ pub async fn edited_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring) -> 
     edited.collect()
 }
 
+/// The program in the VM image that knows which versions of a file are ours.
+pub(super) const KEEP_EDITS: &str = "python3 -IS /usr/lib/ktcw/cloud-init/edited_files.py";
+
+/// Writes planned files on a node, each with its content. First keeps a copy of each that was edited, and tells the user through `note`,
+/// also about the copies that a boot has made. Idempotent.
+///
+/// # Errors
+/// Those of [`put`]. Earlier files are written already, and no edit is lost.
+pub async fn replace_files(
+    plan: &Plan,
+    guest: &dyn Guest,
+    node: &NodeName,
+    files: &[(&FilePlan, Secret)],
+    note: &(dyn Fn(&str) + Sync),
+) -> Result<(), GuestError> {
+    let deadline = plan.timers.probe_deadline();
+    let versions: Vec<String> =
+        files.iter().map(|(file, text)| format!("{}  {}\n", sha256_hex(text.expose()), file.path)).collect();
+    let kept =
+        run_ok(guest, node, Cmd { stdin: Some(versions.concat().into_bytes()), ..Cmd::new(KEEP_EDITS, deadline * 2) }).await?;
+    for (file, copy) in kept.stdout_text().lines().filter_map(|line| line.split_once('\t')) {
+        note(&one_line(&format!("{node}: replacing the edited {file}; your version is kept as {copy}")));
+    }
+    for (file, text) in files {
+        put(guest, node, &file.path, text.expose().as_bytes(), file.mode, deadline).await?;
+    }
+    Ok(())
+}
+
 /// The restart or reload that makes a changed file effective. etcd needs one only for the user's settings: it reads its
 /// certificates at each handshake, and uses the member list in its unit only to bootstrap.
 pub(super) fn effect(path: &str) -> Option<&'static str> {
@@ -140,7 +165,7 @@ pub(super) fn effect(path: &str) -> Option<&'static str> {
         (_, path) if path.starts_with("/etc/systemd/system/containerd.service.d/") || path == "/etc/containerd/node.toml" => {
             Some("restart containerd.service")
         }
-        (_, path) if path.starts_with("/etc/kubernetes/pki/") || path == "/etc/kubernetes/encryption.yaml" => {
+        (_, path) if path.starts_with("/etc/kubernetes/pki/") || path == ENCRYPTION_CONFIG => {
             Some("restart kube-apiserver.service")
         }
         _ => None,

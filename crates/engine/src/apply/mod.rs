@@ -22,7 +22,7 @@ mod world;
 
 pub(crate) use action::Action;
 pub use action::ApplyStep;
-pub use file_rollout::{await_unit_script, edited_files, observe_files};
+pub use file_rollout::{await_unit_script, edited_files, observe_files, replace_files};
 pub(crate) use inventory::observe;
 pub use inventory::{Inventory, ObservedNode};
 pub(crate) use membership_steps::{etcd_data_lost, seed_steps, steps_before_change};

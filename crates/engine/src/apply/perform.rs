@@ -149,7 +149,7 @@ async fn on_node(
             })
             .await
         }
-        Action::PutFiles { paths, restarts } => rollout_effects::put_files(plan, node, paths, restarts, world).await,
+        Action::PutFiles { paths, restarts } => rollout_effects::put_files(plan, node, paths, restarts, world, events).await,
         Action::Roll { restarts } => rollout_effects::roll(plan, node, restarts, step, world, events).await,
         Action::Seed => {
             let (seed, node) = (world.seed(plan, node)?, node.clone());

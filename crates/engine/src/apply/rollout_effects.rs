@@ -6,7 +6,7 @@ use crate::apply::{etcd_member, file_rollout as files};
 use ktcw_clients::kube::Drain;
 use ktcw_clients::kube::{ApiServers, Pods};
 use ktcw_clients::libvirt::xml::console_volume;
-use ktcw_clients::ssh::{Cmd, Guest, put, run_ok};
+use ktcw_clients::ssh::{Cmd, Guest, run_ok};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::host::{Done, HostError};
 use ktcw_model::plan::{NodePlan, Plan};
@@ -24,16 +24,18 @@ pub(super) async fn put_files(
     paths: &[String],
     restarts: &[String],
     world: &World,
+    events: &Events,
 ) -> Result<bool, StepError> {
     let deadline = plan.timers.probe_deadline();
     let restarts = restarts.iter().cloned().collect();
     run_ok(&*world.guest, &node.name, Cmd::script(files::store_restarts(&restarts), deadline)).await?;
+    let mut contents = Vec::new();
     for file in node.files.iter().filter(|file| paths.contains(&file.path)) {
         let missing =
             || StepError::Seed { node: node.name.clone(), reason: format!("{} is missing in the key store", file.path) };
-        let text = files::text(file, &world.keyring).ok_or_else(missing)?;
-        put(&*world.guest, &node.name, &file.path, text.expose().as_bytes(), file.mode, deadline).await?;
+        contents.push((file, files::text(file, &world.keyring).ok_or_else(missing)?));
     }
+    files::replace_files(plan, &*world.guest, &node.name, &contents, &|text| events.note(text)).await?;
     if restarts.contains(files::RESTART_ETCD) {
         // A member that keeps failing then uses the new unit at its next attempt.
         run_ok(&*world.guest, &node.name, Cmd::new("systemctl daemon-reload", deadline)).await?;

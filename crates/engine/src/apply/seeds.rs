@@ -1,4 +1,4 @@
-//! The cloud-init disks of the nodes. When a node boots with a changed one, cloud-init writes all its files again.
+//! The cloud-init disks of the nodes. When a node boots with a changed one, cloud-init writes the files that have changed.
 
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;

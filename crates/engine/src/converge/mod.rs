@@ -1,13 +1,14 @@
 //! The phases that change a cluster until it matches its plan. `provision::converge` runs them in order.
 
 mod drain;
-mod edited_files;
 mod memory_image;
 pub(crate) mod resize;
 mod run;
+mod user_changes;
 
 pub(crate) use run::StageTimer;
 pub use run::ensure_ssh;
+pub use user_changes::keep_edited_certs;
 
 use crate::apply::outcome::{ApplyOutcome, Golden};
 use crate::apply::{self, World};
@@ -111,8 +112,10 @@ impl<'a> Convergence<'a> {
                 let guests = env.systems.nodes(old, &dir.ssh(&names)?)?;
                 power::finish_stops(vms, &*guests, (journal, history), only.as_ref(), on_progress).await?;
             }
-            if run.changes_files(new) && !unfinished::settings_pending(history) && !old.spec.membership.is_changing() {
-                edited_files::keep_copies(env, dir, old, events).await?;
+            run.adopt_keys(&request, vms, events).await?;
+            // New settings may need certificates with other names. Once they are stored, those would look like edits.
+            if changes_settings && !unfinished::settings_pending(history) && dir.pki().exists() {
+                keep_edited_certs(&Keyring::load(&dir.pki(), &old.certs, &[])?, &old.certs, env.systems.now(), events)?;
             }
             unfinished::journal_new_nodes(journal, history, old, new)?;
             resize::journal_resized_nodes(journal, std::iter::once(old).chain(plans), new)?;

@@ -153,7 +153,9 @@ impl Run {
         })
         .await?;
         let inventory = self.observe(plan, world).await?;
-        self.run_steps(plan, apply::steps(plan, &inventory), world, events).await
+        self.run_steps(plan, apply::steps(plan, &inventory), world, events).await?;
+        // The boot has installed the files for the new size.
+        Ok(apply::replace_files(plan, &*world.guest, name, &[], &on_progress).await?)
     }
 }
 

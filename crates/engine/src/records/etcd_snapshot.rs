@@ -26,6 +26,9 @@ pub struct EtcdSnapshot {
     /// The versions that wrote the data; `None`: not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub releases: Option<Releases>,
+    /// SHA-256 of the API servers' encryption configuration in hex. The key store has that version. `None`: not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<String>,
 }
 
 /// All readable records, sorted by name.

@@ -1,5 +1,6 @@
 //! Replaces the data of all etcd members with a snapshot, then brings nodes and add-ons in line with it.
 
+use crate::certs::encryption::NodeKeys;
 use crate::cluster::preconditions;
 use crate::cluster::preconditions::{ClusterState, Command};
 use crate::cluster::session::Session;
@@ -41,7 +42,8 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Before any data is deleted: `Kind::Busy` if the cluster is locked, the refusals of [`preconditions::allowed`], `Reason::Incompatible`
-/// for data of a newer minor version, `Reason::Damaged` for a wrong checksum, and `Kind::Failed` if the members lack disk space.
+/// for data of a newer minor version or with encryption keys that the nodes lack, `Reason::Damaged` for a wrong checksum, and
+/// `Kind::Failed` if the members lack disk space.
 ///
 /// A later `Kind::Failed` may leave the API servers stopped and members without data; another call finishes the restore. Failed health
 /// checks are no error: the caller must read the report.
@@ -87,6 +89,10 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
     match begun {
         false => preconditions::check_vms(Command::RestoreEtcd, &vms.power().await?, cluster.as_str())?,
         true => ensure_vms_run(env, &context, &vms, name).await?,
+    }
+    if let Some(sha256) = &snapshot.encryption {
+        let keys = NodeKeys::read(&plan, &*context.vms.guest, |_| true).await;
+        keys.ensure_can_decrypt(&plan, &context.vms.keyring, name.as_str(), sha256)?;
     }
     let (members, planes) = (names(plan.controllers()), names(plan.control_planes()));
     // Members lose their data before they receive the snapshot's. After an interrupted restore there is no data left to protect.

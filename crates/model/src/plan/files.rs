@@ -160,6 +160,9 @@ struct Hosts<'a> {
 /// Directory from which Podman's Quadlet reads container units.
 pub const QUADLETS: &str = "/etc/containers/systemd";
 
+/// The API server's keys for Secrets in etcd. Users rotate them on the nodes, so this file is written only if it is missing.
+pub const ENCRYPTION_CONFIG: &str = "/etc/kubernetes/encryption.yaml";
+
 /// All files of a node, in the order in which cloud-init writes them.
 pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Vec<FilePlan> {
     let ip = facts.addresses.node(node);
@@ -329,7 +332,7 @@ fn keys(facts: &Facts, node: &NodeName, control_plane: bool, files: &mut Vec<Fil
         put("/etc/kubernetes/pki/front-proxy-ca.pem".to_owned(), PkiItem::CaCert { ca: Ca::FrontProxy });
         put("/etc/kubernetes/pki/service-account.pub".to_owned(), PkiItem::ServiceAccountPublicKey);
         put("/etc/kubernetes/pki/service-account-key.pem".to_owned(), PkiItem::ServiceAccountKey);
-        put("/etc/kubernetes/encryption.yaml".to_owned(), PkiItem::EncryptionConfig);
+        put(ENCRYPTION_CONFIG.to_owned(), PkiItem::EncryptionConfig);
     }
     for cert in facts.certs.iter().filter(|cert| cert.node.as_ref() == Some(node)) {
         if let Some(at) = &cert.at {

@@ -19,7 +19,7 @@ pub use addons::{AddonPlan, Workload};
 pub use addresses::AddressPlan;
 pub use certs::{Ca, CertPlan, KubeconfigPlan, Usage};
 pub use content::{Content, FilePlan, PkiItem};
-pub use files::QUADLETS;
+pub use files::{ENCRYPTION_CONFIG, QUADLETS};
 pub use overlay::OverlayPlan;
 pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};

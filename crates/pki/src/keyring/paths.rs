@@ -29,6 +29,9 @@ impl Paths<'_> {
     pub(super) fn encryption(&self) -> PathBuf {
         self.0.join("encryption-config.yaml")
     }
+    pub(super) fn earlier_encryption(&self) -> PathBuf {
+        self.0.join("earlier-encryption")
+    }
     pub(super) fn user_file(&self, sha256: &str) -> PathBuf {
         self.user_files().join(sha256)
     }

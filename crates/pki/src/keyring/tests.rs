@@ -2,6 +2,7 @@ use super::*;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::SignedDuration;
+use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::{Accel, Content, Plan, Usage, samples};
 use ktcw_model::spec::NodeName;
 use ktcw_state::crash;
@@ -446,4 +447,51 @@ fn small() -> Plan {
     plan.certs.retain(|cert| cert.id == "admin" || cert.id == "etcd-server@controller-0");
     plan.kubeconfigs.retain(|kubeconfig| kubeconfig.cert == "admin");
     plan
+}
+
+#[test]
+fn an_expired_ca_signs_nothing() {
+    let (dir, plan) = (dir(), planned(1, 0));
+    let (keyring, _) = ensure(dir.path(), &plan).expect("made");
+    let (end, hour) = (now() + Lifetimes::default().ca, Duration::from_secs(3600));
+    assert!(keyring.issue(&plan.certs[0], end - hour, hour).is_ok());
+    assert!(matches!(keyring.issue(&plan.certs[0], end, hour), Err(PkiError::Make { .. })));
+}
+
+#[test]
+fn an_adopted_encryption_configuration_replaces_ours_and_every_version_is_kept() {
+    let (dir, plan) = (dir(), planned(1, 0));
+    let (mut keyring, _) = ensure(dir.path(), &plan).expect("made");
+    let first = keyring.item(&PkiItem::EncryptionConfig).expect("made").clone();
+    let [second, third] = [2, 3].map(|byte| encryption::render(&[byte; 32]));
+    keyring.adopt_encryption(second.clone()).expect("adopted");
+    keyring.adopt_encryption(third.clone()).expect("adopted");
+    let (keyring, _) = ensure(dir.path(), &plan).expect("loaded");
+    assert_eq!(keyring.item(&PkiItem::EncryptionConfig), Some(&third));
+    for version in [first, second, third] {
+        let (found, path) = keyring.encryption_version(&sha256_hex(version.expose())).expect("readable").expect("kept");
+        assert_eq!((found, fs::metadata(path).expect("there").mode() & 0o777), (version, 0o600));
+    }
+    assert!(keyring.encryption_version(&sha256_hex("other")).expect("readable").is_none());
+}
+
+#[test]
+fn each_edit_of_a_certificate_gets_a_copy_of_its_own() {
+    let (dir, plan) = (dir(), planned(1, 0));
+    ensure(dir.path(), &plan).expect("made");
+    let keep = |now| {
+        let kept =
+            Keyring::load(dir.path(), &plan.certs, &[]).expect("loaded").keep_edited_certs(&plan.certs, now).expect("kept");
+        kept.into_iter().map(|(_, copy)| copy).collect::<Vec<_>>()
+    };
+    assert!(keep(now() + Lifetimes::default().leaf * 2).is_empty(), "an expired certificate is no edit");
+    for (text, name) in [("first", "admin.pem.edited"), ("first", "admin.pem.edited"), ("second", "admin.pem.edited.2")] {
+        files::write_atomic(&dir.path().join("admin.pem"), text.as_bytes(), 0o640).expect("written");
+        let copy = dir.path().join(name);
+        assert_eq!(keep(now()), std::slice::from_ref(&copy));
+        assert_eq!(
+            (fs::read_to_string(&copy).expect("read").as_str(), fs::metadata(&copy).expect("there").mode() & 0o777),
+            (text, 0o640)
+        );
+    }
 }

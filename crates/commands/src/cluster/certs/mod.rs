@@ -1,10 +1,11 @@
 //! `ktcw-vm certs`: compares and renews certificates. Private keys are never changed.
 
 use ktcw_engine::apply::outcome::ApplyOutcome;
+use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::converge::ConvergeRequest;
+use ktcw_engine::converge::{ConvergeRequest, keep_edited_certs};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::health::run_checks;
@@ -78,10 +79,14 @@ pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Re
     let opened = LockedCluster::new(env, "certs renew", precheck)?;
     let (plan, now) = (opened.session.plan.clone(), jiff::Timestamp::now());
     let rows = opened.session.keyring.list(&plan.certs, now);
+    let power = opened.vms.power().await?;
     // With expired certificates the cluster may not start, so then its VMs need not run.
     if rows.iter().all(|row| row.not_after > now) {
-        opened.check_vms(Command::RenewCerts, &opened.vms.power().await?)?;
+        opened.check_vms(Command::RenewCerts, &power)?;
     }
+    // The rollout would refuse nodes whose encryption keys differ, but only after the renewal.
+    let keys = NodeKeys::read(&plan, &*opened.session.guests()?, |node| power.is_running(node)).await;
+    keys.common(&plan).map_err(|error| error.left("No changes were made."))?;
     let soon = |cert: &&CertPlan| match within {
         None => true,
         Some(days) => rows.iter().any(|row| row.id == cert.id && row.days_left <= i64::from(days)),
@@ -108,6 +113,7 @@ pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -
     let (journal, _) = opened.journal(Command::RenewCerts.words())?;
     let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
     if !chosen.is_empty() {
+        keep_edited_certs(&keyring, &chosen, now, events)?;
         let ids: Vec<&String> = chosen.iter().map(|cert| &cert.id).collect();
         journal
             .begin_with(ClusterStep::RenewCertificates, None, serde_json::json!({ "certificates": ids }))

@@ -6,8 +6,8 @@ use crate::cluster::upgrade::steps::{Phase, UpgradeStep};
 use futures::future::try_join_all;
 use ktcw_clients::kube::Drain;
 use ktcw_clients::kube::Pods;
-use ktcw_clients::ssh::{Cmd, put, run_ok};
-use ktcw_engine::apply::{await_unit_script, update_seeds};
+use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_engine::apply::{await_unit_script, replace_files, update_seeds};
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
@@ -17,8 +17,9 @@ use ktcw_fault::etcd::await_healthy;
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::injector::Injector as _;
-use ktcw_model::plan::{Content, Plan, QUADLETS};
+use ktcw_model::plan::{Content, FilePlan, Plan, QUADLETS};
 use ktcw_model::sanitize::one_line;
+use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
 use std::collections::BTreeSet;
@@ -152,14 +153,15 @@ impl NodeUpgrader<'_> {
         // The plan and the seed go first. If the node reboots from here on, cloud-init writes the new units.
         self.store(step.applied_to(&self.plan))?;
         update_seeds(self.cluster, &self.plan, Some(node)).await?;
-        for file in self.plan.node(node).iter().flat_map(|node| &node.files) {
-            if let Content::Text { text } = &file.content
-                && containers.iter().any(|name| file.path == format!("{QUADLETS}/{name}.container"))
-            {
-                put(&*self.context.vms.guest, node, &file.path, text.as_bytes(), file.mode, self.plan.timers.probe_deadline())
-                    .await?;
+        let is_unit = |file: &&FilePlan| containers.iter().any(|name| file.path == format!("{QUADLETS}/{name}.container"));
+        let mut files = Vec::new();
+        for file in self.plan.node(node).into_iter().flat_map(|node| &node.files).filter(is_unit) {
+            if let Content::Text { text } = &file.content {
+                files.push((file, Secret::new(text.clone())));
             }
         }
+        let env = &self.context.env;
+        replace_files(&self.plan, &*self.context.vms.guest, node, &files, &|text| env.status(text)).await?;
         let units = containers.join(" ");
         self.context.env.status(&format!("      restarting {}", containers.join(", ")));
         self.run(

@@ -1,6 +1,7 @@
 //! Applies one plan: creates its keys, observes the cluster, runs the missing steps, and explains their failures.
 
 use crate::apply::{self, ApplyError, World};
+use crate::certs::encryption::NodeKeys;
 use crate::cluster::routes::route_of;
 use crate::cluster::state_copy;
 use crate::converge::memory_image::{self, MemoryStart};
@@ -114,6 +115,7 @@ impl Run {
             if let Some(first) = apply::steps_before_change(plan, &inventory, &steps) {
                 self.run_steps(plan, first, &world, events).await?;
                 inventory = self.observe(plan, &world).await?;
+                ensure_keys_are_adopted(plan, &world, &inventory).await?;
             }
             let observing = apply::observe_files(plan, &*world.guest, &world.keyring, &mut inventory);
             let observed = or_stop(plan, self.stop.clone(), observing).await?;
@@ -191,6 +193,18 @@ impl Run {
             }
         }
         Ok(())
+    }
+}
+
+/// For nodes that were off when the command began. A joining controller would get other encryption keys than they have.
+async fn ensure_keys_are_adopted(plan: &Plan, world: &World, inventory: &apply::Inventory) -> Result<(), OpError> {
+    let Some(joining) = &plan.spec.membership.joining else { return Ok(()) };
+    let keys = NodeKeys::read(plan, &*world.guest, |node| node != joining && inventory.node(node).ssh).await;
+    match keys.changed(plan, &world.keyring)? {
+        None => Ok(()),
+        Some(_) => Err(OpError::failed("the encryption keys on the nodes have changed")
+            .left(format!("The nodes were started, but {joining} was not added."))
+            .hint(format!("to adopt the keys and continue: ktcw-vm up -c {}", plan.cluster))),
     }
 }
 

@@ -130,7 +130,16 @@ mod tests {
     fn backup(path: &str) -> (NamedTempFile, Manifest) {
         let plan = samples::plan("lab", 1, 1, samples::kvm());
         let (name, taken) = (Name::parse("imported").unwrap(), jiff::Timestamp::UNIX_EPOCH);
-        let etcd = EtcdSnapshot { name, note: None, taken, revision: 1, bytes: 0, sha256: String::new(), releases: None };
+        let etcd = EtcdSnapshot {
+            name,
+            note: None,
+            taken,
+            revision: 1,
+            bytes: 0,
+            sha256: String::new(),
+            releases: None,
+            encryption: None,
+        };
         let manifest = Manifest { spec: plan.spec, resolved: plan.resolved, etcd, images: Vec::new() };
         let (output, mut content) = (NamedTempFile::new().unwrap(), tempfile::tempfile().unwrap());
         content.write_all(&b"private".repeat(30_000)).unwrap();

@@ -63,6 +63,7 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
         Ok(file) => Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file)),
         Err(error) => Err(OpError::failed(format!("{}: {error}", source.display()))),
     };
+    etcd_only::adopt_keys(context).await?;
     env.status("saving etcd's data");
     // No snapshot of the user can have this name.
     let database = dir.etcd_snapshot_file(lock, ".export")?;

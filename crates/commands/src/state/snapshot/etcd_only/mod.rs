@@ -1,6 +1,7 @@
 //! `snapshot save --etcd-only`: snapshots of etcd's data alone, made with etcd's own API.
 
 use jiff::Timestamp;
+use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
@@ -15,7 +16,10 @@ use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, Record};
 use ktcw_engine::snapshot::restore_etcd::remove_incomplete;
 use ktcw_fault::etcd::statuses;
+use ktcw_model::digest::sha256_hex;
+use ktcw_model::plan::ENCRYPTION_CONFIG;
 use ktcw_model::sanitize::chain;
+use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
 use std::path::Path;
 
@@ -48,9 +52,22 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
     let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
+    let encryption = adopt_keys(&context).await?;
     let revision = download(&context, &path).await?;
-    let record = recorded(dir, &lock, &path, name, note, revision).await;
+    let record = recorded(dir, &lock, &path, name, note, (revision, Some(encryption))).await;
     record.map_err(|error| delete_after_failure(dir, &lock, name, error))
+}
+
+/// Makes sure that the cluster's directory has the keys that decrypt etcd's data. Returns the SHA-256 of their file.
+pub(crate) async fn adopt_keys(context: &DrillContext) -> Result<String, OpError> {
+    let plan = &context.plan;
+    let keys = NodeKeys::read(plan, &*context.vms.guest, |_| true).await;
+    keys.adopt(plan, &mut Keyring::load(&context.dir.pki(), &[], &[])?, |text| context.env.status(text))?;
+    keys.common(plan)?.map(|config| sha256_hex(config.expose())).ok_or_else(|| {
+        OpError::new(Kind::CheckFailed, format!("could not read {ENCRYPTION_CONFIG} on any control plane node"))
+            .left("No changes were made.")
+            .hint(format!("ktcw-vm verify -c {}", plan.cluster))
+    })
 }
 
 /// Writes etcd's database to a file in the cluster's directory. Returns a revision that it contains.
@@ -105,10 +122,10 @@ async fn recorded(
     path: &Path,
     name: &Name,
     note: Option<&String>,
-    revision: i64,
+    (revision, encryption): (i64, Option<String>),
 ) -> Result<EtcdSnapshot, OpError> {
     let releases = dir.load_plan()?.map(|plan| plan.releases());
-    let record = EtcdSnapshot { releases, ..describe(path, name, note, revision).await? };
+    let record = EtcdSnapshot { releases, encryption, ..describe(path, name, note, revision).await? };
     dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
     Ok(record)
 }
@@ -121,6 +138,7 @@ pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, re
     }
     Ok(EtcdSnapshot {
         releases: None,
+        encryption: None,
         name: name.clone(),
         note: note.cloned(),
         taken: Timestamp::now(),
@@ -180,12 +198,12 @@ mod tests {
         let mut whole = vec![7u8; 1024];
         whole.extend(Sha256::digest(&whole));
         std::fs::write(&path, &whole[..1000]).expect("written");
-        let error = recorded(&dir, &lock, &path, &name, None, 7).await.expect_err("cut short");
+        let error = recorded(&dir, &lock, &path, &name, None, (7, None)).await.expect_err("cut short");
         let error = delete_after_failure(&dir, &lock, &name, error);
         insta::assert_snapshot!(error.text());
         assert!(!path.exists(), "it holds every secret");
         std::fs::write(&path, &whole).expect("written");
-        let record = recorded(&dir, &lock, &path, &name, None, 7).await.expect("whole");
+        let record = recorded(&dir, &lock, &path, &name, None, (7, None)).await.expect("whole");
         assert_eq!(named(&dir, &name).expect("readable"), Some(record));
         assert!(path.exists());
     }

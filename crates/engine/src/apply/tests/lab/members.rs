@@ -4,7 +4,7 @@ use super::{Lab, Member, Registered, Vm};
 use crate::apply::file_rollout;
 use ktcw_clients::ssh::Cmd;
 use ktcw_clients::ssh::fake::Reply;
-use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::plan::{NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;
 use sha2::{Digest as _, Sha256};
 
@@ -26,6 +26,11 @@ impl Lab {
                 vm.files = file_rollout::digests(node, &keyring);
             }
         });
+    }
+
+    pub(super) fn encryption_config(&self) -> Reply {
+        let keyring = self.keyring.lock().expect("free");
+        Reply::ok(keyring.iter().find_map(|keyring| keyring.item(&PkiItem::EncryptionConfig)).map_or("", |text| text.expose()))
     }
 
     pub(super) fn put(&self, name: &NodeName, cmd: &Cmd) -> Reply {
