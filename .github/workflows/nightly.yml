@@ -28,6 +28,7 @@ jobs:
           - etcd
           - faults
           - workloads
+          - nodes
           - hosts
           - release
           - default-cluster

@@ -155,8 +155,8 @@ pub(crate) fn a_volume_survives_a_restore_a_fork_a_larger_disk_and_a_backup() {
     is_saved_in_a_backup(&rig, directory.path());
 }
 
-/// Exports and deletes the cluster. After an import, the server must read `saved`.
-fn is_saved_in_a_backup(rig: &Rig, directory: &Path) {
+/// Exports and deletes the cluster, and imports it under another name.
+pub(super) fn export_and_import(rig: &Rig, directory: &Path) -> Rig {
     let ([backup, passphrase], imported) = (backup_files(directory), Rig::native("imported"));
     rig.run(&["snapshot", "export", &backup, "--passphrase-file", &passphrase]).exits(0);
     let dilation = rig.dilation().to_string();
@@ -164,9 +164,25 @@ fn is_saved_in_a_backup(rig: &Rig, directory: &Path) {
     let mut import = vec!["snapshot", "import", &backup, "--passphrase-file", &passphrase, "--time-dilation", &dilation];
     import.extend(imported.accel().iter().map(String::as_str));
     imported.run(&import).exits(0);
+    imported
+}
+
+/// After an import, the server must read `saved`.
+fn is_saved_in_a_backup(rig: &Rig, directory: &Path) {
+    let imported = export_and_import(rig, directory);
     eventually("the pod reads its data", Duration::from_secs(120), || {
         imported.run(&["kubectl", "exec", "db", "--", "cat", "/data/0"]).out.trim() == "saved"
     });
+}
+
+pub(crate) fn the_only_member_does_not_format_a_disk_that_has_lost_its_file_system(rig: &Rig) {
+    let disk = "/dev/$(ls /sys/block/dm-*/slaves)";
+    rig.on("controller-0", &format!("sync && dmsetup suspend etcd && blkdiscard --force {disk}"));
+    virsh(&["reset", &rig.domain("controller-0")]).exits(0);
+    eventually("the node says so", Duration::from_secs(200), || {
+        rig.run(&["ssh", "controller-0", "--", "journalctl -b -u ktcw-disk@etcd"]).out.contains("has lost its file system")
+    });
+    rig.on("controller-0", "! systemctl start etcd && ! test -e /var/lib/etcd/data");
 }
 
 pub(crate) fn an_upgrade_keeps_a_volume_and_going_back_restores_it() {

@@ -3,9 +3,9 @@
 use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, on_host, up};
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    addons, bad_input, certificates, creation, disks, drills, faults, forks, growth, hosts, images, killed_drills, labs, make_up,
-    pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services, settings, snapshots, software, tools,
-    upgrades, verdicts,
+    addons, bad_input, certificates, creation, disks, drills, edits, faults, forks, growth, hosts, images, killed_drills,
+    kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services, settings, snapshots,
+    software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -24,6 +24,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("etcd", etcd()),
         ("faults", faults()),
         ("workloads", workloads()),
+        ("nodes", nodes()),
         ("hosts", hosts()),
         ("release", release()),
     ];
@@ -91,7 +92,7 @@ fn commands() -> Vec<Test> {
         on(PAIR, 4.5, forks::a_paused_fork_has_the_data_of_its_snapshot).proves(&["fork"]),
         on(PAIR, 4.5, forks::run_gives_a_command_its_own_cluster_and_deletes_it).proves(&["run"]),
         on(PAIR, 3.5, secrets::logs_and_reports_contain_no_secret).proves(&["support bundle"]),
-        on(PAIR, 9.0, growth::certificates_are_renewed_during_writes).proves(&["certs renew"]),
+        on(PAIR, 10.0, growth::certificates_are_renewed_during_writes).proves(&["certs renew"]),
         on(PAIR, 3.0, growth::a_worker_comes_and_goes).spoils_snapshot().proves(&["node add", "node remove"]),
         on(PAIR, 7.0, disks::a_backup_brings_a_volume_into_a_new_cluster)
             .spoils_snapshot()
@@ -231,6 +232,22 @@ fn workloads() -> Vec<Test> {
         on(ADDONS, 1.5, services::services_survive_restarts_of_kube_proxy).leaves_unchanged(),
         on(ADDONS, 2.0, pods::a_claim_gets_a_volume_that_is_deleted_with_it).leaves_unchanged(),
         on(ADDONS, 1.5, addons::a_service_keeps_its_address_when_the_worker_that_has_it_loses_power),
+    ]
+}
+
+/// Nodes behave as the books say, and keep what users change on them.
+fn nodes() -> Vec<Test> {
+    vec![
+        on(PAIR, 0.5, kubeadm::etcdctl_saves_a_snapshot_with_and_without_options).leaves_unchanged(),
+        on(PAIR, 0.5, kubeadm::a_shell_has_the_usual_tools_and_works_in_any_terminal).leaves_unchanged(),
+        on(PAIR, 2.0, kubeadm::no_lookup_fails_while_a_coredns_pod_ends),
+        on(PAIR, 4.0, kubeadm::a_static_pod_runs_and_is_accepted_by_verify_drains_and_drills),
+        on(PAIR, 3.0, kubeadm::fs_group_is_applied_at_each_mount),
+        on(PAIR, 3.0, kubeadm::a_power_cut_after_a_pull_breaks_no_image_and_leaks_no_address),
+        on(PAIR, 1.5, disks::the_only_member_does_not_format_a_disk_that_has_lost_its_file_system),
+        on(PAIR, 5.0, edits::each_edit_is_kept_before_a_command_replaces_its_file).spoils_snapshot(),
+        on(PAIR, 12.0, edits::a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused).spoils_snapshot(),
+        on(PAIR, 20.0, edits::a_rotated_key_outlives_a_renewal_new_settings_a_new_controller_and_a_backup).spoils_snapshot(),
     ]
 }
 
