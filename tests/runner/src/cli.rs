@@ -1,9 +1,10 @@
 //! The command line of the runner, which `setup/e2e.sh` starts.
 
+use crate::caller::{build_command, caller};
 use crate::checkout::Checkout;
 use crate::clusters::Clusters;
 use crate::executor::{Executor, Recorder};
-use crate::mode::Mode;
+use crate::mode::{Mode, test_kernel};
 use crate::process::Ending;
 use crate::record::Record;
 use crate::sandbox::{CLUSTER, Sandbox};
@@ -23,8 +24,6 @@ use std::time::{Duration, Instant};
 
 /// The end of a budget is reserved for stopping a test and shutting down its cluster.
 const TIME_TO_STOP: Duration = Duration::from_secs(60);
-/// For building one need. An older Kubernetes takes half an hour.
-const BUILD_LIMIT: Duration = Duration::from_hours(2);
 const EXIT_FAILED: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_INCOMPLETE: u8 = 4;
@@ -266,11 +265,6 @@ fn choose_mode(sandbox: &Sandbox, recorder: &Recorder<'_>) -> Result<Mode> {
     }
 }
 
-/// Where the test kernel is unpacked.
-pub(crate) fn test_kernel(home: &Path) -> PathBuf {
-    home.join("vmlinux")
-}
-
 /// Returns whether there is a test kernel. It is an error if the one that the caller has named is missing.
 fn unpack_test_kernel(root: &Path, to: &Path) -> Result<bool> {
     let named = std::env::var_os("KTCW_TEST_KERNEL").filter(|path| !path.is_empty()).map(PathBuf::from);
@@ -282,29 +276,6 @@ fn unpack_test_kernel(root: &Path, to: &Path) -> Result<bool> {
         fs::copy(&packed, to).map_err(|error| format!("KTCW_TEST_KERNEL: {}: {error}", packed.display()))?;
     }
     Ok(true)
-}
-
-/// The path by which the runner was started. After a rebuild, the kernel's own link to it would lead nowhere.
-pub(crate) fn own_program() -> Result<PathBuf> {
-    Ok(std::path::absolute(std::env::args_os().next().unwrap_or_default())?)
-}
-
-/// `UID:GID` of the user, if `setup/e2e.sh` has called sudo. A user who types sudo gets root's files, as with any other command.
-fn caller() -> Option<String> {
-    std::env::var("KTCW_E2E_CALLER").ok()
-}
-
-/// A bounded command that runs a shell line in the checkout, and builds something that the caller must own.
-pub(crate) fn build_command(root: &Path, program: &Path, line: &str) -> Command {
-    let mut command = process::bounded(BUILD_LIMIT);
-    match caller().as_ref().and_then(|caller| Some((caller, caller.split_once(':')?))) {
-        // These scripts may need root, and could not ask for a password here.
-        Some((caller, _)) if line.starts_with("setup/") => command.env("KTCW_CALLER", caller).arg("setup/for-user.sh"),
-        Some((_, (user, group))) => command.args(["setpriv", "--reuid", user, "--regid", group, "--init-groups"]),
-        None => &mut command,
-    };
-    command.args(["bash", "-c", line]).current_dir(root).env("KTCW_PROGRAM", program);
-    command
 }
 
 /// After sudo, lets the caller read and delete logs and results. The clusters stay root's, so `make clean` calls the runner for them.

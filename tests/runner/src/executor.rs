@@ -2,13 +2,13 @@
 
 use crate::checkout::Checkout;
 use crate::clusters::Clusters;
-use crate::mode::Mode;
+use crate::mode::{Mode, test_kernel};
 use crate::process::{self, Ending, supervise};
 use crate::record::{EXIT_CRASHED, EXIT_INVALID, Outcome, Record, Run};
 use crate::sandbox::{LOGS_VARIABLE, SHORT, remove};
 use crate::session::Execute;
 use crate::suite::{Entry, Place, Shape, Suite, Test};
-use crate::{Result, cli};
+use crate::{Result, caller};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::fs;
@@ -164,7 +164,7 @@ impl Executor<'_> {
             }
             // A compiler would starve the VMs.
             self.clusters.park()?;
-            let mut command = cli::build_command(&self.recorder.checkout.root, &self.clusters.sandbox.program, need);
+            let mut command = caller::build_command(&self.recorder.checkout.root, &self.clusters.sandbox.program, need);
             match supervise(&mut command, log, self.deadline, true)? {
                 Ending::Exited(0) => self.built.insert(need),
                 ending => return Ok(ending),
@@ -185,9 +185,9 @@ impl Executor<'_> {
         }
         let (sandbox, limit) = (&self.clusters.sandbox, test.time_limit(part.tier));
         let mut command = if test.place == Place::Host { sandbox.outside(limit) } else { sandbox.inside(limit) };
-        command.args(test.wrapper).arg(cli::own_program()?).args(["--body", &test.name]);
+        command.args(test.wrapper).arg(caller::own_program()?).args(["--body", &test.name]);
         command.env("KTCW_E2E_REQUESTED_MODE", std::env::var_os(Mode::VARIABLE).unwrap_or_default());
-        command.env(Mode::VARIABLE, self.mode.name()).env(Mode::KERNEL_VARIABLE, cli::test_kernel(&self.recorder.home));
+        command.env(Mode::VARIABLE, self.mode.name()).env(Mode::KERNEL_VARIABLE, test_kernel(&self.recorder.home));
         let ending = supervise(command.env(LOGS_VARIABLE, logs), &logs.join("output.log"), self.deadline, true)?;
         match (ending, test.place) {
             (Ending::Exited(0), Place::Shared(shape)) => self.clusters.release(shape, test.effect),

@@ -15,6 +15,7 @@
     reason = "the runner reports its progress, and waits for processes in real time"
 )]
 
+mod caller;
 mod checkout;
 mod cli;
 mod clusters;

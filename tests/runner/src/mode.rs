@@ -1,10 +1,15 @@
 //! How the VMs of the tests are virtualized.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The test kernel is built for a software KVM, under which each timer interrupt costs 0.2 ms. A 4 ms tick batches the interrupts, which
 /// halves the CPU usage of an idle controller. That KVM has no 1 GiB pages, which the kernel would use in VMs with more than 2 GiB.
 const TEST_KERNEL_ARGS: &str = "nokaslr dummy.numdummies=0 highres=off nogbpages";
+
+/// Where the test kernel is unpacked.
+pub(crate) fn test_kernel(home: &Path) -> PathBuf {
+    home.join("vmlinux")
+}
 
 /// The virtualization of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
