@@ -29,8 +29,12 @@ impl FaultKind for Drain {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        if !view.pods.is_empty() && view.pods.iter().all(|it| it.is_static) {
-            return Err(FaultError::not_applicable("the application has only static pods, which a drain does not evict"));
+        let on_targets = || view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node));
+        if on_targets().next().is_some() && on_targets().all(|it| it.is_static) {
+            return Err(FaultError::not_applicable(format!(
+                "{} has only static pods, which a drain does not evict",
+                chosen.names()
+            )));
         }
         match view.pods.is_empty() || view.kubelets().any(|node| !chosen.nodes.contains(node)) {
             true => Ok(()),
