@@ -9,7 +9,7 @@ pub mod reseed;
 pub mod systemd;
 
 pub use client::{Tunnel, keys};
-pub use put::put;
+pub use put::{KEEP_EDITS, keep_edits, put};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -1,7 +1,8 @@
-//! Writes a file on a node atomically.
+//! Writes a file on a node atomically, and keeps what the user has edited.
 //! The content is sent on standard input, so that secrets do not appear in the node's process list.
 
 use super::{Cmd, Guest, GuestError, quote, run_ok};
+use ktcw_model::digest::sha256_hex;
 use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
@@ -21,6 +22,27 @@ pub async fn put(
     let mut cmd = Cmd::new(script(path, bytes.len(), mode), deadline);
     cmd.stdin = Some(bytes.to_vec());
     run_ok(guest, node, cmd).await.map(|_| ())
+}
+
+/// The program in the VM image that knows which versions of a file are ours.
+pub const KEEP_EDITS: &str = "python3 -IS /usr/lib/ktcw/cloud-init/edited_files.py";
+
+/// Prepares the replacement of files, each a path and its new content: copies those that were edited, and records the new versions as ours.
+/// Returns the path and the copy of each edit, also of those that a boot has kept. Idempotent.
+///
+/// # Errors
+/// Those of `Guest::run`; `Failed` if a copy cannot be written. The files must not be replaced then.
+pub async fn keep_edits(
+    guest: &dyn Guest,
+    node: &NodeName,
+    files: &[(&str, &str)],
+    deadline: Duration,
+) -> Result<Vec<(String, String)>, GuestError> {
+    let versions: Vec<String> = files.iter().map(|(path, text)| format!("{}  {path}\n", sha256_hex(text))).collect();
+    let output =
+        run_ok(guest, node, Cmd { stdin: Some(versions.concat().into_bytes()), ..Cmd::new(KEEP_EDITS, deadline * 2) }).await?;
+    let text = output.stdout_text();
+    Ok(text.lines().filter_map(|line| line.split_once('\t')).map(|(file, copy)| (file.to_owned(), copy.to_owned())).collect())
 }
 
 /// Checks the length, because `cat` cannot tell a lost connection from the end of the input.

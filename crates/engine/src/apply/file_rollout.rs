@@ -3,7 +3,7 @@
 
 use crate::apply::inventory::{Inventory, ObservedNode};
 use futures::future::join_all;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, put, quote, run_ok};
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, keep_edits, put, quote};
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::{Content, ENCRYPTION_CONFIG, FilePlan, NodePlan, PkiItem, Plan, QUADLETS};
 use ktcw_model::sanitize::one_line;
@@ -103,9 +103,6 @@ pub async fn edited_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring) -> 
     edited.collect()
 }
 
-/// The program in the VM image that knows which versions of a file are ours.
-pub(super) const KEEP_EDITS: &str = "python3 -IS /usr/lib/ktcw/cloud-init/edited_files.py";
-
 /// Writes planned files on a node, each with its content. First keeps a copy of each that was edited, and tells the user through `note`,
 /// also about the copies that a boot has made. Idempotent.
 ///
@@ -119,11 +116,8 @@ pub async fn replace_files(
     note: &(dyn Fn(&str) + Sync),
 ) -> Result<(), GuestError> {
     let deadline = plan.timers.probe_deadline();
-    let versions: Vec<String> =
-        files.iter().map(|(file, text)| format!("{}  {}\n", sha256_hex(text.expose()), file.path)).collect();
-    let kept =
-        run_ok(guest, node, Cmd { stdin: Some(versions.concat().into_bytes()), ..Cmd::new(KEEP_EDITS, deadline * 2) }).await?;
-    for (file, copy) in kept.stdout_text().lines().filter_map(|line| line.split_once('\t')) {
+    let contents: Vec<(&str, &str)> = files.iter().map(|(file, text)| (file.path.as_str(), text.expose())).collect();
+    for (file, copy) in keep_edits(guest, node, &contents, deadline).await? {
         note(&one_line(&format!("{node}: replacing the edited {file}; your version is kept as {copy}")));
     }
     for (file, text) in files {

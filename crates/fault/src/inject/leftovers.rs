@@ -143,7 +143,10 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
                 );
             }
             ["cert", sum, ..] if cert.is_some_and(|cert| cert != *sum) => {
-                push("a wrong etcd certificate".to_owned(), Act::RenewCert { node: node.clone() });
+                push(
+                    "a wrong etcd certificate (an edited one is kept as server.pem.edited)".to_owned(),
+                    Act::RenewCert { node: node.clone() },
+                );
             }
             ["skew"] => push("a changed clock".to_owned(), Act::SetClock { node: node.clone() }),
             ["timesync_stopped"] => push("a stopped systemd-timesyncd".to_owned(), Act::SetClock { node: node.clone() }),

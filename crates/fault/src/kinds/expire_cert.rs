@@ -13,7 +13,7 @@ use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
-use ktcw_clients::ssh::{put, quote};
+use ktcw_clients::ssh::{keep_edits, put, quote};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::{CertPlan, PkiItem};
@@ -88,10 +88,12 @@ impl Vms {
 
     async fn put_cert(&self, node: &NodeName, stem: &str, pair: &KeyCert) -> Result<(), FaultError> {
         let deadline = self.deadline();
-        put(&*self.guest, node, &format!("{stem}-key.pem"), pair.key.expose().as_bytes(), 0o600, deadline)
+        let (key, cert) = (format!("{stem}-key.pem"), format!("{stem}.pem"));
+        keep_edits(&*self.guest, node, &[(&key, pair.key.expose()), (&cert, &pair.cert)], deadline)
             .await
             .map_err(FaultError::ours)?;
-        put(&*self.guest, node, &format!("{stem}.pem"), pair.cert.as_bytes(), 0o644, deadline).await.map_err(FaultError::ours)
+        put(&*self.guest, node, &key, pair.key.expose().as_bytes(), 0o600, deadline).await.map_err(FaultError::ours)?;
+        put(&*self.guest, node, &cert, pair.cert.as_bytes(), 0o644, deadline).await.map_err(FaultError::ours)
     }
 
     /// SHA-256 of the server certificate that a member should have.

@@ -377,7 +377,7 @@ impl Lab {
             "true" => Reply::ok(""),
             ktcw_clients::ssh::clock::TIME_COMMAND => self.date(name),
             "cat /run/cloud-init/result.json" => Reply::ok(self.report(name)),
-            crate::apply::file_rollout::KEEP_EDITS => Reply::ok(""),
+            ktcw_clients::ssh::KEEP_EDITS => Reply::ok(""),
             "cat /etc/kubernetes/encryption.yaml" => self.encryption_config(),
             line if line.starts_with("date -us ") => self.shift(name, cmd),
             _ if script.contains("boot_id") => self.inspection(node, &script),
