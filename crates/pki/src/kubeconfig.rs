@@ -112,6 +112,20 @@ pub(super) fn put(
     if json!(config) == before { Ok(Secret::new(existing)) } else { to_yaml(&config) }
 }
 
+/// Whether `existing` has one of the clusters or users of `ours` with other content. A renewed certificate does not count.
+pub(super) fn has_edited_entries(existing: &str, ours: &str) -> bool {
+    let (Ok(existing), Ok(ours)) = (parse(existing), parse(ours)) else { return false };
+    let entries = |config: Kubeconfig| {
+        let users = config.auth_infos.into_iter().map(|user| {
+            let rest = user.auth_info.map(|info| AuthInfo { client_certificate_data: None, ..info });
+            (("user", user.name), json!(rest))
+        });
+        users.chain(config.clusters.into_iter().map(|entry| (("cluster", entry.name), json!(entry.cluster)))).collect::<Vec<_>>()
+    };
+    let ours = entries(ours);
+    entries(existing).iter().any(|(name, content)| ours.iter().any(|(own, planned)| own == name && planned != content))
+}
+
 /// The entry with this name. Adds it if it is missing.
 fn entry<'a, T: Default>(list: &'a mut Vec<T>, name: &str, name_of: fn(&mut T) -> &mut String) -> &'a mut T {
     let at = list.iter_mut().position(|entry| name_of(entry) == name).unwrap_or(list.len());

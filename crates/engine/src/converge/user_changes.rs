@@ -8,8 +8,8 @@ use crate::cluster::preconditions::Command;
 use crate::error::OpError;
 use crate::power::Vms;
 use ktcw_model::event::Events;
-use ktcw_model::plan::CertPlan;
 use ktcw_pki::Keyring;
+use std::path::PathBuf;
 
 impl Run {
     /// Adopts the encryption keys of the running nodes. `vms`: with the plan that they were created from.
@@ -31,13 +31,9 @@ impl Run {
     }
 }
 
-/// Copies those of `certs` that the user has replaced in the cluster's directory, and says so.
-///
-/// # Errors
-/// `Kind::Failed` if a copy cannot be written.
-pub fn keep_edited_certs(keyring: &Keyring, certs: &[CertPlan], now: jiff::Timestamp, events: &Events) -> Result<(), OpError> {
-    for (file, copy) in keyring.keep_edited_certs(certs, now)? {
+/// Tells the user about the copies of edited files in the cluster's directory, each a file and its copy.
+pub fn report_copies(kept: Vec<(PathBuf, PathBuf)>, events: &Events) {
+    for (file, copy) in kept {
         events.note(format!("{} was edited; your version is kept as {}", file.display(), copy.display()));
     }
-    Ok(())
 }

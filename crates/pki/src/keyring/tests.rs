@@ -495,3 +495,21 @@ fn each_edit_of_a_certificate_gets_a_copy_of_its_own() {
         );
     }
 }
+
+#[test]
+fn a_certificate_with_a_longer_life_and_another_server_in_the_kubeconfig_are_edits() {
+    let (dir, plan) = (dir(), planned(1, 0));
+    let (mut keyring, _) = ensure(dir.path(), &plan).expect("made");
+    let kept = |keyring: &Keyring| {
+        [keyring.keep_edited_certs(&plan.certs, now()), keyring.keep_edited_kubeconfigs(&plan.kubeconfigs)]
+            .map(|all| all.expect("kept").len())
+    };
+    keyring.renew(&plan.certs, now(), Lifetimes::default().leaf).expect("renewed");
+    assert_eq!(kept(&Keyring::load(dir.path(), &plan.certs, &plan.kubeconfigs).expect("loaded")), [0, 0]);
+    keyring.renew(&plan.certs[..1], now(), Lifetimes::default().leaf * 2).expect("renewed");
+    let path = dir.path().join("admin.kubeconfig");
+    let edited = fs::read_to_string(&path).expect("read").replace(":6443", ":8443");
+    files::write_atomic(&path, edited.as_bytes(), SECRET).expect("written");
+    assert_eq!(kept(&keyring), [1, 1]);
+    assert_eq!(files::read_secret(&dir.path().join("admin.kubeconfig.edited")).expect("private").expose(), edited);
+}

@@ -1,12 +1,13 @@
-//! Keeps earlier versions of the files in `pki/` that users change: the encryption configuration, and certificates.
+//! Keeps earlier versions of the files in `pki/` that users change: the encryption configuration, certificates and kubeconfigs.
 
 use super::Keyring;
 use super::paths::Paths;
-use crate::PkiError;
-use crate::check::{CertificateProblem, Finding};
+use crate::check::{self, CertificateProblem, Finding};
+use crate::make::BACK_DATED;
+use crate::{Lifetimes, PkiError, kubeconfig};
 use jiff::Timestamp;
 use ktcw_model::digest::sha256_hex;
-use ktcw_model::plan::{CertPlan, PkiItem};
+use ktcw_model::plan::{CertPlan, KubeconfigPlan, PkiItem};
 use ktcw_model::secret::Secret;
 use ktcw_state::files::{self, FileError, SECRET, if_exists};
 use std::os::unix::fs::MetadataExt;
@@ -42,31 +43,53 @@ impl Keyring {
         Ok(if_exists(files::read_secret(&path))?.map(|config| (config, path)))
     }
 
-    /// Copies each of these certificates that differs from its plan to `FILE.edited`, or else to `FILE.edited.2` and so on. One that has
+    /// Copies each of these certificates that we cannot have issued: it differs from its plan, or has another lifetime than ours. One that has
     /// only expired is not an edit. Returns the file and its copy for each. The caller must hold the cluster's lock.
     ///
     /// # Errors
     /// [`PkiError::File`] if a copy cannot be written.
     pub fn keep_edited_certs(&self, certs: &[CertPlan], now: Timestamp) -> Result<Vec<(PathBuf, PathBuf)>, PkiError> {
-        let is_edit =
+        let differs =
             |finding: &Finding| !finding.problem.is_warning() && !matches!(finding.problem, CertificateProblem::Expired { .. });
+        let is_edited = |plan: &&CertPlan| {
+            let Some(pem) = self.item(&PkiItem::Cert { id: plan.id.clone() }).map(Secret::expose) else { return false };
+            let has_our_lifetime = check::row(&plan.id, plan.ca, None, pem, now).is_ok_and(|row| {
+                row.not_after == row.not_before + BACK_DATED + Lifetimes::default().leaf
+                    || self.ca_pem(plan.ca).and_then(check::not_after) == Some(row.not_after)
+            });
+            !has_our_lifetime || self.check_cert(plan, pem, now).iter().any(differs)
+        };
+        certs.iter().filter(is_edited).map(|plan| keep_copy(Paths(&self.dir).cert(&plan.id))).collect()
+    }
+
+    /// Like [`Keyring::keep_edited_certs`], for the host's kubeconfigs in which [`Keyring::ensure`] would replace more than a certificate.
+    ///
+    /// # Errors
+    /// [`PkiError::File`] if a file cannot be read or copied.
+    pub fn keep_edited_kubeconfigs(&self, plans: &[KubeconfigPlan]) -> Result<Vec<(PathBuf, PathBuf)>, PkiError> {
         let mut kept = Vec::new();
-        for plan in certs {
-            let Some(pem) = self.item(&PkiItem::Cert { id: plan.id.clone() }).map(Secret::expose) else { continue };
-            if !self.check_cert(plan, pem, now).iter().any(is_edit) {
-                continue;
+        for plan in plans.iter().filter(|plan| plan.node.is_none()) {
+            let (path, ours) = (Paths(&self.dir).kubeconfig(&plan.id), self.item(&PkiItem::Kubeconfig { id: plan.id.clone() }));
+            if let Some((ours, existing)) = ours.zip(if_exists(files::read_secret(&path))?)
+                && kubeconfig::has_edited_entries(existing.expose(), ours.expose())
+            {
+                kept.push(keep_copy(path)?);
             }
-            let path = Paths(&self.dir).cert(&plan.id);
-            let failed = |source| FileError::Io { action: "copy", path: path.clone(), source };
-            let mode = path.metadata().map_err(failed)?.mode() & 0o777;
-            let (mut copy, mut number) = (path.with_extension("pem.edited"), 1);
-            while if_exists(files::read_text(&copy))?.is_some_and(|earlier| earlier != pem) {
-                number += 1;
-                copy = path.with_extension(format!("pem.edited.{number}"));
-            }
-            files::write_atomic(&copy, pem.as_bytes(), mode)?;
-            kept.push((path, copy));
         }
         Ok(kept)
     }
+}
+
+/// Copies a file to `FILE.edited`, or else to `FILE.edited.2` and so on, with its mode. Returns both paths.
+fn keep_copy(path: PathBuf) -> Result<(PathBuf, PathBuf), PkiError> {
+    let failed = |source| FileError::Io { action: "copy", path: path.clone(), source };
+    let (mode, text) = (path.metadata().map_err(failed)?.mode() & 0o777, files::read_text(&path)?);
+    let (mut copy, mut number) = (path.with_added_extension("edited"), 1);
+    // An interrupted command may have made the copy already.
+    while if_exists(files::read_text(&copy))?.is_some_and(|earlier| earlier != text) {
+        number += 1;
+        copy = path.with_added_extension(format!("edited.{number}"));
+    }
+    files::write_atomic(&copy, text.as_bytes(), mode)?;
+    Ok((path, copy))
 }

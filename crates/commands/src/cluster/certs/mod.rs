@@ -5,7 +5,7 @@ use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::converge::{ConvergeRequest, keep_edited_certs};
+use ktcw_engine::converge::{ConvergeRequest, report_copies};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::health::run_checks;
@@ -113,7 +113,7 @@ pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -
     let (journal, _) = opened.journal(Command::RenewCerts.words())?;
     let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
     if !chosen.is_empty() {
-        keep_edited_certs(&keyring, &chosen, now, events)?;
+        report_copies(keyring.keep_edited_certs(&chosen, now)?, events);
         let ids: Vec<&String> = chosen.iter().map(|cert| &cert.id).collect();
         journal
             .begin_with(ClusterStep::RenewCertificates, None, serde_json::json!({ "certificates": ids }))
