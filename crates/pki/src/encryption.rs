@@ -52,18 +52,19 @@ pub fn check(text: &str) -> Result<(), String> {
 /// `secrets with the secretbox key key1`. Empty if it can read everything.
 ///
 /// Any key of `then` may be in use, because a key that is no longer the first one stays in use until its objects are written again.
+/// The same goes for `identity`, which stores them unencrypted.
 pub fn unreadable(then: &str, now: &str) -> Vec<String> {
     let (then, now) = (parse(then), parse(now));
     let all = rules(&then).chain(rules(&now)).flat_map(|rule| items(&rule["resources"])).filter_map(Value::as_str);
     let mut found = Vec::new();
     for resource in all.collect::<std::collections::BTreeSet<_>>() {
         let available = keys_for(&now, resource);
-        // `identity` after another provider is the usual fallback, and writes nothing.
-        let used = keys_for(&then, resource).into_iter().enumerate().filter(|(at, key)| *at == 0 || *key != IDENTITY);
-        found.extend(used.filter(|(_, key)| !available.contains(key)).map(|(_, key)| match key.provider {
-            "identity" => format!("unencrypted {resource}"),
-            provider => format!("{resource} with the {provider} key {}", key.name),
-        }));
+        found.extend(keys_for(&then, resource).into_iter().filter(|key| !available.contains(key)).map(
+            |key| match key.provider {
+                "identity" => format!("unencrypted {resource}"),
+                provider => format!("{resource} with the {provider} key {}", key.name),
+            },
+        ));
     }
     found
 }
@@ -143,12 +144,15 @@ mod tests {
         let first = config("secrets", &["secretbox:akey1", "identity"]);
         let lacks = |now: &str| unreadable(&first, now);
         assert!(lacks(&first).is_empty());
-        assert!(lacks(&config("secrets", &["aescbc:bkey2", "secretbox:akey1"])).is_empty(), "during a rotation");
+        assert!(lacks(&config("secrets", &["aescbc:bkey2", "secretbox:akey1", "identity"])).is_empty(), "during a rotation");
         assert!(lacks(&config("'*.*'", &["secretbox:akey1", "identity"])).is_empty());
         for rotated in ["secretbox:bkey2", "secretbox:bkey1", "secretbox:akey2", "aescbc:akey1", "identity"] {
-            assert_eq!(lacks(&config("secrets", &[rotated])), ["secrets with the secretbox key key1"], "{rotated}");
+            assert_eq!(lacks(&config("secrets", &[rotated, "identity"])), ["secrets with the secretbox key key1"], "{rotated}");
         }
-        assert_eq!(lacks(&config("secrets, configmaps", &["secretbox:akey1"])), ["unencrypted configmaps"]);
+        assert_eq!(
+            lacks(&config("secrets, configmaps", &["secretbox:akey1"])),
+            ["unencrypted configmaps", "unencrypted secrets"]
+        );
         let both = config("secrets, configmaps", &["secretbox:akey1"]);
         assert_eq!(unreadable(&both, &first), ["configmaps with the secretbox key key1"]);
     }

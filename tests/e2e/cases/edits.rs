@@ -33,15 +33,16 @@ fn secret_is_readable(rig: &Rig) {
     }
 }
 
-fn restart_controller(rig: &Rig) {
-    rig.run(&["stop", "--node", "controller-0"]).exits(0);
-    rig.run(&["start", "--no-verify"]).exits(0);
-}
-
 pub(crate) fn a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused(rig: &Rig) {
     create_secret(rig);
     rig.run(&["snapshot", "save", "full"]).exits(0);
     rig.run(&["snapshot", "save", "data", "--etcd-only"]).exits(0);
+
+    step("the official task names a file of its own, which the next change of settings would undo");
+    let unit = "/etc/containers/systemd/kube-apiserver.container";
+    rig.on("controller-0", &format!("sed -i s,/encryption.yaml,/enc/enc.yaml, {unit}"));
+    rig.refuses(&["up"], Reason::Incompatible).mentions("/etc/kubernetes/enc/enc.yaml");
+    rig.on("controller-0", &format!("sed -i s,/enc/enc.yaml,/encryption.yaml, {unit}"));
 
     step("the first step of the official task");
     let key = "      - {name: mine, secret: $(head -c 32 /dev/urandom | base64)}";
@@ -49,7 +50,8 @@ pub(crate) fn a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused
     assert_eq!(rig.not_passing().1.iter().filter(|check| check.starts_with("files.encryption")).count(), 1);
     rig.up(&[]).exits(0);
     rig.verifies();
-    assert!(std::fs::read_to_string(rig.dir().join("pki/encryption-config.yaml")).expect("read").contains("mine"));
+    let stored = || std::fs::read_to_string(rig.dir().join("pki/encryption-config.yaml")).expect("read");
+    assert!(stored().contains("mine"));
     rig.on("controller-0", &format!("sed -i /mine/d {ENCRYPTION_CONFIG}"));
 
     rotate(rig);
@@ -59,7 +61,10 @@ pub(crate) fn a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused
     assert!(rig.journal() == journal, "the refused restore has begun a step");
 
     step("a boot with a seed that has the new key must not take the old one from a restored node");
-    restart_controller(rig);
+    rig.on("controller-0", &format!("echo '# later' >>{ENCRYPTION_CONFIG}"));
+    rig.run(&["stop", "--node", "controller-0"]).exits(0);
+    rig.run(&["start", "--no-verify"]).exits(0);
+    assert!(stored().contains("# later"), "the file of a node that was off is adopted after its boot");
     rig.run(&["snapshot", "restore", "full"]).exits(0);
     secret_is_readable(rig);
     reset_controller(rig);

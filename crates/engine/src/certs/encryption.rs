@@ -6,47 +6,84 @@ use crate::error::reason::Reason;
 use futures::future::join_all;
 use ktcw_clients::ssh::{Cmd, Guest, run_ok};
 use ktcw_model::digest::sha256_hex;
-use ktcw_model::plan::{ENCRYPTION_CONFIG, PkiItem, Plan};
+use ktcw_model::plan::{ENCRYPTION_CONFIG, PkiItem, Plan, QUADLETS};
+use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::{Keyring, encryption};
 use std::collections::BTreeMap;
 
 /// The encryption configuration of each control plane node that has answered.
-pub struct NodeKeys(BTreeMap<NodeName, Secret>);
+pub struct NodeKeys {
+    configs: BTreeMap<NodeName, Secret>,
+    /// A node whose API server was told to read another file, as the official task does, and the path of that file.
+    redirected: Option<(NodeName, String)>,
+}
+
+/// Prints one line with the path that the API server's unit names, and then our file.
+pub(crate) fn read_command() -> String {
+    let option = r"s/^[^#]*--encryption-provider-config[= ]\([^ ]*\).*/\1/p";
+    format!("echo \"$(sed -n '{option}' {QUADLETS}/kube-apiserver.container | tail -n 1)\"; cat {ENCRYPTION_CONFIG} || true")
+}
 
 impl NodeKeys {
     /// Reads the file of those control plane nodes for which `asks` holds. Leaves out a node that does not answer or has no such file.
     pub async fn read(plan: &Plan, guest: &dyn Guest, asks: impl Fn(&NodeName) -> bool) -> NodeKeys {
         let read = async |node: &NodeName| {
-            let output =
-                run_ok(guest, node, Cmd::new(format!("cat {ENCRYPTION_CONFIG}"), plan.timers.probe_deadline())).await.ok()?;
-            (!output.stdout.is_empty()).then(|| (node.clone(), Secret::new(output.stdout_text())))
+            let output = run_ok(guest, node, Cmd::new(read_command(), plan.timers.probe_deadline())).await.ok()?;
+            Some((node.clone(), output.stdout_text()))
         };
         let nodes: Vec<&NodeName> = plan.control_planes().map(|node| &node.name).filter(|node| asks(node)).collect();
-        NodeKeys(join_all(nodes.into_iter().map(read)).await.into_iter().flatten().collect())
+        NodeKeys::parse(join_all(nodes.into_iter().map(read)).await.into_iter().flatten())
+    }
+
+    fn parse(answers: impl Iterator<Item = (NodeName, String)>) -> NodeKeys {
+        let mut keys = NodeKeys { configs: BTreeMap::new(), redirected: None };
+        for (node, answer) in answers {
+            let (path, config) = answer.split_once('\n').unwrap_or_default();
+            if !["", ENCRYPTION_CONFIG].contains(&path) {
+                keys.redirected = Some((node.clone(), one_line(path)));
+            }
+            keys.configs.extend((!config.is_empty()).then(|| (node, Secret::new(config))));
+        }
+        keys
+    }
+
+    /// We would undo such an edit of the unit, and the API server could then not read what it has written meanwhile.
+    fn ensure_our_file_is_used(&self) -> Result<(), OpError> {
+        let Some((node, path)) = &self.redirected else { return Ok(()) };
+        Err(OpError::failed(format!(
+            "{node}: the API server takes its encryption keys from {path}, but only {ENCRYPTION_CONFIG} is kept"
+        ))
+        .reason(Reason::Incompatible)
+        .hint(format!(
+            "on every control plane node, add its providers to {ENCRYPTION_CONFIG}, and name that file in \
+                 {QUADLETS}/kube-apiserver.container again"
+        )))
     }
 
     /// Whether no node has answered.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.configs.is_empty() && self.redirected.is_none()
     }
 
     /// The configuration that all nodes have. `None`: no node has answered.
     ///
     /// # Errors
     /// `Reason::Unfinished` if the nodes differ, as in the middle of a rotation. `Reason::Damaged` if the file is invalid.
+    /// `Reason::Incompatible` if an API server uses another file.
     pub fn common(&self, plan: &Plan) -> Result<Option<&Secret>, OpError> {
-        let Some((first, config)) = self.0.first_key_value() else { return Ok(None) };
+        self.ensure_our_file_is_used()?;
+        let Some((first, config)) = self.configs.first_key_value() else { return Ok(None) };
         let again = format!("then run: ktcw-vm up -c {}", plan.cluster);
-        for (node, own) in &self.0 {
+        for (node, own) in &self.configs {
             encryption::check(own.expose()).map_err(|what| {
                 OpError::failed(format!("{node}: {ENCRYPTION_CONFIG} is invalid: {what}"))
                     .reason(Reason::Damaged)
                     .hint(format!("correct it, {again}"))
             })?;
         }
-        match self.0.iter().find(|(_, other)| *other != config) {
+        match self.configs.iter().find(|(_, other)| *other != config) {
             None => Ok(Some(config)),
             Some((other, _)) => Err(OpError::failed(format!("{ENCRYPTION_CONFIG} differs between {first} and {other}"))
                 .reason(Reason::Unfinished)
@@ -95,18 +132,20 @@ impl NodeKeys {
     /// `Reason::Incompatible` names the missing keys and the file that has them. `Kind::Failed` if a node has not answered.
     pub fn ensure_can_decrypt(&self, plan: &Plan, keyring: &Keyring, snapshot: &str, sha256: &str) -> Result<(), OpError> {
         let refuse = |message: String| OpError::failed(message).left("No changes were made.");
+        self.ensure_our_file_is_used().map_err(|error| error.left("No changes were made."))?;
         let Some((then, path)) = keyring.encryption_version(sha256)? else {
             let message = format!("the cluster's directory no longer has the encryption keys of snapshot {snapshot}");
-            return Err(refuse(message).reason(Reason::Incompatible));
+            return Err(refuse(message).reason(Reason::Incompatible).hint(format!("put pki/earlier-encryption/{sha256} back")));
         };
         for node in plan.control_planes().map(|node| &node.name) {
-            let Some(now) = self.0.get(node) else {
+            let Some(now) = self.configs.get(node) else {
                 return Err(refuse(format!("{node}: could not read {ENCRYPTION_CONFIG}"))
                     .hint(format!("ktcw-vm verify -c {}", plan.cluster)));
             };
             let lacking = encryption::unreadable(then.expose(), now.expose());
             if !lacking.is_empty() {
-                let message = format!("snapshot {snapshot} has {}, which {node} can no longer decrypt", lacking.join(" and "));
+                let message =
+                    format!("snapshot {snapshot} may have {}, which {node} can no longer decrypt", lacking.join(" and "));
                 return Err(refuse(message).reason(Reason::Incompatible).hint(format!(
                     "add the providers of {} to {ENCRYPTION_CONFIG} on every control plane node, then repeat this command",
                     path.display()
@@ -131,13 +170,17 @@ mod tests {
         let current = |keyring: &Keyring| keyring.item(&PkiItem::EncryptionConfig).expect("made").expose().to_owned();
         let old = current(&keyring);
         let new = old.replace("key1", "key2");
-        let on_nodes = |files: [&str; 3]| NodeKeys((0..).map(NodeName::controller).zip(files.map(Secret::new)).collect());
+        let on_nodes = |files: [&str; 3]| {
+            NodeKeys::parse((0..).map(NodeName::controller).zip(files.map(|file| format!("{ENCRYPTION_CONFIG}\n{file}"))))
+        };
         let (before, after) = (on_nodes([&old; 3].map(String::as_str)), on_nodes([&new; 3].map(String::as_str)));
 
         let mut errors = vec![after.ensure_stored(&plan, &keyring).expect_err("only on the nodes")];
         for files in [[&new, &old, old.as_str()], [&new, &new, "a: ["]] {
             errors.push(on_nodes(files).adopt(&plan, &mut keyring, |_| panic!("adopted")).expect_err("refused"));
         }
+        let redirected = NodeKeys::parse([(NodeName::controller(0), format!("/etc/kubernetes/enc/enc.yaml\n{old}"))].into_iter());
+        errors.push(redirected.ensure_stored(&plan, &keyring).expect_err("another file"));
         before.adopt(&plan, &mut keyring, |_| panic!("nothing has changed")).expect("nothing to do");
         assert_eq!(current(&keyring), old);
 

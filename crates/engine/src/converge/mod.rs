@@ -75,6 +75,8 @@ pub(crate) struct Convergence<'a> {
     reached: Option<(Arc<Plan>, Option<Arc<World>>)>,
     /// The specification that the current plan has replaced.
     replaced: ClusterSpec,
+    /// A control plane node was off at the start, so its encryption keys are still unknown.
+    has_unread_keys: bool,
 }
 
 impl<'a> Convergence<'a> {
@@ -101,6 +103,7 @@ impl<'a> Convergence<'a> {
             applied: apply::Applied::default(),
         };
         let (journal, history, on_progress) = (&*run.journal, &run.history, &|text: &str| events.note(text));
+        let mut has_unread_keys = false;
         if let Some((old, new)) = change {
             let vms = &Vms { plan: old.clone(), host: run.host.clone(), owner: dir.owner() };
             let has_snapshots = snapshot::unfinished(history) || !dir.load_snapshots::<Record>()?.is_empty();
@@ -112,7 +115,7 @@ impl<'a> Convergence<'a> {
                 let guests = env.systems.nodes(old, &dir.ssh(&names)?)?;
                 power::finish_stops(vms, &*guests, (journal, history), only.as_ref(), on_progress).await?;
             }
-            run.adopt_keys(&request, vms, events).await?;
+            has_unread_keys = run.adopt_keys(&request, vms, events).await?;
             if dir.pki().exists() {
                 let keyring = Keyring::load(&dir.pki(), &old.certs, &old.kubeconfigs)?;
                 report_copies(keyring.keep_edited_kubeconfigs(&old.kubeconfigs)?, events);
@@ -131,7 +134,7 @@ impl<'a> Convergence<'a> {
         if changes_settings {
             journal.begin(ClusterStep::ChangeSettings, None)?;
         }
-        Ok(Convergence { replaced: dir.spec().clone(), request, run, events, outage, reached: None })
+        Ok(Convergence { replaced: dir.spec().clone(), request, run, events, outage, reached: None, has_unread_keys })
     }
 
     pub(crate) fn plans(&self) -> Vec<Arc<Plan>> {
@@ -164,7 +167,7 @@ impl<'a> Convergence<'a> {
 
     /// Resizes VMs, and closes the changes that have now reached every node.
     pub(crate) async fn finish(self) -> Result<Converged<'a>, OpError> {
-        let Convergence { request, mut run, events, outage, reached, .. } = self;
+        let Convergence { request, mut run, events, outage, reached, has_unread_keys, .. } = self;
         let (dir, (plan, world)) = (&request.dir, reached.ok_or_else(|| OpError::failed("no plan to apply"))?);
         if let Some(outage) = outage.filter(|_| run.only.is_none()) {
             return Err(OpError::from(outage).left("The VMs on the other hosts are running."));
@@ -180,6 +183,9 @@ impl<'a> Convergence<'a> {
             close_changes(&run, dir, &plan, &world).await?;
         }
         let vms = Vms { plan, host: run.host.clone(), owner: dir.owner() };
+        if has_unread_keys {
+            run.adopt_keys(&request, &vms, events).await.map_err(|error| error.left("The cluster is running."))?;
+        }
         Ok(Converged { request, run, events, vms, world, report: None })
     }
 }

@@ -12,21 +12,18 @@ use ktcw_pki::Keyring;
 use std::path::PathBuf;
 
 impl Run {
-    /// Adopts the encryption keys of the running nodes. `vms`: with the plan that they were created from.
-    pub(super) async fn adopt_keys(&self, request: &ConvergeRequest, vms: &Vms, events: &Events) -> Result<(), OpError> {
+    /// Adopts the encryption keys of the running nodes. `vms`: with the plan that they were created from. Returns whether a control plane
+    /// node was not running.
+    pub(super) async fn adopt_keys(&self, request: &ConvergeRequest, vms: &Vms, events: &Events) -> Result<bool, OpError> {
         let (dir, plan, power) = (&request.dir, &vms.plan, vms.power().await?);
         let names: Vec<_> = plan.nodes.iter().map(|node| node.name.clone()).collect();
         // Keys are missing if `up` was interrupted before it created the VMs.
-        let Some(ssh) = dir.ssh(&names).ok().filter(|_| power.runs()) else { return Ok(()) };
-        // A node with a broken file can still be removed.
-        let stays = |node: &_| request.plans.last().is_some_and(|goal| goal.node(node).is_some());
-        let keys =
-            NodeKeys::read(plan, &*self.env.systems.nodes(plan, &ssh)?, |node| power.is_running(node) && stays(node)).await;
-        let mut keyring = Keyring::load(&dir.pki(), &[], &[])?;
-        match keys.adopt(plan, &mut keyring, |text| events.note(text)) {
+        let Some(ssh) = dir.ssh(&names).ok().filter(|_| power.runs()) else { return Ok(true) };
+        let keys = NodeKeys::read(plan, &*self.env.systems.nodes(plan, &ssh)?, |node| power.is_running(node)).await;
+        match keys.adopt(plan, &mut Keyring::load(&dir.pki(), &[], &[])?, |text| events.note(text)) {
             // A rotation may need its nodes to be started.
-            Err(_) if request.command == Command::Start => Ok(()),
-            result => result,
+            Err(error) if request.command != Command::Start => Err(error),
+            _ => Ok(plan.control_planes().any(|node| !power.is_running(&node.name))),
         }
     }
 }

@@ -13,6 +13,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::containers::{LoadedArchive, RESERVE};
+use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::ClusterSpec;
@@ -63,13 +64,13 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
         Ok(file) => Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file)),
         Err(error) => Err(OpError::failed(format!("{}: {error}", source.display()))),
     };
-    etcd_only::adopt_keys(context).await?;
+    let encryption = Some(etcd_only::adopt_keys(context).await?);
     env.status("saving etcd's data");
     // No snapshot of the user can have this name.
     let database = dir.etcd_snapshot_file(lock, ".export")?;
     let revision = etcd_only::download(context, &database).await?;
     let name = Name::parse("imported").map_err(OpError::failed)?;
-    let etcd = etcd_only::describe(&database, &name, None, revision).await?;
+    let etcd = EtcdSnapshot { encryption, ..etcd_only::describe(&database, &name, None, revision).await? };
     let mut files = vec![entry(&database, &dir.etcd_snapshot_file(lock, name.as_str())?)?];
 
     // A full disk would pause all VMs. The volumes are on it twice until the backup is complete.

@@ -30,7 +30,12 @@ impl Lab {
 
     pub(super) fn encryption_config(&self) -> Reply {
         let keyring = self.keyring.lock().expect("free");
-        Reply::ok(keyring.iter().find_map(|keyring| keyring.item(&PkiItem::EncryptionConfig)).map_or("", |text| text.expose()))
+        let config = keyring.iter().find_map(|keyring| keyring.item(&PkiItem::EncryptionConfig));
+        Reply::ok(format!(
+            "
+{}",
+            config.map_or("", |text| text.expose())
+        ))
     }
 
     pub(super) fn put(&self, name: &NodeName, cmd: &Cmd) -> Reply {

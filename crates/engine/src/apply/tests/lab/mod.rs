@@ -378,7 +378,7 @@ impl Lab {
             ktcw_clients::ssh::clock::TIME_COMMAND => self.date(name),
             "cat /run/cloud-init/result.json" => Reply::ok(self.report(name)),
             ktcw_clients::ssh::KEEP_EDITS => Reply::ok(""),
-            "cat /etc/kubernetes/encryption.yaml" => self.encryption_config(),
+            line if line == crate::certs::encryption::read_command() => self.encryption_config(),
             line if line.starts_with("date -us ") => self.shift(name, cmd),
             _ if script.contains("boot_id") => self.inspection(node, &script),
             line if line.starts_with("umask 077; t=$(mktemp") => self.put(name, cmd),
