@@ -80,8 +80,9 @@ pub(crate) fn a_static_pod_runs_and_is_accepted_by_verify_drains_and_drills(rig:
 
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("static.toml");
-    let drill =
-        "name = 'static'\nfault = { type = 'kill-pod' }\ntarget = { pods = 'app=web' }\nhold = '1 s'\nrecovery.observe = '3 s'";
+    let drill = "name = 'static'\nfault = { type = 'kill-pod' }\ntarget = { pods = 'app=web' }\nhold = '1 s'\n\
+                 recovery.observe = '3 s'\nprobe = [{ http = 'http://web/', max_gap = '60 s' }]";
+    rig.kubectl("expose pod web-worker-0 --name web --port 80 --target-port 8080");
     std::fs::write(&file, drill).expect("written");
     expect_verdict(&rig.run(&["drill", "run", &file.to_string_lossy()]), Pass);
     assert_eq!(rig.kubectl("get pod web-worker-0 -o jsonpath={.status.containerStatuses[0].restartCount}"), "1");
