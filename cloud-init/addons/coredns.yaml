@@ -40,8 +40,9 @@ data:
     .:53 {
         errors
         health {
-            # A pod that is told to end goes on answering until the nodes have stopped sending to it.
-            lameduck 5s
+            # A pod that is told to end goes on answering until the nodes have stopped sending to it. A client that reuses a UDP port
+            # reaches it until it has failed its readiness probe, which takes up to 4 s.
+            lameduck 7s
         }
         ready
         kubernetes cluster.local in-addr.arpa ip6.arpa {
@@ -106,6 +107,7 @@ spec:
             httpGet: {path: /ready, port: 8181}
             periodSeconds: 2
             timeoutSeconds: 5
+            failureThreshold: 2
           livenessProbe:
             httpGet: {path: /health, port: 8080}
             initialDelaySeconds: 60

@@ -127,7 +127,9 @@ pub(crate) fn fs_group_is_applied_at_each_mount(rig: &Rig) {
 pub(crate) fn no_lookup_fails_while_a_coredns_pod_ends(rig: &Rig) {
     let lookup = "nslookup -type=a -timeout=1 -retry=1 kubernetes.default.svc.cluster.local >/dev/null";
     let script = format!("while true; do {lookup} && echo found || echo lost; sleep 0.02; done");
-    rig.apply(&pod("asker", json!({ "containers": [busybox(&script)] })));
+    // With so few ports, most lookups reuse a connection that the kernel still tracks, as on a busy node.
+    let security = json!({ "sysctls": [{ "name": "net.ipv4.ip_local_port_range", "value": "40000 40099" }] });
+    rig.apply(&pod("asker", json!({ "containers": [busybox(&script)], "securityContext": security })));
     until_ready(rig, "asker");
     let count = |word: &str| rig.kubectl("logs asker").matches(word).count();
     eventually("lookups succeed", PATIENCE, || count("found") > 10);
