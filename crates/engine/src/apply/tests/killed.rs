@@ -62,7 +62,7 @@ impl TestHost {
     }
 
     /// The environment of a run, with the simulated libvirt, nodes and API.
-    fn env(&self, lab: &Arc<Lab>) -> Env {
+    pub(super) fn env(&self, lab: &Arc<Lab>) -> Env {
         samples::env_with(&self.clusters(), &planned().cluster, lab.systems())
     }
 

@@ -5,6 +5,7 @@
 mod foreign_objects;
 mod from_memory;
 mod full;
+mod golden;
 mod grown;
 mod killed;
 mod lab;
