@@ -360,7 +360,7 @@ fn a_node_keeps_each_edit_once_and_never_a_version_of_ours() {
     // As after a restore.
     edit("one");
     assert_eq!(replace("three"), "");
-    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o640)).expect("chmod");
+    assert!(Command::new("chmod").arg("640").arg(&file).status().expect("chmod").success());
     for (mine, name) in [("mine", "key.pem.edited"), ("mine too", "key.pem.edited.2"), ("mine", "key.pem.edited")] {
         edit(mine);
         assert_eq!(replace("three"), name);
