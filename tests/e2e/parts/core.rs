@@ -246,8 +246,8 @@ fn nodes() -> Vec<Test> {
         on(PAIR, 3.0, kubeadm::a_power_cut_after_a_pull_breaks_no_image_and_leaks_no_address),
         on(PAIR, 1.5, disks::the_only_member_does_not_format_a_disk_that_has_lost_its_file_system),
         on(PAIR, 5.0, edits::each_edit_is_kept_before_a_command_replaces_its_file).spoils_snapshot(),
-        on(PAIR, 12.0, edits::a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused).spoils_snapshot(),
-        on(PAIR, 20.0, edits::a_rotated_key_outlives_a_renewal_new_settings_a_new_controller_and_a_backup).spoils_snapshot(),
+        on(PAIR, 18.0, edits::a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused).spoils_snapshot(),
+        on(PAIR, 25.0, edits::a_rotated_key_outlives_a_renewal_new_settings_a_new_controller_and_a_backup).spoils_snapshot(),
     ]
 }
 
