@@ -116,17 +116,7 @@ impl<'a> Convergence<'a> {
                 power::finish_stops(vms, &*guests, (journal, history), only.as_ref(), on_progress).await?;
             }
             has_unread_keys = run.adopt_keys(&request, vms, events).await?;
-            if dir.pki().exists() {
-                let keyring = Keyring::load(&dir.pki(), &old.certs, &old.kubeconfigs)?;
-                report_copies(keyring.keep_edited_kubeconfigs(&old.kubeconfigs)?, events);
-                // New settings may need certificates with other names. Once they are stored, the old ones would look like edits.
-                if changes_settings && !unfinished::settings_pending(history) {
-                    let renamed = keyring.with_other_names(&new.certs, env.systems.now());
-                    let replaced: Vec<_> =
-                        old.certs.iter().filter(|cert| renamed.iter().any(|it| it.id == cert.id)).cloned().collect();
-                    report_copies(keyring.keep_edited_certs(&replaced, env.systems.now())?, events);
-                }
-            }
+            run.keep_edited_credentials(dir, old, new, events)?;
             unfinished::journal_new_nodes(journal, history, old, new)?;
             resize::journal_resized_nodes(journal, std::iter::once(old).chain(plans), new)?;
         }

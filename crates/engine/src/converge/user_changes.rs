@@ -7,8 +7,11 @@ use crate::certs::encryption::NodeKeys;
 use crate::cluster::preconditions::Command;
 use crate::error::OpError;
 use crate::power::Vms;
+use crate::records::unfinished::settings_pending;
 use ktcw_model::event::Events;
+use ktcw_model::plan::Plan;
 use ktcw_pki::Keyring;
+use ktcw_state::ClusterDir;
 use std::path::PathBuf;
 
 impl Run {
@@ -25,6 +28,28 @@ impl Run {
             Err(error) if request.command != Command::Start => Err(error),
             _ => Ok(plan.control_planes().any(|node| !power.is_running(&node.name))),
         }
+    }
+
+    /// Copies the edited kubeconfigs and certificates in the cluster's directory that the change from `old` to `new` will replace.
+    pub(super) fn keep_edited_credentials(
+        &self,
+        dir: &ClusterDir,
+        old: &Plan,
+        new: &Plan,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        if !dir.pki().exists() {
+            return Ok(());
+        }
+        let (keyring, now) = (Keyring::load(&dir.pki(), &old.certs, &old.kubeconfigs)?, self.env.systems.now());
+        report_copies(keyring.keep_edited_kubeconfigs(&old.kubeconfigs)?, events);
+        // New settings may need certificates with other names. Once they are stored, the old ones would look like edits.
+        if self.changes_settings && !settings_pending(&self.history) {
+            let renamed = keyring.with_other_names(&new.certs, now);
+            let replaced: Vec<_> = old.certs.iter().filter(|cert| renamed.iter().any(|it| it.id == cert.id)).cloned().collect();
+            report_copies(keyring.keep_edited_certs(&replaced, now)?, events);
+        }
+        Ok(())
     }
 }
 
