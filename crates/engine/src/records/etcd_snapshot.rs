@@ -80,11 +80,6 @@ pub fn has_valid_checksum(bytes: &[u8]) -> bool {
     data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
 }
 
-/// The SHA-256 digest of `bytes`, as 64 lower-case hex digits.
-pub fn hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

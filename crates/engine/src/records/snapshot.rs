@@ -4,13 +4,13 @@
 use jiff::Timestamp;
 use ktcw_clients::libvirt::HostFacts;
 use ktcw_health::ObservedMember;
+use ktcw_model::digest::sha256_hex;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::spec::{HostName, NodeName};
 use ktcw_model::suggest::did_you_mean;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -105,7 +105,7 @@ impl Compatibility {
         let image = &plan.resolved.image;
         let kernel = plan.resolved.kernel.as_ref().map_or(&image.kernel_sha256, |kernel| &kernel.sha256);
         Compatibility {
-            plan_sha256: Sha256::digest(&text).iter().map(|byte| format!("{byte:02x}")).collect(),
+            plan_sha256: sha256_hex(&text),
             image_key: image.key.clone(),
             kernel_sha256: kernel.clone(),
             time_dilation: plan.resolved.dilation,

@@ -12,7 +12,7 @@ use crate::images::addons;
 use crate::observe::health::await_healthy;
 use crate::power::Vms;
 use crate::records::adoptions::ensure_not_adopted;
-use crate::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex};
+use crate::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum};
 use crate::records::lab::LabRecords;
 use crate::records::restore::open_restore;
 use crate::records::snapshot;
@@ -28,6 +28,7 @@ use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::Injector as _;
 use ktcw_fault::model::restore_limits::restorable;
 use ktcw_health::{Report, Since};
+use ktcw_model::digest::sha256_hex;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
@@ -73,7 +74,7 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
     remove_incomplete(env, &session.dir, &lock)?;
     let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;
     let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
-    if hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
+    if sha256_hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
         return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
             .reason(Reason::Damaged)
             .left("No changes were made.")

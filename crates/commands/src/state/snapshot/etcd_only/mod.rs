@@ -10,7 +10,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::observe::health::members;
-use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex, named};
+use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, named};
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, Record};
@@ -144,7 +144,7 @@ pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, re
         taken: Timestamp::now(),
         revision,
         bytes: bytes.len() as u64,
-        sha256: hex(&bytes),
+        sha256: sha256_hex(&bytes),
     })
 }
 
