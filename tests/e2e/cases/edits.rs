@@ -115,7 +115,7 @@ pub(crate) fn each_edit_is_kept_before_a_command_replaces_its_file(rig: &Rig) {
     rig.run(&["verify"]).exits(3).mentions(KUBELET_CONFIG);
     let changed =
         rig.configure("[kubelet.args]\nmax-pods = 55").exits(0).mentions("kubelet.yaml.edited").mentions("-key.pem.edited");
-    assert!(!changed.err.contains("kubelet.container.edited"), "nobody has edited that: {}", changed.err);
+    assert!(!changed.err.contains("kubelet.container.edited"), "an unedited file was copied: {}", changed.err);
 
     step("an edit survives a boot with the changed seed, and is also found on a node that was off");
     rig.on("worker-0", &format!("echo '# second' >>{KUBELET_CONFIG}"));
