@@ -93,7 +93,7 @@ fn a_store_that_drops_acknowledged_writes_fails() {
             .iter()
             .filter(|violation| matches!(violation, Violation::LostWrite { .. }));
         let names_loss = |reason: &String| lost.clone().any(|violation| reason.contains(&violation.to_string()));
-        let named = judgement.deciding_checks().any(|check| check.id == "I1" && names_loss(&check.seen));
+        let named = judgement.deciding_checks().any(|check| check.id.as_str() == "I1" && names_loss(&check.seen));
         assert!(named, "{name}: {:?}", judgement.reasons);
     });
 }
@@ -109,7 +109,7 @@ fn a_store_that_drops_a_single_write_fails() {
 #[test]
 fn a_store_that_returns_stale_reads_fails() {
     all_fail(StoreFault::Stale { every: 30 }, &["follower-kill", "leader-kill"], |name, judgement| {
-        assert!(judgement.deciding_checks().any(|check| check.id == "I3" || check.id == "I4"), "{name}");
+        assert!(judgement.deciding_checks().any(|check| check.id.as_str() == "I3" || check.id.as_str() == "I4"), "{name}");
         assert_eq!(
             judgement.etcd.as_ref().expect("etcd was watched").figures.lost_acknowledged_writes,
             Some(0),

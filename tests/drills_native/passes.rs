@@ -100,7 +100,7 @@ fn quiet_watches_survive_a_compaction() {
     let broken: Vec<_> = record.watches.iter().map(|watch| watch.broken.as_deref()).collect();
     assert_eq!(broken, [None; 3]);
     for id in ["I1", "I4", "I10"] {
-        let check = judgement.checks.iter().find(|check| check.id == id).expect("judged");
+        let check = judgement.checks.iter().find(|check| check.id.as_str() == id).expect("judged");
         assert_eq!(check.verdict, Verdict::Pass, "{id}: {}", check.seen);
     }
 }

@@ -11,6 +11,7 @@ use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
 use crate::check::etcd::upgrade::v1_versions_changed;
 use crate::check::fault;
+use crate::check::id::CheckId;
 use crate::check::restarts::Restart;
 use crate::check::result::{Check, Weight};
 use crate::history::failure::Blame;
@@ -68,7 +69,7 @@ pub struct Judgement {
 impl Judgement {
     /// The checks behind [`reasons`](Self::reasons), in the same order. A run that ended early has one more reason, without a check.
     pub fn deciding_checks(&self) -> impl Iterator<Item = &Check> {
-        self.reasons.iter().filter_map(|reason| self.checks.iter().find(|check| reason.ends_with(&check.reason())))
+        self.checks.iter().filter(|check| check.decides)
     }
 
     /// The IDs of the [`deciding_checks`](Self::deciding_checks).
@@ -129,36 +130,42 @@ pub fn judge(record: &Record) -> Judgement {
         .iter()
         .find(|step| step.fault.is_none() && step.failure.is_some() || step.not_applicable().is_some() && step.has_begun());
     for check in &mut checks {
-        if check.too_slow || check.id == "failures" {
+        if check.too_slow || check.id == CheckId::Failures {
             *check = check.clone().unless_explained(excuse.map(|step| format!("{} has failed", step.title)));
         }
-        check.waived |= record.drill.expect.waive.contains(&check.id);
+        check.waived |= record.drill.expect.waive.iter().any(|id| id == check.id.as_str());
         check.blame = match check.verdict {
             Verdict::Pass => None,
             Verdict::Fail => check.blame.or(Some(Blame::Application)),
             _ => check.blame.or(Some(Blame::KtcwVm)),
         };
     }
-    let (result, causes) = decide(record, &checks);
+    let (result, causes) = decide(record, &mut checks);
     let (blame, reasons) = (causes.first().and_then(|(blame, _)| *blame), causes.into_iter().map(|(_, reason)| reason).collect());
     Judgement { result, reasons, blame, checks, availability, data, restarts, etcd }
 }
 
-fn decide(record: &Record, checks: &[Check]) -> (DrillOutcome, Vec<(Option<Blame>, String)>) {
+/// Returns the verdict, and its reasons with their blames. Marks the checks behind them.
+fn decide(record: &Record, checks: &mut [Check]) -> (DrillOutcome, Vec<(Option<Blame>, String)>) {
     let prefix = if record.is_control { "without any fault: " } else { "" };
-    let those = |applies: fn(&Check) -> bool| {
-        let counted = checks.iter().filter(|check| !check.waived && check.verdict != Verdict::Pass && applies(check));
-        counted.map(|check| (check.blame, format!("{prefix}{}", check.reason()))).collect::<Vec<_>>()
+    let mut those = |applies: fn(&Check) -> bool| {
+        checks.iter_mut().for_each(|check| check.decides = !check.waived && check.verdict != Verdict::Pass && applies(check));
+        let deciding = checks.iter().filter(|check| check.decides);
+        deciding.map(|check| (check.blame, format!("{prefix}{}", check.reason()))).collect::<Vec<_>>()
     };
+    let violated = those(|check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail);
+    if !violated.is_empty() {
+        return (DrillOutcome::Fail, violated);
+    }
     let aborted = record.aborted.iter().map(|why| (Some(why.blame), format!("the run ended early: {why}")));
-    let rules = [
-        (DrillOutcome::Fail, those(|check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail)),
-        (DrillOutcome::Invalid, aborted.chain(those(|check| check.weight == Weight::Premise)).collect()),
-        (
-            if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail },
-            those(|check| check.verdict == Verdict::Fail),
-        ),
-        (DrillOutcome::Invalid, those(|_| true)),
-    ];
-    rules.into_iter().find(|(_, causes)| !causes.is_empty()).unwrap_or((DrillOutcome::Pass, Vec::new()))
+    let unfounded: Vec<_> = aborted.chain(those(|check| check.weight == Weight::Premise)).collect();
+    if !unfounded.is_empty() {
+        return (DrillOutcome::Invalid, unfounded);
+    }
+    let failed = those(|check| check.verdict == Verdict::Fail);
+    if !failed.is_empty() {
+        return (if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail }, failed);
+    }
+    let unknown = those(|_| true);
+    (if unknown.is_empty() { DrillOutcome::Pass } else { DrillOutcome::Invalid }, unknown)
 }

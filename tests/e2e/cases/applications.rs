@@ -83,7 +83,7 @@ pub(crate) fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying(r
     let directory = place.path();
     let (healthy, broken) = (example("postgresql/standby"), directory.join("broken.toml"));
     let report = run_expecting(Pass, rig, &healthy, &[]);
-    assert!(report.judgement.checks.iter().any(|check| check.id == "replicas"));
+    assert!(report.judgement.checks.iter().any(|check| check.id.as_str() == "replicas"));
 
     let pause = "kubectl exec standby-0 -- psql --host 127.0.0.1 --command 'SELECT pg_wal_replay_pause()'";
     copy_example("postgresql/standby", &broken, |drill| format!("{drill}[[then]]\nat = '1 s'\ncommand = {pause:?}"));

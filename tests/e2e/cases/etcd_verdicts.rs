@@ -51,6 +51,6 @@ pub(crate) fn a_forbidden_election_fails_and_a_slow_recovery_on_a_starved_host_i
         starved
     });
     let report = report_of(&starved, Invalid);
-    let gap = report.judgement.checks.iter().find(|check| check.id == "write-gap").expect("a check");
+    let gap = report.judgement.checks.iter().find(|check| check.id.as_str() == "write-gap").expect("a check");
     assert!(report.judgement.blame == Some(Blame::KtcwVm) && gap.seen.contains(OVERLOADED), "{gap:?}");
 }

@@ -138,7 +138,7 @@ pub(crate) fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica
     );
     let report = report_of(&application.without_root("run", &broken, ""), Fail);
     let unrecovered =
-        report.judgement.checks.iter().filter(|check| check.id == "recovery" && check.seen.contains("not recovered"));
+        report.judgement.checks.iter().filter(|check| check.id.as_str() == "recovery" && check.seen.contains("not recovered"));
     assert!(reasons(&report).contains(&"lost") && unrecovered.count() == probes.len());
 }
 

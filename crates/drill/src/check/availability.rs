@@ -1,6 +1,7 @@
 //! Judges each probe, and the client's writes like one more probe: how long they were down, and whether they have recovered.
 
 use crate::check::etcd::windows::gaps;
+use crate::check::id::CheckId;
 use crate::check::limit::{DISCONNECTED, Limit, OVERLOADED, TOO_SLOW};
 use crate::check::result::{Check, Weight};
 use crate::file::application::SeriesLimits;
@@ -97,7 +98,7 @@ impl Series<'_> {
             None => is_unreliable(attempts),
         };
         let verdict = if is_broken { Verdict::Unknown } else { Verdict::Pass };
-        let check = Check::new("baseline", &self.title("failures without a fault"), verdict, describe(attempts));
+        let check = Check::new(CheckId::Baseline, &self.title("failures without a fault"), verdict, describe(attempts));
         let is_ours = attempts.is_empty() && !self.blind_spots.is_empty()
             || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.measured().to), ..period });
         check.weighing(Weight::Premise).blaming(if is_ours { Blame::KtcwVm } else { Blame::Application })
@@ -127,14 +128,14 @@ impl Series<'_> {
         let disconnected = &self.application.disconnected;
         let is_cut_short = disconnected.iter().any(|gap| gap.from < observation.to && gap.to >= observation.to);
         if observed.is_empty() || is_cut_short || overlap(observation, disconnected) * 2 > observation.length() {
-            return Check::new("recovery", &title, Verdict::Unknown, format!("it was not observed: {DISCONNECTED}"));
+            return Check::new(CheckId::Recovery, &title, Verdict::Unknown, format!("it was not observed: {DISCONNECTED}"));
         }
         let has_not_recovered = |attempts: &[&Attempt]| is_worse(attempts, self.usual) || !attempts.iter().any(|one| one.is_ok());
         if !has_not_recovered(observed) {
             // Failures in the observation have just been found to be chance.
             let until_first_success = observed.iter().find(|attempt| attempt.is_ok()).map_or(observation.to, |first| first.ended);
             let recoveries = self.recoveries(Gap { to: until_first_success.plus(Duration::from_micros(1)), ..observation });
-            return limit.check("recovery", &title, &recoveries.unwrap_or_default());
+            return limit.check(CheckId::Recovery, &title, &recoveries.unwrap_or_default());
         }
         let waited = Gap { from: self.record.faults_ended(), to: observation.from };
         let (after, usual) = (human(waited.length()), self.usual);
@@ -155,7 +156,8 @@ impl Series<'_> {
             }
             _ => None,
         };
-        Check { expected: limit.expected(), ..Check::new("recovery", &title, Verdict::Fail, seen) }.unless_explained(explanation)
+        Check { expected: limit.expected(), ..Check::new(CheckId::Recovery, &title, Verdict::Fail, seen) }
+            .unless_explained(explanation)
     }
 
     /// The times between two successes. The stall before a power cut does not count: a correct program must wait for its disk.
@@ -190,9 +192,13 @@ impl Series<'_> {
         match &self.limits.max_gap {
             Some(bound) => {
                 let counted = |gap: Gap| Gap { to: self.excused_from(gap).unwrap_or(gap.to), ..gap };
-                self.limit(bound).check("gap", &title, &self.gaps(observation).into_iter().map(counted).collect::<Vec<_>>())
+                self.limit(bound).check(
+                    CheckId::Gap,
+                    &title,
+                    &self.gaps(observation).into_iter().map(counted).collect::<Vec<_>>(),
+                )
             }
-            None => Check::new("gap", &title, Verdict::Pass, human(self.outage(observation).length())),
+            None => Check::new(CheckId::Gap, &title, Verdict::Pass, human(self.outage(observation).length())),
         }
     }
 
@@ -212,7 +218,7 @@ impl Series<'_> {
         let seen = format!("{} of {}{first}", failed.len(), attempts().count());
         let check = |verdict, seen: &str| Check {
             expected: Some(format!("≤ {most}")),
-            ..Check::new("failures", &self.title("failed attempts"), verdict, seen)
+            ..Check::new(CheckId::Failures, &self.title("failed attempts"), verdict, seen)
         };
         if failed.len() > most {
             // A slow host explains only timeouts.

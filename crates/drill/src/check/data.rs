@@ -1,6 +1,7 @@
 //! Whether the application still has what it has acknowledged to the user's client.
 
 use crate::check::host::starved;
+use crate::check::id::CheckId;
 use crate::check::limit::DISCONNECTED;
 use crate::check::result::{Check, Weight};
 use crate::file::application::Consistency;
@@ -32,7 +33,7 @@ pub(crate) fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec
 pub(crate) fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Check {
     let stale = if consistency == Consistency::Linearizable { writes.stale_reads() } else { Vec::new() };
     let Some(StaleRead { read, replica, value, known }) = stale.first() else {
-        let check = |verdict, seen: String| Check::new("reads", "reads during the run", verdict, seen);
+        let check = |verdict, seen: String| Check::new(CheckId::Reads, "reads during the run", verdict, seen);
         return match writes.interim_reads.iter().any(|read| read.sent >= since) {
             true => check(Verdict::Pass, format!("{} succeeded", writes.interim_reads.len())),
             false => check(Verdict::Unknown, "none succeeded".to_owned()).blaming(Blame::User),
@@ -47,12 +48,12 @@ pub(crate) fn interim_reads(writes: &Writes, consistency: Consistency, since: At
     let answers: usize = writes.interim_reads.iter().map(|read| read.replicas.len()).sum();
     let seen =
         format!("{} of {answers}; the read{source} at {:.3} s lacks {value}, which {write}", stale.len(), read.sent.seconds());
-    Check::new("stale", "stale reads", Verdict::Fail, seen).weighing(Weight::Guarantee)
+    Check::new(CheckId::Stale, "stale reads", Verdict::Fail, seen).weighing(Weight::Guarantee)
 }
 
 /// The user's own check. It is no guarantee, because a command that cannot reach the application may exit with 1 too.
 pub(crate) fn final_check(record: &Record, application: &ApplicationHistory) -> Check {
-    let check = |verdict, seen: &str| Check::new("check", "the application's own rules", verdict, seen);
+    let check = |verdict, seen: &str| Check::new(CheckId::Check, "the application's own rules", verdict, seen);
     let Some(attempt) = &application.final_check else { return check(Verdict::Unknown, "the run ended before the check") };
     match &attempt.failure {
         None => check(Verdict::Pass, "they hold"),
@@ -68,7 +69,7 @@ fn client(writes: &Writes) -> Check {
     let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(|outcome| writes.count(outcome));
     let counts =
         format!("{ok} writes acknowledged, {failed} failed, {unknown} unknown ({} of them stored)", writes.unknown_but_stored());
-    let check = |verdict, seen: String| Check::new("client", "the client's writes and reads", verdict, seen);
+    let check = |verdict, seen: String| Check::new(CheckId::Client, "the client's writes and reads", verdict, seen);
     match &writes.failure {
         Some(failure) if failure.blame == Blame::Application => check(Verdict::Fail, failure.to_string()),
         Some(failure) => check(Verdict::Unknown, failure.to_string()).blaming(failure.blame),
@@ -101,7 +102,7 @@ pub(crate) fn all_replicas(record: &Record, application: &ApplicationHistory, ma
             format!("no final read names {}; if that is right, list it in client.may_leave", one_line(&absent.join(", "))),
         ),
     };
-    let check = Check::new("absent", "missing replicas", verdict, seen).unless_explained(starved(record, time));
+    let check = Check::new(CheckId::Absent, "missing replicas", verdict, seen).unless_explained(starved(record, time));
     Some(check.unless_explained((!overlap(time, &application.disconnected).is_zero()).then_some(DISCONNECTED)))
 }
 
@@ -109,9 +110,9 @@ fn guarantees(record: &Record, writes: &Writes, findings: &Findings, is_repaired
     let starvation = time_to_catch_up(writes).and_then(|time| starved(record, time));
     let check = |id, title, is_right: bool, seen: String| {
         // A replica that a fault still cuts off cannot catch up.
-        let is_only_behind = id == "replicas" || id == "lost" && findings.lost.is_empty();
+        let is_only_behind = id == CheckId::Replicas || id == CheckId::Lost && findings.lost.is_empty();
         let weight = if is_only_behind && !is_repaired { Weight::Expectation } else { Weight::Guarantee };
-        let may_lag = id == "replicas" || id == "lost" && lacks_only_newest(record, writes, &findings.lost);
+        let may_lag = id == CheckId::Replicas || id == CheckId::Lost && lacks_only_newest(record, writes, &findings.lost);
         Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen)
             .weighing(weight)
             .unless_explained(starvation.as_ref().filter(|_| may_lag))
@@ -121,15 +122,16 @@ fn guarantees(record: &Record, writes: &Writes, findings: &Findings, is_repaired
     };
     let of_all = format!(" of {}", writes.count(Outcome::Ok) + writes.existing.len());
     let of_all = if writes.existing.is_empty() { of_all } else { format!("{of_all} in this and earlier runs") };
-    let mut checks = vec![none_of("lost", "acknowledged writes lost", &findings.lost, &of_all)];
+    let mut checks = vec![none_of(CheckId::Lost, "acknowledged writes lost", &findings.lost, &of_all)];
     if !findings.intermittent.is_empty() {
         let settled = || writes.reads.iter().filter(|read| read.is_settled);
         let (incomplete, all) = (settled().filter(|read| writes.is_incomplete(read)).count(), settled().count());
         let of = format!("{of_all}, in {incomplete} of the last {all} reads");
-        checks = vec![none_of("lost", "acknowledged writes missing", &sorted(&findings.lost, &findings.intermittent), &of)];
+        checks =
+            vec![none_of(CheckId::Lost, "acknowledged writes missing", &sorted(&findings.lost, &findings.intermittent), &of)];
     }
-    checks.push(none_of("duplicated", "values duplicated", &findings.duplicated, ""));
-    checks.push(none_of("unexpected", "values that were never written", &findings.unexpected, ""));
+    checks.push(none_of(CheckId::Duplicated, "values duplicated", &findings.duplicated, ""));
+    checks.push(none_of(CheckId::Unexpected, "values that were never written", &findings.unexpected, ""));
     if let Some(most) = writes.reads.iter().map(|read| read.replicas.len()).max().filter(|most| *most > 1) {
         let lacks = |(replica, values): (&String, &Vec<u64>)| {
             let acknowledged = values.iter().filter(|value| writes.is_acknowledged(**value)).count();
@@ -137,7 +139,7 @@ fn guarantees(record: &Record, writes: &Writes, findings: &Findings, is_repaired
         };
         let behind: Vec<String> = findings.behind.iter().map(lacks).collect();
         let seen = if behind.is_empty() { format!("none among {most}") } else { behind.join("; ") };
-        checks.push(check("replicas", "differences between replicas", behind.is_empty(), seen));
+        checks.push(check(CheckId::Replicas, "differences between replicas", behind.is_empty(), seen));
     }
     checks
 }

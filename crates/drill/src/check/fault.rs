@@ -3,6 +3,7 @@
 use crate::check::etcd::figures::{observed, silence};
 use crate::check::etcd::targets::{cluster_at_fault, target_changed};
 use crate::check::host::{MAX_STALL, starved};
+use crate::check::id::CheckId;
 use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
@@ -40,13 +41,14 @@ pub(crate) fn proven(record: &Record) -> Option<Check> {
     };
     // If the cluster did not recover from the first part of a fault, the rest was not injected and cannot be proven.
     let weight = if record.missed_recovery.is_some() { Weight::Expectation } else { Weight::Premise };
-    Some(Check::new("V1", "proof of the fault", verdict, seen).weighing(weight))
+    Some(Check::new(CheckId::V1, "proof of the fault", verdict, seen).weighing(weight))
 }
 
 /// A step that could not be done keeps the run from passing, but not from failing: a broken application may be the reason.
 pub(crate) fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
     let failure = step.failure.as_ref()?;
-    let incomplete = |seen: String| Check::new("schedule", "incomplete schedule", Verdict::Unknown, seen).blaming(Blame::User);
+    let incomplete =
+        |seen: String| Check::new(CheckId::Schedule, "incomplete schedule", Verdict::Unknown, seen).blaming(Blame::User);
     Some(match failure.cause {
         Cause::Defect => refused_drain(record, step, failure),
         Cause::NotApplicable if step.has_begun() => incomplete(format!("not applicable: {failure}")),
@@ -56,7 +58,7 @@ pub(crate) fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
 
 /// An application that blocks a drain fails, because it prevents the maintenance of its nodes.
 fn refused_drain(record: &Record, step: &StepRecord, failure: &FaultError) -> Check {
-    let (check, time) = (Check::new("drain", "blocked eviction", Verdict::Fail, failure), step.injection());
+    let (check, time) = (Check::new(CheckId::Drain, "blocked eviction", Verdict::Fail, failure), step.injection());
     let is_other = |other: &&StepRecord| !std::ptr::eq(*other, step) && other.fault.is_some() && other.failure.is_none();
     let was_active =
         |other: &&StepRecord| other.began().zip(other.ended()).is_some_and(|(from, to)| (from..=to).contains(&time.to));
@@ -100,7 +102,8 @@ pub(crate) fn missed_the_application(record: &Record, application: &ApplicationH
         |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.active && pod.node == node.to_string());
     let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
     let seen = format!("no pod in namespace {} runs on {}", record.drill.namespaces().join(" or "), names.join(" or "));
-    let check = Check::new("effect", "effect of the fault on the application", Verdict::Unknown, seen).blaming(Blame::User);
+    let check =
+        Check::new(CheckId::Effect, "effect of the fault on the application", Verdict::Unknown, seen).blaming(Blame::User);
     (!names.is_empty() && !record.touched().iter().any(matters)).then_some(check)
 }
 
@@ -111,5 +114,5 @@ pub(crate) fn repaired(record: &Record) -> Check {
         Ok(all) => (Verdict::Unknown, format!("still there: {}", examples(all))),
         Err(error) => (Verdict::Unknown, error.clone()),
     };
-    Check::new("repaired", "the fault must be removed completely", verdict, seen).weighing(Weight::Premise)
+    Check::new(CheckId::Repaired, "the fault must be removed completely", verdict, seen).weighing(Weight::Premise)
 }

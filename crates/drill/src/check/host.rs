@@ -1,5 +1,6 @@
 //! What the host has done to a run, and which failures that can explain besides those of time limits.
 
+use crate::check::id::CheckId;
 use crate::check::limit::{OVERLOADED, STALLED, TOO_SLOW};
 use crate::check::result::Check;
 use crate::history::host::overlap;
@@ -15,12 +16,12 @@ pub(crate) const MAX_STALL: Duration = Duration::from_millis(500);
 pub(crate) fn check(record: &Record) -> Check {
     let (title, run) = ("time that the host took from the run", record.marks.measured());
     match long_stall(record).filter(|_| record.watches_etcd()) {
-        Some(stall) => Check::new("host", title, Verdict::Unknown, stall),
+        Some(stall) => Check::new(CheckId::Host, title, Verdict::Unknown, stall),
         None => {
             let (delay, stalled) = (record.host.delay(run), overlap(run, &record.host.stalls));
             let seen =
                 format!("{} in stalls and {} in overload, of {}", human(stalled), human(delay - stalled), human(run.length()));
-            Check::new("host", title, Verdict::Pass, seen)
+            Check::new(CheckId::Host, title, Verdict::Pass, seen)
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A time limit of a drill as it applies to one run. The host can excuse an excess, but only by the time that it has really taken.
 
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::host::overlap;
 use crate::history::record::Record;
@@ -47,7 +48,7 @@ impl<'a> Limit<'a> {
     }
 
     /// Checks that none of the periods is too long. Without any, what they measure never happened.
-    pub(crate) fn check(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
+    pub(crate) fn check(&self, id: CheckId, title: &str, periods: &[Gap]) -> Check {
         let Some(longest) = periods.iter().max_by_key(|period| period.length()) else {
             return Check { expected: self.expected(), ..Check::new(id, title, Verdict::Fail, "it never happened") };
         };
@@ -57,7 +58,7 @@ impl<'a> Limit<'a> {
     }
 
     /// Checks that the periods together are not too long.
-    pub(crate) fn check_sum(&self, id: &str, title: &str, periods: &[Gap]) -> Check {
+    pub(crate) fn check_sum(&self, id: CheckId, title: &str, periods: &[Gap]) -> Check {
         self.compare(id, title, periods, periods.iter().map(|period| self.unexplained(*period)).sum())
     }
 
@@ -66,7 +67,7 @@ impl<'a> Limit<'a> {
         period.length().saturating_sub(delay + overlap(period, self.disconnected))
     }
 
-    fn compare(&self, id: &str, title: &str, periods: &[Gap], unexplained: Duration) -> Check {
+    fn compare(&self, id: CheckId, title: &str, periods: &[Gap], unexplained: Duration) -> Check {
         let total = |part: &dyn Fn(Gap) -> Duration| periods.iter().map(|period| part(*period)).sum::<Duration>();
         let (seen, host) = (total(&Gap::length), &self.record.host);
         let (disconnected, stalled) =

@@ -5,6 +5,7 @@ pub(crate) mod data;
 pub mod etcd;
 pub(crate) mod fault;
 pub(crate) mod host;
+pub mod id;
 pub mod limit;
 pub(crate) mod pods;
 pub mod restarts;

@@ -1,6 +1,7 @@
 //! Whether each owner of pods has its replicas again, and keeps them. One replica may answer all probes while another is broken.
 
 use crate::check::host::starved;
+use crate::check::id::CheckId;
 use crate::check::limit::{OVERLOADED, SLOW_BOOT, TOO_SLOW};
 use crate::check::result::Check;
 use crate::history::application::{ApplicationHistory, Wait};
@@ -14,7 +15,7 @@ use ktcw_model::plural::examples;
 /// `None`: the run ended before its observation.
 pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
     let observation = application.observation?;
-    let check = |verdict, seen: String| Check::new("pods", "ready replicas", verdict, seen);
+    let check = |verdict, seen: String| Check::new(CheckId::Pods, "ready replicas", verdict, seen);
     let Some(last_frame_at) = application.last_frame_at.filter(|at| *at >= observation.to) else {
         return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
     };

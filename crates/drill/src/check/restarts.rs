@@ -1,6 +1,7 @@
 //! Finds the containers that have ended although no fault has ended them, such as a replica that crashes when it loses its peer.
 
 use crate::check::host::starved;
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::application::ApplicationHistory;
 use crate::history::pods::{Exit, PodState, new_exits};
@@ -79,7 +80,9 @@ pub(crate) fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
     let killed = restarts.iter().filter(|restart| restart.exit.was_killed());
     let excuses: Vec<String> =
         killed.filter_map(|restart| starved(record, Gap { from: restart.at.minus(LIVENESS), to: restart.at })).collect();
-    let check =
-        Check { expected: Some(format!("≤ {most}")), ..Check::new("restarts", "restarts that no fault caused", verdict, seen) };
+    let check = Check {
+        expected: Some(format!("≤ {most}")),
+        ..Check::new(CheckId::Restarts, "restarts that no fault caused", verdict, seen)
+    };
     Some(check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most)))
 }

@@ -1,5 +1,6 @@
 //! The result of one check, and how much it weighs in the verdict.
 
+use crate::check::id::CheckId;
 use crate::history::failure::Blame;
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
@@ -22,7 +23,8 @@ pub enum Weight {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
     /// Such as `I1`, `V1`, `write-gap` or `recovery`. Several probes have the same.
-    pub id: String,
+    #[schemars(with = "String")]
+    pub id: CheckId,
     /// What is checked, such as "Kubernetes is healthy again after the repair".
     pub title: String,
     /// It is `unknown` if evidence is missing, or if the host or our connection can explain a failure.
@@ -41,12 +43,15 @@ pub struct Check {
     /// It failed only because a measured time was too long, not because something never happened.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub too_slow: bool,
+    /// It is among the reasons of the verdict.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub decides: bool,
 }
 
 impl Check {
     /// An expectation.
-    pub(crate) fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
-        let (id, title, seen) = (id.to_owned(), title.to_owned(), seen.to_string());
+    pub(crate) fn new(id: CheckId, title: &str, verdict: Verdict, seen: impl Display) -> Check {
+        let (title, seen) = (title.to_owned(), seen.to_string());
         Check {
             id,
             title,
@@ -57,6 +62,7 @@ impl Check {
             expected: None,
             waived: false,
             too_slow: false,
+            decides: false,
         }
     }
 

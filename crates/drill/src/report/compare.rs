@@ -3,6 +3,7 @@
 
 use super::data::Report;
 use super::text::key_figures;
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use serde_json::json;
 use std::fmt::Write as _;
@@ -30,7 +31,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
     // Checks of A, then those that only B has.
     let find_check = |report: &Report, wanted: &Check| {
         // All probes have the same IDs.
-        let is_of_a_probe = ["baseline", "recovery", "gap", "failures"].contains(&wanted.id.as_str());
+        let is_of_a_probe = [CheckId::Baseline, CheckId::Recovery, CheckId::Gap, CheckId::Failures].contains(&wanted.id);
         let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || !is_of_a_probe);
         report.judgement.checks.iter().find(is_same).cloned()
     };

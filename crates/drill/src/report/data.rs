@@ -1,5 +1,6 @@
 //! The report as it is saved: the record of a run and its verdict.
 
+use crate::check::id::CheckId;
 use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
@@ -98,7 +99,8 @@ impl Report {
     /// Whether it has not passed for a reason that another control run could excuse. Wrong data is a FAIL even without a fault.
     pub fn rests_on_control(&self) -> bool {
         let is_proof = |check: &Check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail && !check.waived;
-        let was_noisier = self.judgement.checks.iter().any(|check| check.id == "baseline" && check.verdict != Verdict::Pass);
+        let was_noisier =
+            self.judgement.checks.iter().any(|check| check.id == CheckId::Baseline && check.verdict != Verdict::Pass);
         (self.judgement.result == DrillOutcome::Fail || was_noisier) && !self.judgement.checks.iter().any(is_proof)
     }
 

@@ -34,7 +34,7 @@ fn failed(report: &Report, saved: &str) -> String {
     let counted = |check: &&Check| check.verdict == Verdict::Fail && !check.waived;
     let failures: Vec<&Check> = report.judgement.checks.iter().filter(counted).collect();
     if let Some(history) = &report.record.application
-        && !failures.iter().any(|check| check.id.starts_with('I'))
+        && !failures.iter().any(|check| check.id.is_invariant())
     {
         return match (report.record.is_control, &report.record.drill.setup) {
             (true, _) => {

@@ -83,7 +83,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {
         verdict: if check.waived { "waived".to_owned() } else { check.verdict.to_string() },
-        id: check.id.clone(),
+        id: check.id.to_string(),
         title: check.title.clone(),
         seen: check.seen.clone(),
         expected: check.expected.clone().unwrap_or_default(),

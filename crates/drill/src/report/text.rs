@@ -4,6 +4,7 @@ use super::data::Report;
 use super::table::table;
 use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::failure::Blame;
 use crate::history::ops::Outcome;
@@ -69,7 +70,7 @@ pub fn text(report: &Report, all: bool) -> String {
         return out;
     }
     // A PASS should show how many writes were checked. A loss is among the reasons.
-    for check in judgement.checks.iter().filter(|check| check.id == "lost" && judgement.result == DrillOutcome::Pass) {
+    for check in judgement.checks.iter().filter(|check| check.id == CheckId::Lost && judgement.result == DrillOutcome::Pass) {
         let _ = writeln!(out, "    {}: {}", check.title, check.seen);
     }
     out += &availability_table(report);
@@ -95,8 +96,7 @@ pub fn text(report: &Report, all: bool) -> String {
         let _ = writeln!(out, "\n  {}", timeline(report, 72));
     }
     out.push('\n');
-    let shown =
-        |check: &&Check| all || check.verdict != Verdict::Pass && !judgement.deciding_checks().any(|above| above == *check);
+    let shown = |check: &&Check| all || check.verdict != Verdict::Pass && !check.decides;
     for check in judgement.checks.iter().filter(shown) {
         let not_counted = match (check.waived, judgement.result, check.verdict) {
             (true, ..) => " (not counted: this drill violates it by design)",
@@ -110,8 +110,10 @@ pub fn text(report: &Report, all: bool) -> String {
     for restart in &judgement.restarts {
         let _ = writeln!(out, "  a restart that no fault caused: {}", restart.with_log());
     }
-    let is_down =
-        |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
+    let is_down = |check: &Check| {
+        check.verdict != Verdict::Pass
+            && [CheckId::Baseline, CheckId::Recovery, CheckId::Pods, CheckId::Client].contains(&check.id)
+    };
     out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
     out
 }
@@ -255,7 +257,7 @@ pub(crate) fn key_figures(report: &Report) -> Vec<(&'static str, String, String)
 pub(crate) fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     let mut rows = Vec::new();
     let Some(EtcdResults { figures, .. }) = &report.judgement.etcd else { return rows };
-    let gate = |id: &str| {
+    let gate = |id: CheckId| {
         let check = report.judgement.checks.iter().find(|check| check.id == id);
         check.and_then(|check| check.expected.clone()).unwrap_or_else(|| "–".to_owned())
     };
@@ -266,7 +268,7 @@ pub(crate) fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String
         0 => lost,
         since => format!("{lost} (+{since} after the snapshot)"),
     };
-    rows.push(("longest write gap", human(figures.longest_write_gap.length()), gate("write-gap")));
+    rows.push(("longest write gap", human(figures.longest_write_gap.length()), gate(CheckId::WriteGap)));
     rows.extend(match &figures.upgrade {
         Some(upgrade) => {
             let pods = upgrade.restarted_pods.as_ref().map_or_else(|| "unknown".to_owned(), |pods| pods.len().to_string());
@@ -276,14 +278,14 @@ pub(crate) fn etcd_figures(report: &Report) -> Vec<(&'static str, String, String
             ]
         }
         None => [
-            ("time to new leader", us(figures.time_to_new_leader_us), gate("new-leader")),
-            ("time to full membership", us(figures.time_to_full_membership_us), gate("membership")),
+            ("time to new leader", us(figures.time_to_new_leader_us), gate(CheckId::NewLeader)),
+            ("time to full membership", us(figures.time_to_full_membership_us), gate(CheckId::Membership)),
         ],
     });
     let suspended = report.record.upgrade.as_ref().and_then(|upgrade| upgrade.suspended_ms).map(Duration::from_millis);
     rows.extend(suspended.map(|time| ("suspended for the snapshot", human(time), "–".to_owned())));
-    let takeover = report.judgement.checks.iter().find(|check| check.id == "takeover" && check.verdict == Verdict::Pass);
-    rows.extend(takeover.map(|check| ("time to take over", check.seen.clone(), gate("takeover"))));
+    let takeover = report.judgement.checks.iter().find(|check| check.id == CheckId::Takeover && check.verdict == Verdict::Pass);
+    rows.extend(takeover.map(|check| ("time to take over", check.seen.clone(), gate(CheckId::Takeover))));
     rows.push(("lost acknowledged writes", lost, "0".to_owned()));
     rows.push(("order of reads and writes", figures.checker.to_string(), "pass".to_owned()));
     rows

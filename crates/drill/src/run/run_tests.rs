@@ -132,7 +132,7 @@ async fn the_fault_hits_the_leader_of_that_moment() {
     let note = record.notes.iter().find(|note| note.text.contains(&not_leader(0, 1)));
     insta::assert_snapshot!(note.expect("the change is noted").text);
     // V1 also reports that the fake members keep answering. This test only checks that the fault hit the right member.
-    let v1 = judge(&record).checks.into_iter().find(|check| check.id == "V1").expect("always judged");
+    let v1 = judge(&record).checks.into_iter().find(|check| check.id.as_str() == "V1").expect("always judged");
     assert!(v1.seen.contains(&Claim::Silent { node: NodeName::controller(1) }.to_string()), "{}", v1.seen);
     for (node, leader) in [(0, 1), (1, 0), (1, 2)] {
         assert!(!v1.seen.contains(&not_leader(node, leader)), "{}", v1.seen);

@@ -133,7 +133,7 @@ impl Search {
     pub fn repetition(&self, file: &Drill, Run { schedule, result }: &Run) -> Option<Drill> {
         let (drill, check) = (self.drill(file, schedule)?, result.failed.first()?);
         Some(Drill {
-            name: format!("{}-{:.10}", drill.name, check.id.to_lowercase()),
+            name: format!("{}-{:.10}", drill.name, check.id.as_str().to_lowercase()),
             story: format!("A search found this in run {}: {}", result.run, result.reasons.join("; ")),
             target: result.target.clone().or(drill.target.clone()),
             ..drill

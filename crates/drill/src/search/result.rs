@@ -1,5 +1,6 @@
 //! What a search or a shrinker keeps of a run.
 
+use crate::check::id::CheckId;
 use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::history::attempts::Tally;
@@ -19,7 +20,7 @@ const MAX_INVALID_IN_A_ROW: usize = 4;
 /// A check that has made a run a FAIL. Its ID identifies the same failure in other runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedCheck {
-    pub(crate) id: String,
+    pub(crate) id: CheckId,
     /// What was checked, such as "recovery of the client's writes".
     pub title: String,
 }
@@ -102,7 +103,7 @@ impl RunResult {
             run: record.run.clone(),
             verdict: judgement.result,
             reasons: judgement.reasons.clone(),
-            failed: failed.map(|check| FailedCheck { id: check.id.clone(), title: check.title.clone() }).collect(),
+            failed: failed.map(|check| FailedCheck { id: check.id, title: check.title.clone() }).collect(),
             tested: record.steps.iter().filter_map(name).filter(|_| judgement.result != DrillOutcome::Invalid).collect(),
             seed: record.seed,
             target,

@@ -120,9 +120,10 @@ impl Shrinker {
         if result.verdict != DrillOutcome::Invalid || turn.is_none_or(|index| self.candidates[index].invalid_runs == 0) {
             self.invalid.record(result);
         }
-        self.failed_ids.extend(result.failed.iter().map(|failed| failed.id.clone()));
+        self.failed_ids.extend(result.failed.iter().map(|failed| failed.id.to_string()));
         if self.check.is_none() {
-            self.check = result.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
+            self.check =
+                result.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| id == failed.id.as_str())).cloned();
         }
         let has_failed = result.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
         let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);

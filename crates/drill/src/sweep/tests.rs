@@ -1,4 +1,5 @@
 use super::*;
+use crate::check::id::CheckId;
 use crate::file::TEMPLATE;
 use crate::file::catalogue::parse;
 use crate::search::Shard;
@@ -38,7 +39,7 @@ fn shop_cells() -> Vec<Cell> {
 }
 
 fn run(result: DrillOutcome) -> RunResult {
-    let failed = Vec::from_iter((result == Fail).then(|| FailedCheck { id: "lost".to_owned(), title: String::new() }));
+    let failed = Vec::from_iter((result == Fail).then(|| FailedCheck { id: CheckId::Lost, title: String::new() }));
     RunResult { verdict: result, failed, target: Some(FaultTarget::Pod("web-1".to_owned())), ..RunResult::invalid("") }
 }
 

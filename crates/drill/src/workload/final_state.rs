@@ -1,5 +1,6 @@
 //! Reads the state of the cluster after the load has ended (log, hashes, member lists, alarms).
 
+use crate::check::id::CheckId;
 use crate::file::drill::Keys;
 use crate::history::ops::Change;
 use crate::history::record::{FinalState, Hashed, LogSource, Record, WatchLog};
@@ -48,7 +49,7 @@ async fn try_read_log(
         let behind = telemetry.watched_revisions().into_iter().filter(|to| *to < last).count();
         if behind == 0 { Readiness::Ready(()) } else { Readiness::NotYet(format!("{behind} watches are behind")) }
     };
-    if !record.drill.expect.waive.iter().any(|id| id == "I10") {
+    if !record.drill.expect.waive.iter().any(|id| id == CheckId::I10.as_str()) {
         let _ = wait::until("the watches", etcd_cluster.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
     }
     if record.drill.load.keys == Keys::Append {

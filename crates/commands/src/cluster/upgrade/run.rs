@@ -4,6 +4,7 @@ use crate::cluster::upgrade::node::NodeUpgrader;
 use crate::cluster::upgrade::prepare::{Prepared, drill_context};
 use crate::cluster::upgrade::steps::UpgradeStep;
 use futures::future::try_join_all;
+use ktcw_drill::check::id::CheckId;
 use ktcw_drill::report::Report;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, judged, options};
@@ -159,7 +160,7 @@ async fn measure(
 /// Ignores whether the load ran on time, and the stalls of the host: a busy host spoils the measured gaps, but not the upgrade.
 fn outcome(report: &Report) -> DrillOutcome {
     let any = |verdict| {
-        report.judgement.checks.iter().any(|check| !["V2", "host"].contains(&check.id.as_str()) && check.verdict == verdict)
+        report.judgement.checks.iter().any(|check| ![CheckId::V2, CheckId::Host].contains(&check.id) && check.verdict == verdict)
     };
     match (any(Verdict::Fail), any(Verdict::Unknown)) {
         (true, _) => DrillOutcome::Fail,

@@ -4,6 +4,7 @@
 use crate::check::etcd::invariants::{changed_pods, unchecked_pods_suffix};
 use crate::check::etcd::quorum::without_quorum;
 use crate::check::etcd::windows::{longest_gap, percentile};
+use crate::check::id::CheckId;
 use crate::check::limit::Limit;
 use crate::check::result::Check;
 use crate::file::drill::PodExpectation;
@@ -91,8 +92,8 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
     let by_vip = || all.iter().filter(|window| window.endpoint == ApiEndpoint::Vip);
     let still_down = by_vip().find(|window| !window.back);
     match by_vip().find(|window| window.fresh && !window.write) {
-        None => Check::new("api-gap", title, Verdict::Unknown, "the API was not probed"),
-        Some(window) if window.answered == 0 => Check::new("api-gap", title, Verdict::Fail, "it never responded"),
+        None => Check::new(CheckId::ApiGap, title, Verdict::Unknown, "the API was not probed"),
+        Some(window) if window.answered == 0 => Check::new(CheckId::ApiGap, title, Verdict::Fail, "it never responded"),
         // Any kind of probe counts: an API that reports ready but accepts no writes has not recovered.
         Some(_) if still_down.is_some() => {
             let kind = match still_down.map(|window| (window.write, window.fresh)) {
@@ -100,16 +101,16 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
                 Some((false, false)) => "on an open connection",
                 _ => "on a new connection",
             };
-            Check::new("api-gap", title, Verdict::Fail, format!("no response {kind} after the repair"))
+            Check::new(CheckId::ApiGap, title, Verdict::Fail, format!("no response {kind} after the repair"))
         }
         Some(window) => {
-            let check = limit.check("api-gap", title, &[window.gap]);
+            let check = limit.check(CheckId::ApiGap, title, &[window.gap]);
             if check.verdict != Verdict::Unknown
                 && ended_by_repair_only(window.gap, record.marks.fault())
                 && api_server_remained(record)
             {
                 let seen = format!("it did not recover before the repair; it was down for {}", check.seen);
-                return Check::new("api-gap", title, Verdict::Fail, seen);
+                return Check::new(CheckId::ApiGap, title, Verdict::Fail, seen);
             }
             check
         }
@@ -141,7 +142,7 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
         Some(FaultTarget::LoadBalancerHolder) => "time until another worker answers at the service's address",
         _ => "time until another node takes over the lease",
     };
-    let unknown = |why: String| Check::new("takeover", title, Verdict::Unknown, why);
+    let unknown = |why: String| Check::new(CheckId::Takeover, title, Verdict::Unknown, why);
     let Some(lease) = record.drill.target.as_ref().and_then(FaultTarget::lease) else {
         return unknown("the drill does not target the holder of a lease".to_owned());
     };
@@ -158,8 +159,8 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
         None if !samples.iter().any(|sample| is_conclusive(record, sample.at, limit.limit) && !sample.leases.is_empty()) => {
             unknown("there are no samples from after the time limit".to_owned())
         }
-        None => Check::new("takeover", title, Verdict::Fail, "never"),
-        Some(took) => limit.check("takeover", title, &[took]),
+        None => Check::new(CheckId::Takeover, title, Verdict::Fail, "never"),
+        Some(took) => limit.check(CheckId::Takeover, title, &[took]),
     }
 }
 
@@ -171,7 +172,7 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
     let was_ready = samples.iter().any(|s| s.at <= inject && s.nodes.get(&node).is_some_and(|ready| ready == "True"));
     if !was_ready {
         return Check::new(
-            "not-ready",
+            CheckId::NotReady,
             title,
             Verdict::Unknown,
             format!("{node} was not Ready before the fault, or its state is unknown"),
@@ -183,7 +184,7 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
         .find(|sample| sample.nodes.get(&node).is_some_and(|ready| ready != "True"))
         .map(|sample| sample.at.since(inject));
     if lost.is_none() && !samples.iter().any(|sample| is_conclusive(record, sample.at, to) && sample.nodes.contains_key(&node)) {
-        return Check::new("not-ready", title, Verdict::Unknown, "there are no samples from after the time limit");
+        return Check::new(CheckId::NotReady, title, Verdict::Unknown, "there are no samples from after the time limit");
     }
     if let Some(lost) = lost {
         // If the API did not answer just before, the node may have changed at any time since it was last seen Ready.
@@ -193,11 +194,11 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
             earlier.find(|sample| sample.nodes.contains_key(&node)).map_or(Duration::ZERO, |sample| sample.at.since(inject));
         if has_gap && ((last_ready < from && from <= lost) || (last_ready < to && to < lost)) {
             let seen = format!("between {} and {}; the API did not answer in that time", human(last_ready), human(lost));
-            return Check::new("not-ready", title, Verdict::Unknown, seen);
+            return Check::new(CheckId::NotReady, title, Verdict::Unknown, seen);
         }
     }
     let verdict = if lost.is_some_and(|lost| lost >= from && lost <= to) { Verdict::Pass } else { Verdict::Fail };
-    Check::new("not-ready", title, verdict, lost.map_or("never".to_owned(), human))
+    Check::new(CheckId::NotReady, title, verdict, lost.map_or("never".to_owned(), human))
 }
 
 fn pods(record: &Record, fate: PodExpectation) -> Check {
@@ -225,18 +226,18 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
             if before.is_empty() && record.kube.as_ref().is_some_and(|kube| kube.samples.iter().any(has_no_nodes)) {
                 Check {
                     waived: true,
-                    ..Check::new("pods", title, Verdict::Unknown, "not checked: no node of this cluster runs pods")
+                    ..Check::new(CheckId::Pods, title, Verdict::Unknown, "not checked: no node of this cluster runs pods")
                 }
             } else if before.is_empty() {
-                Check::new("pods", title, Verdict::Unknown, format!("there were no pods to check{suffix}"))
+                Check::new(CheckId::Pods, title, Verdict::Unknown, format!("there were no pods to check{suffix}"))
             } else if wrong.is_empty() {
-                Check::new("pods", title, Verdict::Pass, format!("{}{suffix}", counted(before.len(), "pod")))
+                Check::new(CheckId::Pods, title, Verdict::Pass, format!("{}{suffix}", counted(before.len(), "pod")))
             } else {
-                Check::new("pods", title, Verdict::Fail, format!("{}{suffix}", examples(&wrong)))
+                Check::new(CheckId::Pods, title, Verdict::Fail, format!("{}{suffix}", examples(&wrong)))
             }
         }
-        Some((Some(Err(error)), _) | (_, Some(Err(error)))) => Check::new("pods", title, Verdict::Unknown, error),
-        _ => Check::new("pods", title, Verdict::Unknown, "the pods were not checked"),
+        Some((Some(Err(error)), _) | (_, Some(Err(error)))) => Check::new(CheckId::Pods, title, Verdict::Unknown, error),
+        _ => Check::new(CheckId::Pods, title, Verdict::Unknown, "the pods were not checked"),
     };
     Check { expected: Some(expected.to_owned()), ..check }
 }

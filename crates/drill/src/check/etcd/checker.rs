@@ -2,6 +2,7 @@
 //! revision, so the check takes O(n log n). It is stricter than linearizability of a register, because it requires the order of
 //! the revisions.
 
+use crate::check::id::CheckId;
 use crate::history::ops::{Answer, Change, Member, Op, OpKind, Outcome, Restored};
 use ktcw_fault::model::clock::At;
 use schemars::JsonSchema;
@@ -110,11 +111,11 @@ impl Violation {
         matches!(self, Violation::OutOfOrder { .. } | Violation::StaleRead { .. } | Violation::Backwards { .. })
     }
     /// Id of the violated invariant.
-    pub(crate) fn invariant(&self) -> &'static str {
+    pub(crate) fn invariant(&self) -> CheckId {
         match self {
-            Violation::LostWrite { .. } | Violation::WrongRevision { .. } | Violation::Duplicate { .. } => "I1",
-            Violation::Backwards { .. } => "I3",
-            _ => "I4",
+            Violation::LostWrite { .. } | Violation::WrongRevision { .. } | Violation::Duplicate { .. } => CheckId::I1,
+            Violation::Backwards { .. } => CheckId::I3,
+            _ => CheckId::I4,
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::check::etcd::api_windows;
 use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, observed, old_leader, silence};
 use crate::check::etcd::windows::{gaps, leaderships};
+use crate::check::id::CheckId;
 use crate::check::limit::{Limit, TOO_SLOW};
 use crate::check::result::Check;
 use crate::file::drill::{LeaderExpectation, MemberScope};
@@ -21,22 +22,23 @@ pub(crate) fn gates(record: &Record, figures: &Figures, silence: Duration) -> Ve
     let expect = &record.drill.expect;
     let (fault, active) = (record.marks.fault(), record.marks.active());
     let mut checks = Vec::new();
-    let mut within = |id: &str, title: &str, bound: &Option<DurationExpr>, periods: &[Gap]| {
+    let mut within = |id: CheckId, title: &str, bound: &Option<DurationExpr>, periods: &[Gap]| {
         checks.extend(bound.iter().map(|bound| Limit::of(bound, record).check(id, title, periods)));
     };
     let since = |from: At, to: Option<At>| Vec::from_iter(to.map(|to| Gap { from, to }));
     let write_gaps = gaps(&acks(record), fault.from, end(record));
-    within("write-gap", "longest time without a successful write", &expect.write_gap, &write_gaps);
-    within("new-leader", "time to new leader", &expect.new_leader, &since(fault.from, figures.new_leader));
+    within(CheckId::WriteGap, "longest time without a successful write", &expect.write_gap, &write_gaps);
+    within(CheckId::NewLeader, "time to new leader", &expect.new_leader, &since(fault.from, figures.new_leader));
     let title = "time from the repair until all members follow one leader";
     let complete = figures.time_to_full_membership_us.map(|us| fault.to.plus(Duration::from_micros(us)));
-    within("membership", title, &expect.full_membership, &since(fault.to, complete));
+    within(CheckId::Membership, title, &expect.full_membership, &since(fault.to, complete));
     let title = "time from the repair to the first successful write";
     let first = record.acked_writes().iter().find(|op| op.ret > fault.to && op.inv > active.from).map(|op| op.ret);
-    within("first-write", title, &expect.first_write, &since(fault.to, first));
+    within(CheckId::FirstWrite, title, &expect.first_write, &since(fault.to, first));
     let title = "total time without successful writes";
-    checks
-        .extend(expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum("gap-total", title, &long_gaps(record))));
+    checks.extend(
+        expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum(CheckId::GapTotal, title, &long_gaps(record))),
+    );
     checks.extend(api_windows::gates(record));
     checks.extend(expect.failed_writes.map(|most| failed_writes(record, figures, most as usize)));
     if let Some(fate) = expect.leader {
@@ -50,7 +52,7 @@ pub(crate) fn gates(record: &Record, figures: &Figures, silence: Duration) -> Ve
         let verdict = if raised { Verdict::Pass } else { Verdict::Fail };
         checks.push(Check {
             expected: Some(alarm.clone()),
-            ..Check::new("alarm", "etcd must raise the expected alarm", verdict, seen)
+            ..Check::new(CheckId::Alarm, "etcd must raise the expected alarm", verdict, seen)
         });
     }
     checks
@@ -78,7 +80,7 @@ fn failed_writes(record: &Record, figures: &Figures, most: usize) -> Check {
     };
     Check {
         expected: Some(format!("≤ {most}")),
-        ..Check::new("failed-writes", "failed writes of a client that can switch to another member", verdict, seen)
+        ..Check::new(CheckId::FailedWrites, "failed writes of a client that can switch to another member", verdict, seen)
     }
 }
 
@@ -125,7 +127,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
             ("there must be no leader until the repair", "no leader", verdict, seen)
         }
     };
-    Check { expected: Some(expected.to_owned()), ..Check::new("leader", title, verdict, seen) }
+    Check { expected: Some(expected.to_owned()), ..Check::new(CheckId::Leader, title, verdict, seen) }
 }
 
 /// Checks that the expected members answered serializable reads while the fault was active.
@@ -154,9 +156,9 @@ fn serial_reads(record: &Record, scope: MemberScope) -> Check {
         (answered, tried) = (answered + of_member, tried + all);
     }
     let check = match (members.is_empty() || tried == 0, failing.is_empty()) {
-        (true, _) => Check::new("serial-reads", title, Verdict::Unknown, "no reads were sent"),
-        (false, false) => Check::new("serial-reads", title, Verdict::Fail, examples(&failing)),
-        (false, true) => Check::new("serial-reads", title, Verdict::Pass, format!("{answered} of {tried} reads answered")),
+        (true, _) => Check::new(CheckId::SerialReads, title, Verdict::Unknown, "no reads were sent"),
+        (false, false) => Check::new(CheckId::SerialReads, title, Verdict::Fail, examples(&failing)),
+        (false, true) => Check::new(CheckId::SerialReads, title, Verdict::Pass, format!("{answered} of {tried} reads answered")),
     };
     Check { expected: Some("at least 90 % on each member".to_owned()), ..check }
 }

@@ -3,6 +3,7 @@
 use crate::check::etcd::checker::{Checked, Reported, Violation, monotonic};
 use crate::check::etcd::quorum::without_quorum;
 use crate::check::etcd::windows::leaderships;
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::file::drill::NoAcks;
 use crate::history::host::overlap;
@@ -31,7 +32,7 @@ fn with_log(record: &Record, check: Check) -> Check {
 }
 
 pub(crate) fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
-    let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == "I1").collect();
+    let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == CheckId::I1).collect();
     let after_snapshot = match checked.beyond_snapshot {
         0 => String::new(),
         n => format!("; {n} later than the restored snapshot are gone, as expected"),
@@ -41,7 +42,7 @@ pub(crate) fn i1_nothing_lost(record: &Record, checked: &Checked) -> Check {
     } else {
         (Verdict::Fail, examples(&broken))
     };
-    with_log(record, Check::new("I1", "no acknowledged write may be lost, duplicated or changed", verdict, seen))
+    with_log(record, Check::new(CheckId::I1, "no acknowledged write may be lost, duplicated or changed", verdict, seen))
 }
 
 pub(crate) fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Check {
@@ -60,15 +61,20 @@ pub(crate) fn i2_one_leader_per_term(record: &Record, silence: Duration) -> Chec
     match double {
         Some((term, members)) => {
             let names: Vec<String> = members.iter().map(|m| record.member_name(*m)).collect();
-            Check::new("I2", title, Verdict::Fail, format!("{} had more than one leader: {}", name(term), names.join(" and ")))
+            Check::new(
+                CheckId::I2,
+                title,
+                Verdict::Fail,
+                format!("{} had more than one leader: {}", name(term), names.join(" and ")),
+            )
         }
-        None if leaders.is_empty() => Check::new("I2", title, Verdict::Unknown, "no leader was observed"),
+        None if leaders.is_empty() => Check::new(CheckId::I2, title, Verdict::Unknown, "no leader was observed"),
         None => {
             let shown: Vec<String> = leaders
                 .iter()
                 .flat_map(|(term, members)| members.iter().map(move |m| format!("{}: {}", name(term), record.member_name(*m))))
                 .collect();
-            Check::new("I2", title, Verdict::Pass, shown.join(", "))
+            Check::new(CheckId::I2, title, Verdict::Pass, shown.join(", "))
         }
     }
 }
@@ -84,19 +90,19 @@ pub(crate) fn i3_nothing_goes_back(
         Some(Reported { member: sample.member, asked: sample.sent, answered: sample.at, revision, term })
     });
     let mut broken = monotonic(shown.collect(), restarts);
-    broken.extend(checked.violations.iter().filter(|v| v.invariant() == "I3").cloned());
+    broken.extend(checked.violations.iter().filter(|v| v.invariant() == CheckId::I3).cloned());
     let title = "revision and term of a member must never decrease";
     let unseen: Vec<String> = (0..record.members.len())
         .filter(|member| !record.samples.iter().any(|sample| sample.member == *member && sample.status.is_some()))
         .map(|member| record.member_name(member))
         .collect();
     if !broken.is_empty() {
-        Check::new("I3", title, Verdict::Fail, examples(&broken))
+        Check::new(CheckId::I3, title, Verdict::Fail, examples(&broken))
     } else if !unseen.is_empty() || record.members.is_empty() {
-        Check::new("I3", title, Verdict::Unknown, format!("no status was received from {}", unseen.join(", ")))
+        Check::new(CheckId::I3, title, Verdict::Unknown, format!("no status was received from {}", unseen.join(", ")))
     } else {
         Check::new(
-            "I3",
+            CheckId::I3,
             title,
             Verdict::Pass,
             format!("{} status samples and {} responses checked", record.samples.len(), checked.reads + checked.acked_writes),
@@ -105,7 +111,7 @@ pub(crate) fn i3_nothing_goes_back(
 }
 
 pub(crate) fn i4_in_order(record: &Record, checked: &Checked) -> Check {
-    let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == "I4").collect();
+    let broken: Vec<&Violation> = checked.violations.iter().filter(|v| v.invariant() == CheckId::I4).collect();
     let (verdict, seen) = if broken.is_empty() {
         let unknown = checked.unknown_applied + checked.unknown_not_applied;
         let shown = format!(
@@ -116,21 +122,26 @@ pub(crate) fn i4_in_order(record: &Record, checked: &Checked) -> Check {
     } else {
         (Verdict::Fail, examples(&broken))
     };
-    with_log(record, Check::new("I4", "reads and writes must happen in a consistent order (linearizable)", verdict, seen))
+    with_log(record, Check::new(CheckId::I4, "reads and writes must happen in a consistent order (linearizable)", verdict, seen))
 }
 
 pub(crate) fn i5_equal_hashes(record: &Record) -> Check {
     let title = "all members must have the same data";
     let hashes: Result<BTreeSet<(u32, i64)>, String> = record.after.hashes.iter().map(|hashed| hashed.hash.clone()).collect();
     match hashes {
-        Err(error) => Check::new("I5", title, Verdict::Unknown, error),
-        Ok(hashes) if hashes.is_empty() => Check::new("I5", title, Verdict::Unknown, "no member returned a hash of its data"),
+        Err(error) => Check::new(CheckId::I5, title, Verdict::Unknown, error),
+        Ok(hashes) if hashes.is_empty() => {
+            Check::new(CheckId::I5, title, Verdict::Unknown, "no member returned a hash of its data")
+        }
         Ok(hashes) => {
             let revision = record.after.hash_revision;
             match hashes.into_iter().collect::<Vec<_>>().as_slice() {
-                [(hash, _)] => {
-                    Check::new("I5", title, Verdict::Pass, format!("same hash on all members: {hash:08x} at revision {revision}"))
-                }
+                [(hash, _)] => Check::new(
+                    CheckId::I5,
+                    title,
+                    Verdict::Pass,
+                    format!("same hash on all members: {hash:08x} at revision {revision}"),
+                ),
                 different => {
                     let shown: Vec<String> =
                         different.iter().map(|(hash, from)| format!("{hash:08x} (compacted at {from})")).collect();
@@ -138,7 +149,12 @@ pub(crate) fn i5_equal_hashes(record: &Record) -> Check {
                     // A hash covers the history since the last compaction, so only hashes with the same compaction can be
                     // compared.
                     let verdict = if compactions.len() == different.len() { Verdict::Unknown } else { Verdict::Fail };
-                    Check::new("I5", title, verdict, format!("different hashes at revision {revision}: {}", shown.join(", ")))
+                    Check::new(
+                        CheckId::I5,
+                        title,
+                        verdict,
+                        format!("different hashes at revision {revision}: {}", shown.join(", ")),
+                    )
                 }
             }
         }
@@ -149,7 +165,7 @@ pub(crate) fn i6_same_members(record: &Record) -> Check {
     let title = "all members must agree on the expected member list";
     let lists: Result<BTreeSet<_>, String> = record.after.lists.iter().cloned().collect();
     let lists = match lists {
-        Err(error) => return Check::new("I6", title, Verdict::Unknown, error),
+        Err(error) => return Check::new(CheckId::I6, title, Verdict::Unknown, error),
         Ok(lists) => lists,
     };
     let [list] = lists.iter().collect::<Vec<_>>()[..] else {
@@ -159,7 +175,7 @@ pub(crate) fn i6_same_members(record: &Record) -> Check {
         } else {
             format!("the members returned {} different lists", lists.len())
         };
-        return Check::new("I6", title, verdict, seen);
+        return Check::new(CheckId::I6, title, verdict, seen);
     };
     // Only replaced and restored members get a new member ID.
     let replaces = |step: &&StepRecord| matches!(step.fault, Some(Fault::Restore {} | Fault::ReplaceMember {}));
@@ -188,9 +204,9 @@ pub(crate) fn i6_same_members(record: &Record) -> Check {
         wrong.push(format!("the list has {} instead of {}", counted(list.len(), "member"), record.members.len()));
     }
     match (wrong.is_empty(), unknown.is_empty()) {
-        (false, _) => Check::new("I6", title, Verdict::Fail, wrong.join("; ")),
-        (true, false) => Check::new("I6", title, Verdict::Unknown, unknown.join("; ")),
-        (true, true) => Check::new("I6", title, Verdict::Pass, format!("{}, no learner", counted(list.len(), "member"))),
+        (false, _) => Check::new(CheckId::I6, title, Verdict::Fail, wrong.join("; ")),
+        (true, false) => Check::new(CheckId::I6, title, Verdict::Unknown, unknown.join("; ")),
+        (true, true) => Check::new(CheckId::I6, title, Verdict::Pass, format!("{}, no learner", counted(list.len(), "member"))),
     }
 }
 
@@ -208,31 +224,31 @@ pub(crate) fn i7_no_alarm(record: &Record) -> Check {
     let counts = |line: &&String| !excused().any(|node| line.starts_with(&format!("{node}: ")));
     let lines = record.after.alarming_logs.as_ref().map(|lines| lines.iter().filter(counts).collect::<Vec<_>>());
     match (&record.after.alarms, lines) {
-        (Ok(alarms), Ok(lines)) if alarms.is_empty() && lines.is_empty() => Check::new("I7", title, Verdict::Pass, "none"),
+        (Ok(alarms), Ok(lines)) if alarms.is_empty() && lines.is_empty() => Check::new(CheckId::I7, title, Verdict::Pass, "none"),
         (Ok(alarms), Ok(lines)) => {
             let member = |id: &Id| record.after.ids.iter().position(|known| *known == Some(*id));
             let name = |id: &Id| member(id).map_or_else(|| format!("member {id}"), |member| record.member_name(member));
             let mut seen: Vec<String> = alarms.iter().map(|(id, alarm)| format!("alarm {alarm} on {}", name(id))).collect();
             seen.extend(lines.iter().map(|line| line.chars().take(200).collect()));
-            Check::new("I7", title, Verdict::Fail, examples(&seen))
+            Check::new(CheckId::I7, title, Verdict::Fail, examples(&seen))
         }
-        (Err(error), _) | (_, Err(error)) => Check::new("I7", title, Verdict::Unknown, error),
+        (Err(error), _) | (_, Err(error)) => Check::new(CheckId::I7, title, Verdict::Unknown, error),
     }
 }
 
 pub(crate) fn i8_alive(record: &Record) -> Check {
     let title = "every member must accept writes again after the repair";
     let Some(settled) = record.marks.settled else {
-        return Check::new("I8", title, Verdict::Fail, "the members did not agree on a leader again");
+        return Check::new(CheckId::I8, title, Verdict::Fail, "the members did not agree on a leader again");
     };
     let dead: Vec<String> = (0..record.members.len())
         .filter(|member| !record.ops.iter().any(|op| op.is_write() && op.acked() && op.member == *member && op.inv >= settled))
         .map(|member| record.member_name(member))
         .collect();
     if dead.is_empty() {
-        Check::new("I8", title, Verdict::Pass, format!("writes succeeded on {}", counted(record.members.len(), "member")))
+        Check::new(CheckId::I8, title, Verdict::Pass, format!("writes succeeded on {}", counted(record.members.len(), "member")))
     } else {
-        Check::new("I8", title, Verdict::Fail, format!("no write succeeded on {}", dead.join(", ")))
+        Check::new(CheckId::I8, title, Verdict::Fail, format!("no write succeeded on {}", dead.join(", ")))
     }
 }
 
@@ -283,9 +299,9 @@ pub(crate) fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
         format!("none of {tried} writes and {asked} linearizable reads succeeded")
     };
     Some(match (acked.is_empty(), tried) {
-        (false, _) => Check::new("I9", title, Verdict::Fail, examples(&acked)),
-        (true, 0) => Check::new("I9", title, Verdict::Unknown, "no writes were sent"),
-        (true, _) => Check::new("I9", title, Verdict::Pass, none),
+        (false, _) => Check::new(CheckId::I9, title, Verdict::Fail, examples(&acked)),
+        (true, 0) => Check::new(CheckId::I9, title, Verdict::Unknown, "no writes were sent"),
+        (true, _) => Check::new(CheckId::I9, title, Verdict::Pass, none),
     })
 }
 
@@ -343,11 +359,11 @@ pub(crate) fn i10_watches(record: &Record) -> Check {
     }
     let delivered: usize = record.watches.iter().map(|watch| watch.changes.len()).sum();
     let check = match (wrong.is_empty(), behind.is_empty()) {
-        (false, _) => Check::new("I10", title, Verdict::Fail, examples(&wrong)),
-        (true, false) => Check::new("I10", title, Verdict::Unknown, examples(&behind)),
+        (false, _) => Check::new(CheckId::I10, title, Verdict::Fail, examples(&wrong)),
+        (true, false) => Check::new(CheckId::I10, title, Verdict::Unknown, examples(&behind)),
         (true, true) => {
             let shown = format!("{delivered} changes delivered to {}", counted(record.watches.len(), "watcher"));
-            Check::new("I10", title, Verdict::Pass, shown)
+            Check::new(CheckId::I10, title, Verdict::Pass, shown)
         }
     };
     with_log(record, check)
@@ -416,10 +432,10 @@ pub(crate) fn i11_bystanders(record: &Record) -> Option<Check> {
         }
     }
     match (wrong.is_empty(), unknown.is_empty()) {
-        (false, _) => Some(Check::new("I11", title, Verdict::Fail, examples(&wrong))),
-        (true, false) => Some(Check::new("I11", title, Verdict::Unknown, examples(&unknown))),
+        (false, _) => Some(Check::new(CheckId::I11, title, Verdict::Fail, examples(&wrong))),
+        (true, false) => Some(Check::new(CheckId::I11, title, Verdict::Unknown, examples(&unknown))),
         (true, true) if seen.is_empty() => None,
-        (true, true) => Some(Check::new("I11", title, Verdict::Pass, seen.join(", "))),
+        (true, true) => Some(Check::new(CheckId::I11, title, Verdict::Pass, seen.join(", "))),
     }
 }
 

@@ -36,7 +36,7 @@ fn restarts_outside_the_fault_are_a_failure() {
         with_pods(r);
     });
     assert_eq!((not_passed(&fine), fine.result), (vec![], DrillOutcome::Pass), "{:?}", fine.reasons);
-    let seen = fine.checks.iter().find(|check| check.id == "I11").map(|check| check.seen.clone());
+    let seen = fine.checks.iter().find(|check| check.id.as_str() == "I11").map(|check| check.seen.clone());
     insta::assert_snapshot!(seen.expect("judged"));
 
     assert_outcome(Fail, "I11", Verdict::Fail, |r| after(with_pods(r))[1].restarts = 4);
@@ -88,7 +88,9 @@ fn pods_that_were_unhealthy_before_the_fault_are_listed_but_not_checked() {
             r.drill.expect.pods = Some(fate);
         });
         assert_eq!(judged.result, DrillOutcome::Pass, "{:?}", judged.reasons);
-        let of = |id: &str| judged.checks.iter().find(|check| check.id == id).map(|check| check.seen.clone()).unwrap_or_default();
+        let of = |id: &str| {
+            judged.checks.iter().find(|check| check.id.as_str() == id).map(|check| check.seen.clone()).unwrap_or_default()
+        };
         (of("pods"), of("I11"))
     };
     let (on_targets, elsewhere) = seen(PodExpectation::Stay);
@@ -111,7 +113,8 @@ fn an_api_that_recovers_only_after_the_repair_fails_whatever_the_limit() {
             r.steps[0].chosen.nodes.extend(more_targets.iter().map(|i| NodeName::controller(*i)));
             r.drill.expect.api_gap = "60 s".parse().ok();
         });
-        let seen = judged.checks.iter().find(|check| check.id == "api-gap").map(|check| (check.verdict, check.seen.clone()));
+        let seen =
+            judged.checks.iter().find(|check| check.id.as_str() == "api-gap").map(|check| (check.verdict, check.seen.clone()));
         seen.expect("judged")
     };
     let (verdict, seen) = judged(&[0], 5500);
@@ -191,7 +194,8 @@ fn expectations_for_the_api_are_checked() {
         with_api(r);
     });
     assert_eq!((not_passed(&fine), fine.result), (vec![], DrillOutcome::Pass), "{:?}", fine.reasons);
-    let seen = |id: &str| fine.checks.iter().find(|check| check.id == id).map(|check| check.seen.clone()).unwrap_or_default();
+    let seen =
+        |id: &str| fine.checks.iter().find(|check| check.id.as_str() == id).map(|check| check.seen.clone()).unwrap_or_default();
     assert_eq!([seen("api-gap"), seen("takeover"), seen("not-ready")], ["2.05 s", "1.50 s", "1.50 s"]);
     let kept_or_not = &fine.etcd.as_ref().expect("watched").figures.api[0];
     assert_eq!((kept_or_not.gap.length(), kept_or_not.median_us), (Duration::from_millis(2050), 4000));
@@ -232,7 +236,7 @@ fn expectations_for_the_api_are_checked() {
         }
     };
     let again = judged(restarts);
-    let taken = again.checks.iter().find(|check| check.id == "takeover").map(|check| check.seen.as_str());
+    let taken = again.checks.iter().find(|check| check.id.as_str() == "takeover").map(|check| check.seen.as_str());
     assert_eq!((again.result, taken), (DrillOutcome::Pass, Some("1.50 s")), "{:?}", again.reasons);
     assert_outcome(Fail, "takeover", Verdict::Fail, |r| {
         for sample in with_api(r).samples.iter_mut().filter(|sample| sample.at >= At(2_500_000)) {
@@ -283,7 +287,7 @@ fn expectations_for_the_api_are_checked() {
             list.as_mut().expect("listed").as_mut().expect("a list").retain(|pod| !pod.node.is_empty());
         }
     });
-    let elsewhere = everything.checks.iter().find(|check| check.id == "I11").map(|check| check.seen.clone());
+    let elsewhere = everything.checks.iter().find(|check| check.id.as_str() == "I11").map(|check| check.seen.clone());
     insta::assert_snapshot!(format!("{no_write}\n{}", elsewhere.expect("judged")));
     let restarted = judged(|r| {
         after(with_api(r))[0].restarts = 1;
@@ -301,7 +305,7 @@ fn without_samples_nothing_is_reported_as_never() {
         }
     });
     for id in ["takeover", "not-ready"] {
-        assert!(judgement.checks.iter().any(|check| check.id == id && check.verdict == Verdict::Unknown), "{id}");
+        assert!(judgement.checks.iter().any(|check| check.id.as_str() == id && check.verdict == Verdict::Unknown), "{id}");
     }
 }
 
@@ -315,7 +319,7 @@ fn an_expectation_for_pods_is_reported_on_a_cluster_without_workers() {
             r.before.workers.clear();
             r.drill.expect.pods = Some(PodExpectation::Restart);
         });
-        let check = judgement.checks.iter().find(|check| check.id == "pods").expect("reported");
+        let check = judgement.checks.iter().find(|check| check.id.as_str() == "pods").expect("reported");
         assert_eq!((check.verdict, check.waived), (Verdict::Unknown, !has_kubelets));
     }
 }
@@ -333,7 +337,7 @@ fn a_gap_in_the_samples_cannot_decide_when_a_node_was_noticed() {
                 };
             }
         });
-        judgement.checks.iter().find(|check| check.id == "not-ready").map(|check| check.verdict).expect("judged")
+        judgement.checks.iter().find(|check| check.id.as_str() == "not-ready").map(|check| check.verdict).expect("judged")
     };
     assert_eq!([verdict(3500, 4500), verdict(2500, 3500)], [Verdict::Unknown; 2], "the gap includes a limit");
     assert_eq!([verdict(4200, 4800), verdict(4500, 0), verdict(1700, 2300)], [Verdict::Fail; 3]);

@@ -26,6 +26,7 @@ use crate::check::etcd::checker::{Checked, Violation};
 use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, old_leader, silence};
 use crate::check::etcd::windows::{Lane, full_membership, lanes, longest_gap, new_leader, percentile, possible_restarts};
 use crate::check::host::{long_stall, starved};
+use crate::check::id::CheckId;
 use crate::check::limit::TOO_SLOW;
 use crate::check::result::{Check, Weight};
 use crate::history::ops::Session;
@@ -86,7 +87,7 @@ pub(crate) fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, Etcd
     checks.extend(gates::gates(record, &figures, silence));
     for check in &mut checks {
         // No acknowledgement without a majority (I9) counts only with proof that the majority was down.
-        if SAFETY.contains(&check.id.as_str()) || check.id == "I9" && fault_is_proven {
+        if SAFETY.contains(&check.id) || check.id == CheckId::I9 && fault_is_proven {
             check.weight = Weight::Guarantee;
         }
     }
@@ -99,19 +100,20 @@ pub(crate) fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, Etcd
 /// Lets the host excuse those failures that have no time limit of their own, if it can have caused them.
 fn excused(record: &Record, check: Check) -> Check {
     let fault = record.marks.fault();
-    let explanation = match check.id.as_str() {
+    let explanation = match check.id {
         // The runner gave up waiting.
-        "I8" | "kubernetes" => starved(record, Gap { from: fault.to, ..record.marks.measured() }),
-        "step-recovery" => starved(record, fault),
+        CheckId::I8 | CheckId::Kubernetes => starved(record, Gap { from: fault.to, ..record.marks.measured() }),
+        CheckId::StepRecovery => starved(record, fault),
         // Timers in the cluster expire while the whole host stands still. Mere overload does not delay a heartbeat that long.
-        "leader" | "failed-writes" | "serial-reads" | "not-ready" | "I11" => long_stall(record),
+        CheckId::Leader | CheckId::FailedWrites | CheckId::SerialReads | CheckId::NotReady | CheckId::I11 => long_stall(record),
         _ => None,
     };
     check.unless_explained(explanation)
 }
 
 /// Invariants whose violation fails a run even without proof of the fault or the load.
-const SAFETY: [&str; 8] = ["I1", "I2", "I3", "I4", "I5", "I6", "I7", "I10"];
+const SAFETY: [CheckId; 8] =
+    [CheckId::I1, CheckId::I2, CheckId::I3, CheckId::I4, CheckId::I5, CheckId::I6, CheckId::I7, CheckId::I10];
 
 fn version(record: &Record) -> String {
     let versions = record.samples.iter().filter_map(|sample| sample.status.as_ref()).map(|status| status.version.clone());
@@ -208,7 +210,7 @@ fn v2_load_ran(record: &Record) -> Check {
             human(baseline.p99),
             human(slowest)
         );
-        return Check::new("V2", title, Verdict::Unknown, seen);
+        return Check::new(CheckId::V2, title, Verdict::Unknown, seen);
     }
     let slow = |tried: usize, due: f64| (tried as f64) < due * MIN_PACE;
     let paced = |when: &str, sent: usize, due: f64| {
@@ -224,15 +226,15 @@ fn v2_load_ran(record: &Record) -> Check {
     } else if after == 0 {
         format!("no write was sent after the repair: {seen}")
     } else {
-        return Check::new("V2", title, Verdict::Pass, seen);
+        return Check::new(CheckId::V2, title, Verdict::Pass, seen);
     };
-    Check::new("V2", title, Verdict::Unknown, missing)
+    Check::new(CheckId::V2, title, Verdict::Unknown, missing)
 }
 
 /// For faults of several steps, each of which waits until the cluster has recovered from the one before. `None`: it always did.
 fn recovered_from_each_step(record: &Record) -> Option<Check> {
     let why = record.missed_recovery.as_ref()?;
-    Some(Check::new("step-recovery", "the cluster must recover from each step of the fault", Verdict::Fail, why))
+    Some(Check::new(CheckId::StepRecovery, "the cluster must recover from each step of the fault", Verdict::Fail, why))
 }
 
 /// A restored cluster must have a new cluster ID, and revisions above all of the old ones: otherwise clients that cache by
@@ -251,11 +253,16 @@ fn restored(record: &Record) -> Option<Check> {
     let shown = |all: &BTreeSet<Id>| all.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
     let (old, new) = (clusters(false), clusters(true));
     let (Some(highest), Some(lowest)) = (answers(false).max(), answers(true).min()) else {
-        return Some(Check::new("restored", title, Verdict::Unknown, "no requests were answered before or after the restore"));
+        return Some(Check::new(
+            CheckId::Restored,
+            title,
+            Verdict::Unknown,
+            "no requests were answered before or after the restore",
+        ));
     };
     if old.is_empty() || new.is_empty() {
         return Some(Check::new(
-            "restored",
+            CheckId::Restored,
             title,
             Verdict::Unknown,
             "no member reported its status before or after the restore",
@@ -263,7 +270,7 @@ fn restored(record: &Record) -> Option<Check> {
     }
     let right = lowest > highest && old.is_disjoint(&new);
     let seen = format!("revision {highest} before, {lowest} after; cluster ID {} before, {} after", shown(&old), shown(&new));
-    Some(Check::new("restored", title, if right { Verdict::Pass } else { Verdict::Fail }, seen))
+    Some(Check::new(CheckId::Restored, title, if right { Verdict::Pass } else { Verdict::Fail }, seen))
 }
 
 /// Nodes are Ready, every API server responds and dead pods are restarted. The repair itself only checks that the systemd units
@@ -274,8 +281,10 @@ fn kube_recovered(record: &Record) -> Option<Check> {
     }
     let title = "Kubernetes must be healthy again after the repair";
     Some(match &record.kube_back {
-        Some(Ok(())) => Check::new("kubernetes", title, Verdict::Pass, "every API server responds and every node is Ready"),
-        Some(Err(why)) => Check::new("kubernetes", title, Verdict::Fail, why),
-        None => Check::new("kubernetes", title, Verdict::Unknown, "this was not checked"),
+        Some(Ok(())) => {
+            Check::new(CheckId::Kubernetes, title, Verdict::Pass, "every API server responds and every node is Ready")
+        }
+        Some(Err(why)) => Check::new(CheckId::Kubernetes, title, Verdict::Fail, why),
+        None => Check::new(CheckId::Kubernetes, title, Verdict::Unknown, "this was not checked"),
     })
 }

@@ -31,7 +31,7 @@ fn judge_claim(claim: Claim, change: impl FnOnce(&mut Record)) -> (Verdict, Dril
     record.steps[0].script.claims = vec![claim];
     change(&mut record);
     let judgement = judge(&record);
-    let v1 = judgement.checks.iter().find(|check| check.id == "V1").expect("it is always judged");
+    let v1 = judgement.checks.iter().find(|check| check.id.as_str() == "V1").expect("it is always judged");
     (v1.verdict, judgement.result)
 }
 

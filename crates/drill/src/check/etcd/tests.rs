@@ -20,7 +20,7 @@ pub(super) fn judged(change: impl FnOnce(&mut Record)) -> Judgement {
 /// The checks that did not pass.
 pub(super) fn not_passed(judgement: &Judgement) -> Vec<(String, Verdict)> {
     let checks = judgement.checks.iter().filter(|check| check.verdict != Verdict::Pass);
-    checks.map(|check| (check.id.clone(), check.verdict)).collect()
+    checks.map(|check| (check.id.to_string(), check.verdict)).collect()
 }
 
 /// Asserts the verdict of the changed sample, the verdict of one check, and that the check is given as a reason.
@@ -172,7 +172,7 @@ fn changes_delivered_after_the_log_was_read_are_not_missing() {
 }
 
 pub(super) fn verdict_of(judgement: &Judgement, id: &str) -> Option<Verdict> {
-    judgement.checks.iter().find(|check| check.id == id).map(|check| check.verdict)
+    judgement.checks.iter().find(|check| check.id.as_str() == id).map(|check| check.verdict)
 }
 
 /// Changes the sample so that the repair, at 5 s, restores a snapshot. From then on a new cluster responds with much higher
@@ -226,7 +226,7 @@ fn a_restored_cluster_must_have_a_new_id_and_higher_revisions() {
 fn terms_are_separate_for_each_cluster() {
     let fine = after_restore(|_| ());
     assert_eq!(verdict_of(&fine, "I2"), Some(Verdict::Pass));
-    let seen = fine.checks.iter().find(|check| check.id == "I2").map(|check| check.seen.clone()).unwrap_or_default();
+    let seen = fine.checks.iter().find(|check| check.id.as_str() == "I2").map(|check| check.seen.clone()).unwrap_or_default();
     insta::assert_snapshot!(seen);
     // Two members lead in the same term of the new cluster.
     let double = after_restore(|r| {
@@ -260,7 +260,7 @@ fn a_late_acknowledgement_without_a_majority_is_a_failure() {
             op.ret = injected.plus(Duration::from_millis(took_ms));
         })
     };
-    let i9 = |judgement: &Judgement| judgement.checks.iter().find(|check| check.id == "I9").map(|check| check.verdict);
+    let i9 = |judgement: &Judgement| judgement.checks.iter().find(|check| check.id.as_str() == "I9").map(|check| check.verdict);
     assert_eq!(i9(&with(100)), Some(Verdict::Pass));
     let late = with(1500);
     assert_eq!(i9(&late), Some(Verdict::Fail));
@@ -352,7 +352,7 @@ fn failures_after_switching_to_a_target_are_unknown_if_the_leader_stays() {
             (r.drill.expect.failed_writes, r.drill.expect.leader) = (Some(0), Some(leader));
             r.ops.iter_mut().filter(|op| op.session == Session::Failover && !op.acked()).for_each(|op| op.member = at);
         });
-        judgement.checks.into_iter().find(|check| check.id == "failed-writes").expect("it is judged").verdict
+        judgement.checks.into_iter().find(|check| check.id.as_str() == "failed-writes").expect("it is judged").verdict
     };
     assert_eq!(failed(LeaderExpectation::Stays, 0), Verdict::Unknown);
     assert_eq!(failed(LeaderExpectation::Stays, 1), Verdict::Fail);
@@ -463,7 +463,7 @@ fn unanswered_serializable_reads_are_a_failure() {
             with_serial_reads(r);
             change(r);
         });
-        judgement.checks.iter().find(|check| check.id == "serial-reads").map(|check| check.verdict)
+        judgement.checks.iter().find(|check| check.id.as_str() == "serial-reads").map(|check| check.verdict)
     };
     assert_eq!(verdict(&|_| ()), Some(Verdict::Pass));
     assert_eq!(

@@ -2,6 +2,7 @@
 
 use crate::check::etcd::invariants::changed_pods;
 use crate::check::etcd::windows::longest_gap;
+use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::ops::Session;
 use crate::history::record::Record;
@@ -58,8 +59,8 @@ pub(crate) fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
     let title = "after each finished step, the node must report the requested version";
     let evidence: Vec<&str> = upgrade.steps.iter().map(|step| step.evidence.as_str()).collect();
     match evidence.is_empty() {
-        true => Check::new("V1", title, Verdict::Unknown, "no step was finished"),
-        false => Check::new("V1", title, Verdict::Pass, evidence.join("; ")),
+        true => Check::new(CheckId::V1, title, Verdict::Unknown, "no step was finished"),
+        false => Check::new(CheckId::V1, title, Verdict::Pass, evidence.join("; ")),
     }
 }
 

@@ -82,7 +82,7 @@ fn a_run_with_less_than_half_of_the_scheduled_writes_is_invalid() {
             r.ops.retain(|op| keep(op.inv.0 / 1000));
             drop_unwritten_changes(r);
         });
-        let v2 = judgement.checks.iter().find(|check| check.id == "V2").expect("always judged");
+        let v2 = judgement.checks.iter().find(|check| check.id.as_str() == "V2").expect("always judged");
         (v2.verdict, judgement.result, v2.seen.clone())
     };
     let (half, ..) = with(&|ms| ms >= 2000 || (ms / 50).is_multiple_of(2), "2 s");
