@@ -108,7 +108,7 @@ fn needs_vms(fault: &Fault) -> bool {
         Fault::Freeze {}
         | Fault::PowerOff { .. }
         | Fault::Slow { .. }
-        | Fault::StallDisk {}
+        | Fault::StallDisk { .. }
         | Fault::SlowDisk { .. }
         | Fault::SkewClock { .. }
         | Fault::ExpireCert { .. } => true,

@@ -38,7 +38,7 @@ fn unknown_options_of_a_fault_are_refused() {
 fn the_error_shows_the_line_with_the_unknown_option() {
     let mut errors = Vec::new();
     for (fault, field) in [
-        ("{ type = \"stall-disk\", seconds = 3 }", "seconds"),
+        ("{ type = \"reboot\", seconds = 3 }", "seconds"),
         ("{ type = \"restore\", snapshot = \"/my.db\" }", "snapshot"),
         ("{ type = \"freeze\", process = \"etcd\" }", "process"),
     ] {

@@ -287,8 +287,8 @@ mod tests {
             ("clock-skew", skew(6), "fault.seconds"),
             ("clock-skew", skew(-6), "fault.seconds"),
             ("full-quota", fill(0), "fault.room_mib"),
-            ("slow-disk", Fault::SlowDisk { delay_ms: 0 }, "fault.delay_ms"),
-            ("slow-disk", Fault::SlowDisk { delay_ms: 5001 }, "fault.delay_ms"),
+            ("slow-disk", Fault::SlowDisk { delay_ms: 0, disk: None }, "fault.delay_ms"),
+            ("slow-disk", Fault::SlowDisk { delay_ms: 5001, disk: None }, "fault.delay_ms"),
             ("worker-power-off", Fault::PowerOff { stall_ms: Some(30_001) }, "fault.stall_ms"),
             ("leader-power-off", Fault::PowerOff { stall_ms: Some(1) }, "fault.stall_ms"),
         ] {

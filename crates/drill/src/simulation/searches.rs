@@ -348,7 +348,7 @@ fn a_promise_counts_the_replicas_that_share_a_node() {
     let steps = (1..600).filter_map(|number| space.draw(1, number)).flat_map(|schedule| schedule.steps);
     let cuts = steps.filter_map(|step| {
         step.fault()
-            .filter(|(fault, _)| matches!(fault, Fault::PowerOff { .. } | Fault::FailDisk {}))
+            .filter(|(fault, _)| matches!(fault, Fault::PowerOff { .. } | Fault::FailDisk { .. }))
             .map(|(_, target)| json!(target).to_string())
     });
     let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]

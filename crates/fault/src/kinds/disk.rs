@@ -15,21 +15,25 @@ pub(super) const WITHOUT_FLUSH: &str = "--noflush --nolockfs";
 /// A node runs the scripts in this directory at each boot, before its kubelet. See `cloud-init/drill-settings.service`.
 pub(crate) const SETTINGS_DIR: &str = "/var/lib/ktcw/drill-settings";
 
-/// A controller stands for its etcd member, unless it was chosen for its pods.
-fn target_disk(node: &NodeName, pods: &[TargetPod]) -> DataDisk {
-    if node.role() == Role::Controller && pods.is_empty() { DataDisk::Etcd } else { DataDisk::Volumes }
+/// Without the option `disk`, a controller stands for its etcd member, unless it was chosen for its pods.
+fn target_disk(option: Option<DataDisk>, node: &NodeName, pods: &[TargetPod]) -> DataDisk {
+    option.unwrap_or(if node.role() == Role::Controller && pods.is_empty() { DataDisk::Etcd } else { DataDisk::Volumes })
 }
 
 impl Scene<'_> {
-    pub(super) fn each_disk<T>(&self, make: impl Fn(NodeName, DataDisk) -> T) -> Vec<T> {
-        self.nodes.iter().map(|node| make(node.clone(), target_disk(node, self.pods))).collect()
+    pub(super) fn each_disk<T>(&self, option: Option<DataDisk>, make: impl Fn(NodeName, DataDisk) -> T) -> Vec<T> {
+        self.nodes.iter().map(|node| make(node.clone(), target_disk(option, node, self.pods))).collect()
     }
 }
 
 /// Fails unless etcd or the application has data on one of the targets' disks.
-pub(super) fn check_has_data(chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-    let hits_etcd = chosen.nodes.iter().any(|node| target_disk(node, &chosen.pods) == DataDisk::Etcd);
-    if hits_etcd { Ok(()) } else { check_has_volumes(chosen, view) }
+pub(super) fn check_has_data(option: Option<DataDisk>, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
+    let for_etcd = || chosen.nodes.iter().filter(|node| target_disk(option, node, &chosen.pods) == DataDisk::Etcd);
+    match for_etcd().find(|node| node.role() != Role::Controller) {
+        Some(worker) => Err(FaultError::not_applicable(format!("{worker} has no etcd disk"))),
+        None if for_etcd().next().is_some() => Ok(()),
+        None => check_has_volumes(chosen, view),
+    }
 }
 
 /// Fails unless all targets have a volume disk, and the application uses one of them. Without an application, the disks are enough.
@@ -112,14 +116,25 @@ mod tests {
         };
         let on = |node: &NodeName| Chosen { nodes: vec![node.clone()], ..Chosen::default() };
         for volume in [Volume::Claim("data".into()), Volume::HostPath("/var/lib/volumes/db".into())] {
-            assert_eq!(check_has_data(&on(&worker), &with(&[volume])), Ok(()));
+            assert_eq!(check_has_data(None, &on(&worker), &with(&[volume])), Ok(()));
         }
-        assert_eq!(check_has_data(&on(&controller), &with(&[])), Ok(()));
+        assert_eq!(check_has_data(None, &on(&controller), &with(&[])), Ok(()));
         let refusals = [
-            check_has_data(&on(&worker), &with(&[])),
-            check_has_data(&on(&worker), &with(&[Volume::Claim("longhorn".into()), Volume::HostPath("/data".into())])),
-            check_has_volumes(&on(&controller), &with(&[])),
+            check_has_data(None, &on(&worker), &with(&[])),
+            check_has_data(None, &on(&worker), &with(&[Volume::Claim("longhorn".into()), Volume::HostPath("/data".into())])),
+            check_has_data(Some(DataDisk::Volumes), &on(&controller), &with(&[])),
+            check_has_data(Some(DataDisk::Etcd), &on(&worker), &with(&[])),
         ];
         insta::assert_snapshot!(refusals.map(|result| result.expect_err("not applicable").message).join("\n"));
+    }
+
+    /// The file that repeats a failure of a sweep names the node instead of the pod.
+    #[test]
+    fn the_presets_never_hit_the_etcd_disk_of_a_controller() {
+        let controller = [NodeName::controller(0)];
+        for (name, fault) in crate::kinds::PRESETS {
+            let script = crate::kinds::script(&fault, &controller, &controller, &crate::model::time_bounds::Timing::native(), "");
+            assert!(script.inject.iter().all(|act| !act.to_string().contains("etcd disk")), "{name}");
+        }
     }
 }

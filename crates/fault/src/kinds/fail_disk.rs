@@ -19,9 +19,11 @@ use crate::vms::Vms;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
 
-pub(super) const PRESET: Preset = ("fail-disk", Fault::FailDisk {});
+pub(super) const PRESET: Preset = ("fail-disk", Fault::FailDisk { disk: Some(DataDisk::Volumes) });
 
-pub(super) struct FailDisk;
+pub(super) struct FailDisk {
+    pub disk: Option<DataDisk>,
+}
 
 impl FaultKind for FailDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -29,7 +31,7 @@ impl FaultKind for FailDisk {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        check_has_data(chosen, view)
+        check_has_data(self.disk, chosen, view)
     }
 
     fn may_stop_programs(&self) -> bool {
@@ -50,9 +52,9 @@ impl FaultKind for FailDisk {
 
     fn script(&self, scene: &Scene) -> Script {
         Script::new(
-            scene.each_disk(|node, disk| Act::FailDisk { node, disk }),
-            scene.each_disk(|node, disk| Claim::DiskFailing { node, disk }),
-            scene.each_disk(|node, disk| Act::RecoverDisk { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Act::FailDisk { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Claim::DiskFailing { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Act::RecoverDisk { node, disk }),
         )
     }
 }

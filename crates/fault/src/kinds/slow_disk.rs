@@ -19,10 +19,11 @@ use ktcw_model::spec::NodeName;
 /// `/proc/uptime` counts in steps of 10 ms, and the kernel's timers in steps of 4 ms.
 const TOLERANCE_MS: u32 = 14;
 
-pub(super) const PRESET: Preset = ("slow-disk", Fault::SlowDisk { delay_ms: 200 });
+pub(super) const PRESET: Preset = ("slow-disk", Fault::SlowDisk { delay_ms: 200, disk: Some(DataDisk::Volumes) });
 
 pub(super) struct SlowDisk {
     pub delay_ms: u32,
+    pub disk: Option<DataDisk>,
 }
 
 impl FaultKind for SlowDisk {
@@ -36,7 +37,7 @@ impl FaultKind for SlowDisk {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        check_has_data(chosen, view)
+        check_has_data(self.disk, chosen, view)
     }
 
     fn profile(&self) -> Option<Profile> {
@@ -54,9 +55,9 @@ impl FaultKind for SlowDisk {
     fn script(&self, scene: &Scene) -> Script {
         let delay_ms = self.delay_ms;
         Script::new(
-            scene.each_disk(|node, disk| Act::SlowDisk { node, disk, delay_ms }),
-            scene.each_disk(|node, disk| Claim::DiskSlowed { node, disk, delay_ms }),
-            scene.each_disk(|node, disk| Act::ReleaseDisk { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Act::SlowDisk { node, disk, delay_ms }),
+            scene.each_disk(self.disk, |node, disk| Claim::DiskSlowed { node, disk, delay_ms }),
+            scene.each_disk(self.disk, |node, disk| Act::ReleaseDisk { node, disk }),
         )
     }
 }

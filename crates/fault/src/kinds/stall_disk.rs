@@ -16,9 +16,11 @@ use crate::model::view::ClusterView;
 use crate::vms::Vms;
 use ktcw_model::spec::NodeName;
 
-pub(super) const PRESET: Preset = ("stall-disk", Fault::StallDisk {});
+pub(super) const PRESET: Preset = ("stall-disk", Fault::StallDisk { disk: Some(DataDisk::Volumes) });
 
-pub(super) struct StallDisk;
+pub(super) struct StallDisk {
+    pub disk: Option<DataDisk>,
+}
 
 impl FaultKind for StallDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -26,7 +28,7 @@ impl FaultKind for StallDisk {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        check_has_data(chosen, view)
+        check_has_data(self.disk, chosen, view)
     }
 
     /// A process that waits for its disk can neither be killed nor paused.
@@ -44,9 +46,9 @@ impl FaultKind for StallDisk {
 
     fn script(&self, scene: &Scene) -> Script {
         Script::new(
-            scene.each_disk(|node, disk| Act::StallDisk { node, disk }),
-            scene.each_disk(|node, disk| Claim::DiskStalled { node, disk }),
-            scene.each_disk(|node, disk| Act::ReleaseDisk { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Act::StallDisk { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Claim::DiskStalled { node, disk }),
+            scene.each_disk(self.disk, |node, disk| Act::ReleaseDisk { node, disk }),
         )
     }
 }

@@ -1,6 +1,6 @@
 //! Faults and their options, as in drill files and labs. The doc comments are part of the published JSON schemas.
 
-use crate::model::disk::FilledDisk;
+use crate::model::disk::{DataDisk, FilledDisk};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -71,16 +71,27 @@ pub enum Fault {
         #[schemars(range(max = MAX_LOSS_PERCENT))]
         loss_percent: u8,
     },
-    /// Stops a disk without flushing it first: etcd's disk on a controller, and the volume disk on a worker or on the node of a pod.
-    StallDisk {},
-    /// Delays each write and each flush of the same disk as `stall-disk`, by 1 to 5000 ms.
+    /// Stops a disk without flushing it first.
+    StallDisk {
+        /// `volumes` or `etcd`. Default: `etcd` if the target is an etcd member or names a controller, and otherwise `volumes`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<DataDisk>,
+    },
+    /// Delays each write and each flush of a disk, by 1 to 5000 ms.
     SlowDisk {
         /// In cluster time. One `fsync` needs several writes and flushes in a row.
         #[schemars(range(min = 1, max = MAX_DISK_DELAY_MS))]
         delay_ms: u32,
+        /// `volumes` or `etcd`. Default: `etcd` if the target is an etcd member or names a controller, and otherwise `volumes`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<DataDisk>,
     },
-    /// Fails each write to the same disk as `stall-disk`. The repair cuts the node's power, and starts it again.
-    FailDisk {},
+    /// Fails each write to a disk. The repair cuts the node's power, and starts it again.
+    FailDisk {
+        /// `volumes` or `etcd`. Default: `etcd` if the target is an etcd member or names a controller, and otherwise `volumes`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<DataDisk>,
+    },
     /// Fills a disk, by default the one for volumes.
     FillDisk {
         /// `volumes` or `system`.

@@ -148,7 +148,7 @@ mod tests {
             (Fault::RollingRestart {}, &all[..]),
             (Fault::Flap { times: 20 }, &all[..1]),
             (Fault::MoveLeader {}, &all[..1]),
-            (Fault::StallDisk {}, &all[..]),
+            (Fault::StallDisk { disk: None }, &all[..]),
             (Fault::FillQuota { room_mib: 16 }, &all[..]),
             (Fault::ReplaceMember {}, &all[..1]),
             (Fault::SkewClock { seconds: 600 }, &all[..]),

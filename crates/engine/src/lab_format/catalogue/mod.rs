@@ -434,7 +434,7 @@ fn step_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
             vec!["labs do not support the faults and targets for applications".to_owned()]
         }
         Some(fault) if fault.stall_ms() > 0 => vec!["fault.stall_ms: labs cut the power without a stall".to_owned()],
-        Some(Fault::StallDisk {} | Fault::SlowDisk { .. } | Fault::FailDisk {}) if !lab.hit.is_members() => {
+        Some(Fault::StallDisk { .. } | Fault::SlowDisk { .. } | Fault::FailDisk { .. }) if !lab.hit.is_members() => {
             vec!["target: in a lab, this fault needs etcd members".to_owned()]
         }
         Some(fault) => fault.problems(&lab.hit),
