@@ -242,6 +242,19 @@ impl Api {
         Ok(Budgets { names, pods })
     }
 
+    /// Begins the deletion of a pod. Succeeds if it is gone, and leaves a successor of the same name alone.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
+    pub async fn delete_pod(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
+        let only_this =
+            DeleteParams::default().preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None });
+        match self.send(self.namespaced::<Pod>(namespace).delete(name, &only_this)).await {
+            Ok(_) | Err(ApiError::Status { status: 404 | 409, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Removes a pod from the API without waiting for its kubelet, like `kubectl delete --force`. Succeeds if it does not exist.
     ///
     /// # Errors

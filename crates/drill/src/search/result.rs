@@ -95,7 +95,10 @@ impl RunResult {
         };
         let Chosen { nodes, pods, .. } = &record.first_step().chosen;
         let target = match (&record.drill.target, &nodes[..], &pods[..]) {
-            (Some(FaultTarget::OnePod(_)), _, [pod]) => Some(FaultTarget::Pod(pod.name.clone())),
+            (Some(FaultTarget::OnePod(_)), _, [pod]) if record.drill.other_namespaces.is_empty() => {
+                Some(FaultTarget::Pod(pod.name.clone()))
+            }
+            (Some(FaultTarget::OnePod(_)), _, [pod]) => Some(FaultTarget::Pod(format!("{}.{}", pod.name, pod.namespace))),
             (Some(FaultTarget::NodeOf(_)), [node], _) => Some(FaultTarget::Node(node.clone())),
             _ => None,
         };

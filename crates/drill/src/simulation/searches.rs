@@ -378,3 +378,10 @@ fn single_servers_with_volumes_are_taken_for_replicas_of_each_other() {
     assert_eq!((space.layout.roles[0].selector.as_str(), space.layout.roles[0].replicas), ("role in (primary,standby)", 2));
     assert_eq!(space.draw(1, 5).expect("a schedule").origin, "one is cut off");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repetition_keeps_the_namespace_of_its_pod() {
+    let kill = "fault.type = 'kill-pod'\ntarget.one-pod = 'app=db'\nhold = '1 s'\nother_namespaces = ['shop']";
+    let result = RunResult::of(&run(&Quorum::new(&[]), &drill("", kill)).await);
+    assert_eq!(json!(result.target), json!({ "pod": "db-1.default" }));
+}

@@ -15,7 +15,7 @@ use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::grace_period;
 use ktcw_model::wait::retry;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 pub(super) const PRESET: Preset = ("delete-pod", Fault::DeletePod { force: false });
@@ -109,8 +109,8 @@ impl Vms {
 
     /// Returns the terminating pod, or `None` if it is already gone.
     async fn begin_deletion(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
-        let object = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "namespace": pod.namespace, "name": pod.name } });
-        self.api()?.delete(&object).await.map_err(FaultError::ours)?;
+        let deleted = self.api()?.delete_pod(&pod.namespace, &pod.name, &pod.uid).await;
+        deleted.map_err(FaultError::ours)?;
         self.find_pod(pod).await
     }
 

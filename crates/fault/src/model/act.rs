@@ -229,12 +229,12 @@ pub enum Act {
     },
     /// Deletes a pod with its normal grace period, and waits until it is gone.
     DeletePod {
-        /// It is deleted by its namespace and name.
+        /// It is deleted by its UID, so a successor with the same name stays.
         pod: TargetPod,
     },
     /// Removes the pod from the API before its processes have ended.
     ForceDeletePod {
-        /// It is deleted by its namespace and name.
+        /// It is deleted by its UID, so a successor with the same name stays.
         pod: TargetPod,
     },
     /// Sends SIGKILL to all processes of a pod. The kubelet restarts its containers.
