@@ -2,10 +2,9 @@
 //! all values except the drawings and the scene.
 
 use super::data::{Report, ReportError};
+use super::notes::notes;
 use super::svg;
-use super::text::{
-    api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, notes, title, upgrade_tables,
-};
+use super::text::{api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, title, upgrade_tables};
 use crate::check::result::Check;
 use crate::file::application::SeriesLimits;
 use crate::history::application::ApplicationHistory;

@@ -5,6 +5,7 @@ mod data;
 mod hint;
 mod html;
 mod lanes;
+mod notes;
 mod series;
 mod svg;
 pub(crate) mod table;

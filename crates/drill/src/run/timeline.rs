@@ -1,5 +1,7 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 
+mod cut;
+
 use crate::file::schedule::{Action, Step};
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Restored;
@@ -13,19 +15,18 @@ use crate::workload::etcd_keys::read_prefix;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
 use futures::{FutureExt as _, TryFutureExt as _};
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
-use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
+use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
 use ktcw_fault::injected::{is_needless_after_power_cut, share_a_repair};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock};
-use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Leftover, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
-use ktcw_model::cluster_time::{sleep, timeout};
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::cell::{Cell, RefCell};
@@ -267,36 +268,6 @@ impl<'a> Timeline<'a> {
         let active = steps.iter().filter(|step| step.repaired.is_none());
         let disturbed = active.flat_map(|step| step.disturbed_nodes(&self.phases.record.before)).collect();
         self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
-    }
-
-    /// Stalls the disks before a power cut, all at once. Returns when it is time for the cut.
-    async fn stall(&self, index: usize, script: &Script) -> Result<(), Failure> {
-        let Phases { injector, clock, .. } = self.phases;
-        let Some(mut stall) = self.steps.borrow()[index].stall.clone().filter(|_| !injector.skips_injection()) else {
-            return Ok(());
-        };
-        stall.began = Some(clock.now());
-        self.steps.borrow_mut()[index].stall = Some(stall.clone());
-        self.interrupt_other_faults(index, &script.inject);
-        let length = stall.plan.length();
-        let stall_one = async |(node, disk): &(NodeName, DataDisk)| {
-            self.phases.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
-            let stalling = stall_for(*injector, node, *disk, length);
-            if !injected_acts(&self.steps.borrow()).iter().any(|(_, act)| act.stops_vms() && act.nodes().contains(&node)) {
-                return stalling.await.map(|()| true);
-            }
-            // A node that is suspended or still boots cannot stall, but it can lose its power.
-            Ok(matches!(tokio::join!(timeout(length + PROOF_TIMEOUT, stalling), sleep(length)).0, Ok(Ok(()))))
-        };
-        let results = join_all(stall.plan.disks.iter().map(stall_one)).await;
-        for ((node, disk), has_stalled) in std::mem::take(&mut stall.plan.disks).into_iter().zip(results) {
-            match has_stalled? {
-                true => stall.plan.disks.push((node, disk)),
-                false => stall.missed.push(format!("the {disk} of {node}, which an earlier fault had stopped")),
-            }
-        }
-        self.steps.borrow_mut()[index].stall = Some(stall);
-        Ok(())
     }
 
     fn start(&self, act: &Act) -> Performing<'a> {
