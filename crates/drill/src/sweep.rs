@@ -12,7 +12,7 @@ use crate::search::{Run, Search};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
-use ktcw_fault::kinds::{POWER_OFF, PRESETS};
+use ktcw_fault::kinds::PRESETS;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
@@ -43,7 +43,7 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
     for (name, fault) in PRESETS {
         let fault = fault.or_stall(drill.derived_stall_ms());
         let of_roles = roles.iter().map(|(role, own)| (role.as_str(), target(&fault, role.clone(), own.len()), own.as_slice()));
-        let of_all = (name == POWER_OFF && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
+        let of_all = (fault.is_cut() && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
         for (nth, (role, target, own)) in of_roles.chain(of_all).enumerate() {
             let cluster = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, own)).collect(), ..cluster.clone() };
             let not_applicable = match choose(&drill.request(&fault, &target), &cluster, 0) {

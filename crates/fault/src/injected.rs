@@ -87,7 +87,7 @@ pub fn share_a_repair(a: &Act, b: &Act) -> bool {
 fn repaired_disk(repair: &Act) -> Option<(&NodeName, DataDisk)> {
     match repair {
         Act::ReleaseDisk { node, disk } | Act::RecoverDisk { node, disk } => Some((node, *disk)),
-        Act::FreeDisk { node, disk: FilledDisk::Volumes } => Some((node, DataDisk::Volumes)),
+        Act::FreeDisk { node, disk: FilledDisk::Volumes } | Act::RemountVolumes { node } => Some((node, DataDisk::Volumes)),
         _ => None,
     }
 }
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_disk_has_one_fault_at_a_time() {
-        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk", "fill-disk"];
+        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk", "fill-disk", "crash"];
         for (first, second) in faults.into_iter().flat_map(|first| faults.map(|second| (first, second))) {
             assert_eq!([0, 1].map(|worker| conflict(&[active(0, first)], &on(worker, second)).is_some()), [true, false]);
         }

@@ -34,7 +34,7 @@ Examples:
   ktcw-vm fault inject slow delay_ms=200 --target all-workers
   ktcw-vm fault inject kill process=etcd --target leader")]
 pub(crate) struct FaultInject {
-    /// power-off, reboot, freeze, partition, slow, drain, stall-disk, slow-disk, fail-disk, fill-disk, skew-clock, kill-pod,
+    /// power-off, crash, reboot, freeze, partition, slow, drain, stall-disk, slow-disk, fail-disk, fill-disk, skew-clock, kill-pod,
     /// delete-pod, pause-pod, kill, stop, pause or cut
     #[arg(value_name = "TYPE")]
     pub kind: String,

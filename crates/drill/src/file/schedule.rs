@@ -160,7 +160,7 @@ impl Drill {
         let due = step.at.of(timing);
         let (stall, steps) = (due.saturating_sub(Duration::from_millis(stall_ms.into()))..due, self.schedule());
         let power_returns = steps.iter().filter_map(|other| match &other.action {
-            Action::Fault { fault: Fault::PowerOff { .. }, hold, .. } => Some(other.at.of(timing) + hold.of(timing)),
+            Action::Fault { fault, hold, .. } if fault.is_cut() => Some(other.at.of(timing) + hold.of(timing)),
             _ => None,
         });
         let mut events = self.then.iter().map(|other| other.at.of(timing)).chain(power_returns);
@@ -169,7 +169,7 @@ impl Drill {
 
     /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the default.
     pub(crate) fn derived_stall_ms(&self) -> u32 {
-        let own = self.faults().find_map(|(fault, _)| if let Fault::PowerOff { stall_ms } = fault { *stall_ms } else { None });
+        let own = self.faults().find_map(|(fault, _)| fault.explicit_stall_ms());
         own.unwrap_or(self.default_stall_ms())
     }
 

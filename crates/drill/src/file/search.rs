@@ -15,7 +15,7 @@ pub(crate) const ANY_FAULT: &str = "any";
 pub struct SearchSettings {
     /// What the application promises to survive: how often one schedule may hit the replicas of a role with a fault, as in
     /// `{ power-off = 1, fill-disk = 0 }`. The key `any` limits the number of replicas that are hit at all.
-    /// `fail-disk` also counts as `power-off`.
+    /// `crash` and `fail-disk` also count as `power-off`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) at_most: BTreeMap<String, usize>,
     /// What an administrator may do at any time, such as a switchover.

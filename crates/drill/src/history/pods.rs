@@ -201,6 +201,12 @@ impl<'a> PodHistory<'a> {
         history
     }
 
+    /// Adds containers that a fault has ended, although its acts do not name them.
+    pub(crate) fn with_dead(mut self, containers: impl Iterator<Item = &'a String>) -> PodHistory<'a> {
+        self.dead.extend(containers.map(String::as_str));
+        self
+    }
+
     fn at(&self, moment: At) -> Option<&'a Frame> {
         self.frames.iter().rfind(|frame| frame.at <= moment)
     }

@@ -120,9 +120,11 @@ pub struct StepRecord {
     pub(crate) repaired: Option<At>,
     /// When a later fault stopped one of its nodes.
     pub(crate) interrupted: Option<At>,
-    /// The stall before a power cut. It ends at `inject`.
+    /// The stall before a power cut or a crash. It ends at `inject`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stall: Option<StallRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) crash: Option<CrashRecord>,
     /// The acts of its repair that have cut a node's power, and when they were done.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) power_cycles: Vec<(At, Act)>,
@@ -136,6 +138,15 @@ pub(crate) struct StallRecord {
     pub plan: Stall,
     pub began: Option<At>,
     /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`.
+    pub missed: Vec<String>,
+}
+
+/// What the fault `crash` has reached.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct CrashRecord {
+    /// The IDs of the containers that it has killed.
+    pub containers: Vec<String>,
+    /// The application's data on the targets that is not on the volume disk, each like `emptyDir data of db-0`.
     pub missed: Vec<String>,
 }
 
@@ -212,6 +223,11 @@ pub(crate) fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
     let begun = steps.iter().filter(|step| step.not_applicable().is_none()).filter_map(|step| Some((step.inject?, step)));
     let power_cycles = steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act));
     begun.flat_map(|(at, step)| step.script.inject.iter().map(move |act| (at, act))).chain(power_cycles).collect()
+}
+
+/// The IDs of the containers that the crashes among these steps have killed.
+pub(crate) fn crashed_containers(steps: &[StepRecord]) -> impl Iterator<Item = &String> {
+    steps.iter().flat_map(|step| &step.crash).flat_map(|crash| &crash.containers)
 }
 
 /// One check of a claim.
@@ -466,6 +482,7 @@ impl Record {
     pub(crate) fn pod_history<'a>(&'a self, frames: &'a [Frame]) -> PodHistory<'a> {
         let commands = self.steps.iter().filter(|step| step.fault.is_none()).filter_map(StepRecord::span);
         PodHistory::new(frames, self.first_fault(), &injected_acts(&self.steps), commands.collect())
+            .with_dead(crashed_containers(&self.steps))
     }
 
     /// The periods in which an emulated node was still booting, although it would have been up with KVM. `frames`: as for `pod_history`.

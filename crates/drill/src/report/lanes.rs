@@ -48,7 +48,7 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
     let Report { record, judgement, .. } = report;
     let step = |step: &StepRecord| {
         let span = step.span()?;
-        let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the power cut"));
+        let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the cut"));
         let active = bar(span.from, span.to, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
         Some(row(&step.title, stall.into_iter().chain([active])))
     };

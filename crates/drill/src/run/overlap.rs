@@ -19,7 +19,8 @@ pub(crate) fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> b
     steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node)).all(|step| match &step.fault {
         // The kubelet tells the newest container by its start time, so a restart after a step of the clock may never end.
         Some(earlier)
-            if effect(earlier) == Some(Effect::Clock) && matches!(effect(fault), Some(Effect::Kill | Effect::Eviction)) =>
+            if effect(earlier) == Some(Effect::Clock)
+                && matches!(effect(fault), Some(Effect::Kill | Effect::Eviction | Effect::Crash)) =>
         {
             false
         }

@@ -7,7 +7,7 @@ use crate::file::drill::Drill;
 use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
-use crate::history::record::{StallRecord, StepRecord};
+use crate::history::record::{CrashRecord, StallRecord, StepRecord};
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
 use crate::workload::world::Application;
@@ -20,7 +20,7 @@ use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::disk::DataDisk;
+use ktcw_fault::model::disk::{DataDisk, Stall};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Scope};
@@ -106,7 +106,7 @@ pub(crate) async fn precheck(
 }
 
 /// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset of these nodes,
-/// each run of a series would be slower than the one before. A power cut resets the back-off by itself.
+/// each run of a series would be slower than the one before. A power cut or a crash resets the back-off by itself.
 fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> BTreeSet<NodeName> {
     let matters = drill.faults().any(|(fault, _)| !fault.kind().profile().is_some_and(|profile| profile.cuts_power));
     let restarted = frame.pods.iter().filter(|pod| matters && pod.ready && pod.restarts > 0);
@@ -148,16 +148,17 @@ pub(super) fn plan(
     // These claims need the samples of etcd.
     script.claims.retain(|claim| drill.watches_etcd() || !claim.observed());
     let title = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
-    let stall = plan_stall(drill, fault, &chosen, view);
-    Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, stall, ..StepRecord::default() })
+    let missed = volumes_elsewhere(view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node)), view);
+    let crash = matches!(fault, Fault::Crash { .. }).then(|| CrashRecord { containers: Vec::new(), missed: missed.clone() });
+    let stall = plan_stall(drill, fault, &chosen, view).map(|plan| StallRecord { plan, began: None, missed });
+    Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, stall, crash, ..StepRecord::default() })
 }
 
-fn plan_stall(drill: &Drill, fault: &Fault, chosen: &Chosen, view: &ClusterView) -> Option<StallRecord> {
+fn plan_stall(drill: &Drill, fault: &Fault, chosen: &Chosen, view: &ClusterView) -> Option<Stall> {
     let mut plan = fault.kind().stall(chosen, view)?;
     // etcd would elect a new leader during the stall, and its limits count from the cut.
     plan.disks.retain(|(_, disk)| *disk != DataDisk::Etcd || !drill.watches_etcd());
-    let missed = volumes_elsewhere(view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node)), view);
-    (!plan.disks.is_empty()).then_some(StallRecord { plan, began: None, missed })
+    (!plan.disks.is_empty()).then_some(plan)
 }
 
 /// Fails if the fault would prove nothing on these targets, or destroy the user's work.

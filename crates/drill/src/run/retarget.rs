@@ -108,6 +108,6 @@ impl Phases<'_> {
     /// Whether the fault's effect depends on where the application keeps its data.
     pub(super) fn depends_on_volumes(&self, fault: &Fault) -> bool {
         self.drill.with_default_stall(fault).stall_ms() > 0
-            || fault.kind().profile().is_some_and(|profile| profile.effect == Effect::Disk)
+            || fault.kind().profile().is_some_and(|profile| matches!(profile.effect, Effect::Disk | Effect::Crash))
     }
 }

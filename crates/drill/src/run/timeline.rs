@@ -6,7 +6,7 @@ use crate::file::schedule::{Action, Step};
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Restored;
 use crate::history::pods::PodHistory;
-use crate::history::record::{ClaimCheck, Marks, Record, StepRecord, injected_acts};
+use crate::history::record::{ClaimCheck, Marks, Record, StepRecord, crashed_containers, injected_acts};
 use crate::run::options::{HOLDING, Stage};
 use crate::run::overlap::can_hit;
 use crate::run::phases::Phases;
@@ -223,7 +223,8 @@ impl<'a> Timeline<'a> {
         let view = self.phases.view_for(fault, &target).await?;
         if let (FaultTarget::Replicas { numbers, .. }, Some(load)) = (&mut target, application) {
             let (steps, history) = (self.steps.borrow(), load.history());
-            let pods = PodHistory::new(&history.frames, At::ZERO, &injected_acts(&steps), Vec::new());
+            let pods = PodHistory::new(&history.frames, At::ZERO, &injected_acts(&steps), Vec::new())
+                .with_dead(crashed_containers(&steps));
             let reachable = view.pods.iter().filter(|it| !pods.has_ended(&it.pod.containers) && can_hit(fault, &it.pod, &steps));
             *numbers = reachable.filter_map(|pod| pod.replica).filter(|number| numbers.contains(number)).collect();
         }
@@ -257,7 +258,9 @@ impl<'a> Timeline<'a> {
             return Err(if error.cause == Cause::Defect { Stop::MissedRecovery(error.message) } else { error.into() });
         }
         self.mark(index, |step| &mut step.injected);
-        let is_proven = self.prove(index, false).await;
+        let (is_proven, noted) = tokio::join!(self.prove(index, false), self.note_crashed_containers(index));
+        noted?;
+        let is_proven = is_proven || self.fall_back_to_power_cut(index, hold).await?;
         self.mark(index, |step| &mut step.proven);
         if is_proven { Ok(()) } else { Err(Stop::Unproven) }
     }

@@ -8,7 +8,7 @@ use crate::file::search::UserAction;
 use crate::run::overlap::can_overlap;
 use crate::search::layout::{Layout, Role};
 use crate::search::patterns::{Move, PATTERNS, Pattern};
-use ktcw_fault::kinds::PRESETS;
+use ktcw_fault::kinds::{CRASH, PRESETS};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::{Effect, Position, Profile};
 use ktcw_fault::model::target::FaultTarget;
@@ -140,12 +140,11 @@ impl Space {
         }
         let (order, mut steps) = (shuffled(role, random), Vec::new());
         for &Move(at, names, who, hold) in pattern.moves {
-            let faults: Vec<&Fault> = names
-                .iter()
-                .filter_map(|name| self.faults.iter().find(|(known, ..)| known == name))
-                .map(|(_, fault, _)| fault)
-                .collect();
-            let fault = if is_plain { faults.first() } else { faults.choose(random) }?;
+            let mut faults: Vec<_> =
+                names.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name)).collect();
+            faults.retain(|(name, ..)| *name != CRASH || role.has_volume_disk());
+            let weight = |(.., profile): &&(&str, Fault, Profile)| profile.weight;
+            let (_, fault, _) = if is_plain { faults.first() } else { faults.choose_weighted(random, weight).ok() }?;
             steps.push(fault_step(at, &self.with_stall(fault, stalls), role, who.among(&order), hold));
         }
         if let Some(at) = pattern.action_at {
@@ -166,7 +165,7 @@ impl Space {
             let (at, hold) = (random.random_range(last_start..=end), *profile.holds_s.choose(random)?);
             let step = fault_step(at, &self.with_stall(fault, random.random()), role, &shuffled(role, random)[..count], hold);
             let is_too_late = !steps.is_empty() && profile.position != Position::Anywhere;
-            let lacks_a_disk = profile.effect == Effect::Disk && !role.has_volumes;
+            let lacks_a_disk = matches!(profile.effect, Effect::Disk | Effect::Crash) && !role.has_volumes;
             if is_too_late || lacks_a_disk || steps.iter().any(|earlier| collides(earlier, &step)) {
                 continue;
             }

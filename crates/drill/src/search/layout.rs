@@ -141,6 +141,12 @@ impl Layout {
 }
 
 impl Role {
+    /// Whether its pods keep data on the volume disks of their nodes.
+    pub(crate) fn has_volume_disk(&self) -> bool {
+        let mut own = self.view.pods.iter().filter(|it| it.is_match);
+        own.any(|it| it.volumes.iter().any(|volume| self.view.is_on_volume_disk(&it.pod, volume)))
+    }
+
     fn pods_among(&self, chosen: &Chosen, whole_nodes: bool) -> Vec<&str> {
         let own = self.view.pods.iter().filter(|pod| pod.is_match).map(|pod| &pod.pod);
         own.filter(|pod| chosen.pods.contains(pod) || whole_nodes && chosen.nodes.contains(&pod.node))

@@ -40,9 +40,11 @@ const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]
     Pattern { name, min_replicas, moves, tests_flushes: false, action_at: None }
 }
 
-const CRASHES: &[&str] = &["kill-pod", "power-off"];
-/// Only a power cut loses what a program has written but not flushed.
-const FORGETS: &[&str] = &["power-off"];
+const CRASHES: &[&str] = &["kill-pod", "crash", "power-off"];
+/// Only these lose what a program has written but not flushed. A crash is much faster, but needs volumes.
+const FORGETS: &[&str] = &["crash", "power-off"];
+/// Only a real power cut tests the boot, and the system disk.
+const LOSES_POWER: &[&str] = &["power-off", "crash"];
 const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
@@ -50,7 +52,7 @@ const IS_CUT_OFF: &[&str] = &["partition-peers"];
 pub(crate) const PATTERNS: [Pattern; 22] = [
     Pattern { tests_flushes: true, ..pattern("all forget", 1, &[Move(0, FORGETS, All, 1)]) },
     pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]),
-    pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),
+    pattern("one forgets", 1, &[Move(0, LOSES_POWER, Nth(0), 1)]),
     pattern("one is cut off", 2, &[Move(0, IS_CUT_OFF, Nth(0), 15)]),
     // The first two then form a majority that lacks the latest writes. The third must stay away until the second has booted.
     pattern(
@@ -84,10 +86,15 @@ pub(crate) const PATTERNS: [Pattern; 22] = [
         3,
         &[Move(0, CRASHES, Nth(0), 1), Move(3, CRASHES, Nth(1), 1), Move(6, CRASHES, Nth(2), 1)],
     ),
-    pattern("one's disk stalls, then it forgets", 1, &[Move(0, &["stall-disk"], Nth(0), 10), Move(5, FORGETS, Nth(0), 1)]),
+    // A disk has one fault at a time, so a crash cannot follow its stall or its delay.
+    pattern("one's disk stalls, then it forgets", 1, &[Move(0, &["stall-disk"], Nth(0), 10), Move(5, &["power-off"], Nth(0), 1)]),
     pattern("one's disk fails", 1, &[Move(0, &["fail-disk"], Nth(0), 10)]),
     pattern("one's disk is full", 1, &[Move(0, &["fill-disk"], Nth(0), 20)]),
-    pattern("one's disk is slow, then it crashes", 1, &[Move(0, &["slow-disk"], Nth(0), 15), Move(10, CRASHES, Nth(0), 1)]),
+    pattern(
+        "one's disk is slow, then it crashes",
+        1,
+        &[Move(0, &["slow-disk"], Nth(0), 15), Move(10, &["kill-pod", "power-off"], Nth(0), 1)],
+    ),
     // Some programs survive a crash, but not a second one after the repair of the first.
     pattern("one crashes again after its recovery", 1, &[Move(0, CRASHES, Nth(0), 1), Move(60, CRASHES, Nth(0), 1)]),
     pattern("one is cut off in one direction", 2, &[Move(0, &["partition-in", "partition-out"], Nth(0), 20)]),

@@ -1,7 +1,7 @@
 //! The four disk faults, and the stall before a power cut.
 
 use super::world::Trait::*;
-use super::{CLIENT, PAUSE, POWER, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
+use super::{CLIENT, CRASH, PAUSE, POWER, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
 use crate::report::{html, text};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
@@ -22,13 +22,22 @@ const THEN_A_FAILING_DISK: &str = r#"hold = "4 s"
 client = { command = "client", settle = "4 s" }
 then = [{ at = "1 s", fault = { type = "fail-disk" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
 
+const NO_RESTARTS: &str = r#"recovery.max_restarts = 0
+hold = "2 s"
+client = { command = "client" }"#;
+
 const LOST: &str = "acknowledged writes lost";
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario(&[WaitsForItsDisk], DISK_FAULTS, CLIENT, Pass, ""),
     Scenario(&[GivesUpOnItsDisk], DISK_FAULTS, CLIENT, Fail, "recovery of the client's writes"),
     Scenario(&[IgnoresDiskErrors], &[FAIL, FILL], CLIENT, Fail, LOST),
-    Scenario(&[AnswersBeforeFlush], &[POWER], CLIENT, Fail, LOST),
+    Scenario(&[AnswersBeforeFlush], &[POWER, CRASH], CLIENT, Fail, LOST),
+    Scenario(&[WaitsForItsDisk], &[CRASH], NO_RESTARTS, Pass, ""),
+    Scenario(&[WaitsForItsDisk, HoldsItsMounts], &[CRASH], NO_RESTARTS, Pass, ""),
+    Scenario(&[AnswersBeforeFlush, HoldsItsMounts], &[CRASH], CLIENT, Fail, LOST),
+    Scenario(&[NeverStarts, KubeletIsSilent], &[CRASH], SERVICE, Fail, "db-1 is not restarted yet"),
+    Scenario(&[UsesEmptyDir], &[CRASH], CLIENT, Invalid, "only emptyDir data of db-1"),
     Scenario(&[AnswersBeforeFlush], &[PLAIN_CUT, STALL, SLOW], CLIENT, Pass, ""),
     Scenario(&[AnswersBeforeFlush], &[STALL, SLOW], THEN_A_CUT, Fail, LOST),
     Scenario(&[WaitsForItsDisk], DISK_FAULTS, THEN_A_CUT, Pass, ""),
@@ -40,7 +49,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario(&[], &[PAUSE], THEN_A_FAILING_DISK, Pass, ""),
     Scenario(&[], &[STALL, SLOW], THEN_A_FAILING_DISK, Invalid, "share one repair"),
     Scenario(&[UsesEmptyDir], DISK_FAULTS, CLIENT, Invalid, "only emptyDir data of db-1"),
-    Scenario(&[FaultHasNoEffect], &[POWER, STALL, SLOW, FAIL, FILL], CLIENT, Invalid, "no proof"),
+    Scenario(&[FaultHasNoEffect], &[POWER, CRASH, STALL, SLOW, FAIL, FILL], CLIENT, Invalid, "no proof"),
 ];
 
 #[test]
@@ -63,6 +72,7 @@ fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
         Scenario(&[LosesWrites, WaitsForItsDisk], &[POWER], CLIENT, Fail, ""),
         Scenario(&[UsesEmptyDir], &[POWER], CLIENT, Pass, ""),
         Scenario(&[AnswersBeforeFlush], &[PLAIN_CUT], CLIENT, Pass, ""),
+        Scenario(&[HoldsItsMounts], &[CRASH], CLIENT, Pass, ""),
     ];
     insta::assert_snapshot!(scenarios.map(notes).join("\n\n"));
 }

@@ -38,6 +38,8 @@ const PAUSE: &str = r#"fault = { type = "pause-pod" }
 target = { one-pod = "name=db-1" }"#;
 const POWER: &str = r#"fault = { type = "power-off" }
 target = { node-of = "name=db-1" }"#;
+const CRASH: &str = r#"fault = { type = "crash" }
+target = { node-of = "name=db-1" }"#;
 const PARTITION: &str = r#"fault = { type = "partition", from = "peers" }
 target = { node-of = "name=db-1" }"#;
 const ELSEWHERE: &str = r#"fault = { type = "power-off" }

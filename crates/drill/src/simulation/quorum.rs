@@ -161,13 +161,14 @@ impl Quorum {
         let replica = &mut replicas[number];
         match act {
             Act::PowerOn { .. } => replica.runs_from = replica.runs_from.min(now.plus(BOOT)),
+            Act::RemountVolumes { .. } => replica.runs_from = replica.runs_from.min(now.plus(START)),
             _ if replica.runs_from > now.plus(START) => return Err("no route to host".to_owned()),
             Act::ShutDown { .. } => {
                 *replica =
                     Replica { length: replica.length, runs_from: NEVER, restarts: replica.restarts + 1, ..Replica::default() }
             }
-            Act::CutPower { .. } | Act::RecoverDisk { .. } => {
-                let runs_from = if matches!(act, Act::CutPower { .. }) { NEVER } else { now.plus(BOOT) };
+            Act::CutPower { .. } | Act::CrashVolumes { .. } | Act::RecoverDisk { .. } => {
+                let runs_from = if matches!(act, Act::RecoverDisk { .. }) { now.plus(BOOT) } else { NEVER };
                 let length = replica.length.saturating_sub(if self.has(Defect::FlushesLate) { 5 } else { 0 });
                 *replica = Replica { length, runs_from, restarts: replica.restarts + 1, ..Replica::default() };
             }
@@ -196,6 +197,10 @@ impl Injector for Quorum {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         let done = act.nodes().into_iter().try_for_each(|node| self.apply(act, number_of(node)));
         sleep(Duration::from_millis(10)).map(move |()| done.map_err(|reason| FaultError::ours(reason).performing(act))).boxed()
+    }
+    fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
+        let container = format!("{}-{}", number_of(node), self.state().replicas[number_of(node)].restarts - 1);
+        async { Ok(vec![container]) }.boxed()
     }
     fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         async { Ok(Proof { held: true, evidence: "simulated".to_owned() }) }.boxed()

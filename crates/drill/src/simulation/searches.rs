@@ -277,12 +277,12 @@ fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_
         let first = Search::new(space.vocabulary(), 7, Shard::ALL).next(&space).expect("a schedule");
         assert_eq!(
             first.steps.iter().map(describe).collect::<String>(),
-            format!("at 0 s: power-off after a disk stall on {replicas} of app=db, for 1 s")
+            format!("at 0 s: crash after a disk stall on {replicas} of app=db, for 1 s")
         );
-        for origin in ["all forget", "one forgets", "random faults"] {
+        for (origin, fault) in [("all forget", "crash"), ("one forgets", "power-off"), ("random faults", "crash")] {
             let schedules = (1..200).filter_map(|number| space.draw(7, number)).filter(|schedule| schedule.origin == origin);
             let all: String = schedules.flat_map(|schedule| schedule.steps).map(|step| describe(&step)).collect();
-            assert!(all.contains("power-off on") && all.contains("power-off after a disk stall"), "{origin}");
+            assert!(all.contains(&format!("{fault} on")) && all.contains(&format!("{fault} after a disk stall")), "{origin}");
         }
     }
 }
@@ -348,7 +348,7 @@ fn a_promise_counts_the_replicas_that_share_a_node() {
     let steps = (1..600).filter_map(|number| space.draw(1, number)).flat_map(|schedule| schedule.steps);
     let cuts = steps.filter_map(|step| {
         step.fault()
-            .filter(|(fault, _)| matches!(fault, Fault::PowerOff { .. } | Fault::FailDisk { .. }))
+            .filter(|(fault, _)| fault.is_cut() || matches!(fault, Fault::FailDisk { .. }))
             .map(|(_, target)| json!(target).to_string())
     });
     let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]
@@ -384,4 +384,20 @@ async fn a_repetition_keeps_the_namespace_of_its_pod() {
     let kill = "fault.type = 'kill-pod'\ntarget.one-pod = 'app=db'\nhold = '1 s'\nother_namespaces = ['shop']";
     let result = RunResult::of(&run(&Quorum::new(&[]), &drill("", kill)).await);
     assert_eq!(json!(result.target), json!({ "pod": "db-1.default" }));
+}
+
+#[test]
+fn a_crash_replaces_most_power_cuts_unless_the_pods_have_no_volumes() {
+    let count = |pods: &[Pod]| {
+        let space = space_of(&drill("", ""), pods, &[]);
+        let steps: Vec<Step> = (1..300).filter_map(|number| space.draw(1, number)).flat_map(|schedule| schedule.steps).collect();
+        ["crash", "power-off"]
+            .map(|name| steps.iter().filter_map(Step::fault).filter(|(it, _)| it.preset_name() == Some(name)).count())
+    };
+    let mut pods = Quorum::new(&[]).all_pods();
+    let [crashes, power_cuts] = count(&pods);
+    assert!(crashes > power_cuts * 2 && power_cuts > 0, "{crashes} and {power_cuts}");
+    pods.iter_mut().flat_map(|pod| &mut pod.spec).for_each(|spec| spec.volumes = None);
+    let [crashes, power_cuts] = count(&pods);
+    assert!(crashes == 0 && power_cuts > 20, "{crashes} and {power_cuts}");
 }

@@ -50,6 +50,8 @@ pub(crate) enum Trait {
     /// It stays read-only after any trouble with its disk.
     GivesUpOnItsDisk,
     UsesEmptyDir,
+    /// Another pod keeps the old file system alive after a crash.
+    HoldsItsMounts,
     /// Without any fault.
     ForgetsByItself,
     /// 20 s after its start, without any fault.

@@ -65,6 +65,8 @@ struct State {
     unreported: Gap,
     is_paused: bool,
     is_off: bool,
+    /// The container that the current crash has killed.
+    crashed: Option<String>,
     /// When the user's command has run.
     command: At,
     /// When the client has last read.
@@ -100,6 +102,7 @@ impl World {
             unreported: Gap { from: NEVER, to: NEVER },
             is_paused: false,
             is_off: false,
+            crashed: None,
             command: NEVER,
             last_read: NEVER,
             restored: NEVER,
@@ -226,6 +229,14 @@ impl World {
                 self.start_replica(state, Duration::ZERO);
             }
             Act::CutPower { .. } | Act::ShutDown { .. } => self.cut_power(state),
+            Act::CrashVolumes { .. } => {
+                self.cut_power(state);
+                (state.is_off, state.crashed) = (false, Some(format!("life-{}", state.lives.len())));
+            }
+            Act::RemountVolumes { .. } if state.crashed.take().is_some() => {
+                state.unreported.to = now.plus(Duration::from_secs(1));
+                self.start_replica(state, Duration::from_secs(1));
+            }
             Act::StallDisk { .. } if state.is_off => return Err("no route to host".to_owned()),
             Act::StallDisk { .. } => state.disk = Disk::Stalled,
             Act::SlowDisk { .. } => state.disk = Disk::Slow,
@@ -368,6 +379,7 @@ impl Injector for World {
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         self.state().proofs += usize::from(!matches!(claim, Claim::DiskStalled { .. }));
         let held = !self.has(Trait::FaultHasNoEffect) && (self.state().proofs <= 1 || !self.has(Trait::SecondProofFails));
+        let held = held && !(self.has(Trait::HoldsItsMounts) && matches!(claim, Claim::VolumesDiscarded { .. }));
         async move {
             if self.has(Trait::HostStalls) {
                 tokio::time::advance(Duration::from_secs(1)).await;
@@ -375,6 +387,9 @@ impl Injector for World {
             Ok(Proof { held, evidence: "simulated".to_owned() })
         }
         .boxed()
+    }
+    fn crashed_containers<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
+        async { Ok(Vec::from_iter(self.state().crashed.clone())) }.boxed()
     }
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()

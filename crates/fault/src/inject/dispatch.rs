@@ -2,8 +2,9 @@
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
-    cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader,
-    partition, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow, slow_disk, stall_disk, writeback,
+    crash, cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
+    move_leader, partition, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow, slow_disk,
+    stall_disk, writeback,
 };
 use crate::model::act::Act;
 use crate::model::claim::Claim;
@@ -68,6 +69,8 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
         Act::Suspend { node } => freeze::suspend(vms, node).await,
         Act::Resume { node } => freeze::resume(vms, node).await,
         Act::CutPower { nodes } => power_off::cut_power(vms, nodes).await,
+        Act::CrashVolumes { nodes } => crash::crash(vms, nodes).await,
+        Act::RemountVolumes { node } => crash::remount(vms, node).await,
         Act::ShutDown { node } => reboot::shut_down(vms, node).await,
         Act::PowerOn { node } => power_off::power_on(vms, node).await,
         Act::PowerOffHost { host, nodes } => vms.power_off_host(host, nodes).await,
@@ -119,6 +122,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::Unslow { .. } => slow::remove_netem(),
         Act::ReleaseDisk { disk, .. } => disk::release(*disk),
         Act::FreeDisk { disk, .. } => fill_disk::free(*disk),
+        Act::RemountVolumes { .. } => crash::remount_in_guest(),
         Act::SetClock { .. } => skew_clock::unskew(),
         Act::RenewCert { .. } => expire_cert::restore_cert(expire_cert::SERVER_CERT),
         Act::Reconnect { from, .. } => partition::reconnect(*from),
@@ -141,6 +145,7 @@ pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, FaultError>
         Claim::DiskSlowed { node, disk, delay_ms } => slow_disk::prove(vms, node, *disk, *delay_ms).await,
         Claim::DiskFailing { node, disk } => fail_disk::prove(vms, node, *disk).await,
         Claim::DiskFull { node, disk } => fill_disk::prove(vms, node, *disk).await,
+        Claim::VolumesDiscarded { node } => crash::prove(vms, node).await,
         Claim::Suspended { node } => vms.prove_state(node, DomainState::Paused).await,
         Claim::PoweredOff { node } => vms.prove_state(node, DomainState::ShutOff).await,
         Claim::HostDown { host, .. } => vms.prove_host_down(host).await,

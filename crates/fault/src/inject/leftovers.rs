@@ -7,7 +7,7 @@ use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
 use crate::kinds::reboot::SHUTDOWN_MARKER;
 use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
 use crate::kinds::slow::IS_SLOWED;
-use crate::kinds::writeback;
+use crate::kinds::{crash, writeback};
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
@@ -91,9 +91,11 @@ fn script(node: &NodePlan) -> String {
          if [ -e /etc/etcd/pki/server.pem ]; then echo \"cert $(sha256sum </etc/etcd/pki/server.pem)\"; fi\n\
          if [ -e {skew} ]; then echo skew; elif [ -n \"$timesync_stopped\" ]; then echo timesync_stopped; fi\n\
          if [ -e {SYSTEM_FILLER} ]; then echo filler; fi\n\
+         if [ -e {crash_state} ]; then echo crashed; fi\n\
          for file in {SETTINGS_DIR}/*; do echo \"setting ${{file##*/}}\"; done\n\
          echo end\n",
         override_file = OVERRIDE,
+        crash_state = crash::STATE,
         is_slowed = IS_SLOWED,
         joining = JOINING,
         skew = UNSKEW_SCRIPT,
@@ -130,6 +132,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
                 let Some(disk) = disk(name) else { continue };
                 push(format!("a failing {disk}"), Act::RecoverDisk { node: node.clone(), disk });
             }
+            ["crashed"] => push("crashed volumes".to_owned(), Act::RemountVolumes { node: node.clone() }),
             ["filler"] => push("a full system disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::System }),
             ["setting", fill_disk::SETTING] => {
                 push("a full volume disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::Volumes })
@@ -153,6 +156,10 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
             ["end"] => complete = true,
             _ => (),
         }
+    }
+    // Releasing the disk or starting the kubelet would get in the way of that repair, which does both.
+    if let Some(crash) = all.iter().find(|left| matches!(left.undo, Act::RemountVolumes { .. })) {
+        all = vec![crash.clone()];
     }
     if complete {
         Ok(all)
@@ -308,6 +315,7 @@ mod tests {
             ("suspended etcd 1", Act::ReleaseDisk { node: node(), disk: DataDisk::Etcd }),
             ("volumes: 0 8 delay 254:32 0 0 254:32 0 200", Act::ReleaseDisk { node: node(), disk: DataDisk::Volumes }),
             ("etcd: 0 8 flakey 254:32 0 0 1 1 error_writes", Act::RecoverDisk { node: node(), disk: DataDisk::Etcd }),
+            ("unit kubelet failed -\ncrashed", Act::RemountVolumes { node: node() }),
             ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
             ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
             ("setting writeback", Act::ResetWriteback { node: node() }),

@@ -7,6 +7,7 @@ mod shell;
 
 pub use dispatch::perform;
 
+use crate::kinds::crash;
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
@@ -63,6 +64,11 @@ impl Injector for Vms {
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         let failed = move |error: FaultError| error.checking(claim);
         async move { dispatch::prove(self, claim).await.map_err(failed) }.boxed()
+    }
+
+    fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
+        let failed = |error: FaultError| error.performing("list the containers that the crash has killed");
+        async move { crash::killed_containers(self, node).await.map_err(failed) }.boxed()
     }
 
     fn hosts(&self) -> Vec<HostView> {

@@ -24,7 +24,7 @@ impl FaultKind for KillPod {
     fn profile(&self) -> Option<Profile> {
         Some(Profile {
             effect: Effect::Kill,
-            tolerates: &[Effect::Kill, Effect::Pause, Effect::Network, Effect::Disk, Effect::Power],
+            tolerates: &[Effect::Kill, Effect::Pause, Effect::Network, Effect::Disk, Effect::Crash, Effect::Power],
             position: Position::Anywhere,
             weight: 6,
             holds_s: &[1],

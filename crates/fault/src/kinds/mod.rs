@@ -1,5 +1,6 @@
 //! One file for each fault: which options and targets it accepts, its script, and how its acts are performed and proven.
 
+pub mod crash;
 pub(crate) mod cut;
 pub(crate) mod delete_pod;
 pub mod disk;
@@ -43,8 +44,9 @@ use crate::model::view::{ClusterView, HostView};
 use ktcw_model::spec::{NodeName, Role};
 
 /// The faults of sweeps and searches, the most telling ones first. Every fault with a [`Profile`] must be among them.
-pub const PRESETS: [Preset; 21] = [
+pub const PRESETS: [Preset; 22] = [
     kill_pod::PRESET,
+    crash::PRESET,
     power_off::PRESET,
     partition::PEERS,
     partition::ISOLATE,
@@ -69,6 +71,9 @@ pub const PRESETS: [Preset; 21] = [
 
 /// The name of the preset for power cuts.
 pub const POWER_OFF: &str = power_off::PRESET.0;
+
+/// The name of the preset that replaces a power cut where the application has volumes.
+pub const CRASH: &str = crash::PRESET.0;
 
 /// Which pods a fault can delete or evict. Those that no controller recreates would be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +153,7 @@ impl Fault {
             Fault::Pause { process } => Box::new(pause::Pause { process }),
             Fault::Freeze {} => Box::new(freeze::Freeze),
             Fault::PowerOff { .. } => Box::new(power_off::PowerOff { stall_ms: self.stall_ms() }),
+            Fault::Crash { .. } => Box::new(crash::Crash { stall_ms: self.stall_ms() }),
             Fault::MoveLeader {} => Box::new(move_leader::MoveLeader),
             Fault::RollingRestart {} => Box::new(rolling_restart::RollingRestart),
             Fault::Upgrade {} => Box::new(upgrade::Upgrade),
@@ -172,7 +178,7 @@ impl Fault {
         }
     }
 
-    /// Its name in [`PRESETS`]. A power cut has the same name with any stall.
+    /// Its name in [`PRESETS`]. A power cut or a crash has the same name with any stall.
     pub fn preset_name(&self) -> Option<&'static str> {
         PRESETS.into_iter().find_map(|(name, preset)| (preset.or_stall(self.stall_ms()) == self.or_stall(0)).then_some(name))
     }

@@ -27,7 +27,7 @@ impl FaultKind for PausePod {
     fn profile(&self) -> Option<Profile> {
         Some(Profile {
             effect: Effect::Pause,
-            tolerates: &[Effect::Kill, Effect::Pause, Effect::Network, Effect::Disk, Effect::Power],
+            tolerates: &[Effect::Kill, Effect::Pause, Effect::Network, Effect::Disk, Effect::Crash, Effect::Power],
             position: Position::Anywhere,
             weight: 4,
             holds_s: &[5, 10, 20, 40],

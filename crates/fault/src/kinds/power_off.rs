@@ -41,8 +41,7 @@ pub(super) struct PowerOff {
 
 impl FaultKind for PowerOff {
     fn problems(&self) -> Vec<String> {
-        let problem = format!("fault.stall_ms: {} is too long; accepted: 0 to {MAX_STALL_MS}", self.stall_ms);
-        Vec::from_iter((self.stall_ms > MAX_STALL_MS).then_some(problem))
+        Vec::from_iter(stall_problem(self.stall_ms))
     }
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -65,7 +64,7 @@ impl FaultKind for PowerOff {
             effect: Effect::Power,
             tolerates: &[],
             position: Position::Anywhere,
-            weight: 4,
+            weight: 1,
             holds_s: &[1, 1, 10],
             min_hold_s: 0,
             cuts_power: true,
@@ -87,6 +86,10 @@ impl FaultKind for PowerOff {
         script.claims.extend([scene.silent_members(), scene.each_node(|node| Claim::Booted { node })].concat());
         script
     }
+}
+
+pub(super) fn stall_problem(stall_ms: u32) -> Option<String> {
+    (stall_ms > MAX_STALL_MS).then(|| format!("fault.stall_ms: {stall_ms} is too long; accepted: 0 to {MAX_STALL_MS}"))
 }
 
 pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {

@@ -227,6 +227,16 @@ pub enum Act {
         /// They get no chance to shut down or to flush their disks.
         nodes: Vec<NodeName>,
     },
+    /// Kills the kubelet and all pods with a volume on the volume disk, and unmounts that disk without writing to it.
+    CrashVolumes {
+        /// Their pods all stop before the first one dies.
+        nodes: Vec<NodeName>,
+    },
+    /// Mounts the volume disk after a crash, which replays its journal, and starts the kubelet.
+    RemountVolumes {
+        /// It loses power and boots if something still uses the old file system.
+        node: NodeName,
+    },
     /// Deletes a pod with its normal grace period, and waits until it is gone.
     DeletePod {
         /// It is deleted by its UID, so a successor with the same name stays.
@@ -349,6 +359,7 @@ impl Act {
             | Act::ReleaseDisk { node, .. }
             | Act::FailDisk { node, .. }
             | Act::RecoverDisk { node, .. }
+            | Act::RemountVolumes { node }
             | Act::DelayWriteback { node }
             | Act::ResetWriteback { node }
             | Act::Suspend { node }
@@ -377,6 +388,7 @@ impl Act {
             | Act::PausePod { pod }
             | Act::ContinuePod { pod } => vec![&pod.node],
             Act::CutPower { nodes }
+            | Act::CrashVolumes { nodes }
             | Act::RestoreData { nodes, .. }
             | Act::PowerOffHost { nodes, .. }
             | Act::PowerOnHost { nodes, .. } => nodes.iter().collect(),
@@ -402,9 +414,12 @@ impl Act {
             }
             // A leader with open watches waits for them before it exits.
             Act::Down { graceful: true, .. } => request + Duration::from_secs(10),
-            Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::RestoreData { .. } | Act::Rejoin { .. } => {
-                Duration::from_secs(30) + election * 20
-            }
+            Act::Fill
+            | Act::FreeSpace
+            | Act::SaveSnapshot { .. }
+            | Act::RestoreData { .. }
+            | Act::Rejoin { .. }
+            | Act::CrashVolumes { .. } => Duration::from_secs(30) + election * 20,
             _ => request,
         }
     }
@@ -515,6 +530,10 @@ impl fmt::Display for Act {
             Act::CutPower { nodes } => {
                 write!(f, "power off {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
             }
+            Act::CrashVolumes { nodes } => {
+                write!(f, "crash the volumes of {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
+            }
+            Act::RemountVolumes { node } => write!(f, "mount the volume disk of {node} again, and start its kubelet"),
             Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
             Act::ForceDeletePod { pod } => write!(f, "delete pod {} by force", pod.name),
             Act::ShutDown { node } => write!(f, "shut down {node}"),

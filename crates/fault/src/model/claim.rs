@@ -71,6 +71,11 @@ pub enum Claim {
         /// Where the write is tried.
         disk: DataDisk,
     },
+    /// The device fails all requests, and nothing has it open. So the kernel has dropped the old file system and its cache.
+    VolumesDiscarded {
+        /// The VM that has the volume disk.
+        node: NodeName,
+    },
     /// libvirt reports the VM as paused.
     Suspended {
         /// The claim does not hold if its VM is missing in libvirt.
@@ -216,6 +221,7 @@ impl fmt::Display for Claim {
             Claim::DiskStalled { node, disk } => write!(f, "the {disk} of {node} is stalled"),
             Claim::DiskSlowed { node, disk, delay_ms } => write!(f, "the {disk} of {node} delays writes by {delay_ms} ms"),
             Claim::DiskFailing { node, disk } => write!(f, "the {disk} of {node} fails writes"),
+            Claim::VolumesDiscarded { node } => write!(f, "the old file system of the volumes on {node} is gone"),
             Claim::Suspended { node } => write!(f, "{node} is suspended"),
             Claim::PoweredOff { node } => write!(f, "{node} is switched off"),
             Claim::HostDown { host, .. } => write!(f, "host {host} is down"),

@@ -35,6 +35,14 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stall_ms: Option<u32>,
     },
+    /// Does to the volumes of a node what `power-off` does, without the boot: kills their pods, and discards what they have not flushed.
+    /// The repair mounts the disk again, and the pods start as after a boot.
+    Crash {
+        /// As for `power-off`.
+        #[schemars(range(max = MAX_STALL_MS))]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stall_ms: Option<u32>,
+    },
     /// Shuts a worker down in order: its kubelet first ends the pods gracefully. The repair switches it on.
     Reboot {},
     /// Asks the leader to hand over to a follower.
@@ -162,20 +170,44 @@ impl Fault {
         }
     }
 
-    /// For how many milliseconds disks stall before it cuts the power. 0 for other faults.
+    /// For how many milliseconds disks stall before the power cut or the crash. 0 for other faults.
     pub fn stall_ms(&self) -> u32 {
-        if let Fault::PowerOff { stall_ms: Some(ms) } = self { *ms } else { 0 }
+        self.explicit_stall_ms().unwrap_or(0)
     }
 
-    /// A power cut that does not set its stall gets this one. Other faults stay as they are.
+    /// The value of its option `stall_ms`. `None`: it is not set, or the fault has no such option.
+    pub fn explicit_stall_ms(&self) -> Option<u32> {
+        if let Fault::PowerOff { stall_ms } | Fault::Crash { stall_ms } = self { *stall_ms } else { None }
+    }
+
+    /// Whether it discards what programs have not flushed, and has the option `stall_ms`.
+    pub fn is_cut(&self) -> bool {
+        matches!(self, Fault::PowerOff { .. } | Fault::Crash { .. })
+    }
+
+    /// A power cut or a crash that does not set its stall gets this one. Other faults stay as they are.
     pub fn or_stall(&self, ms: u32) -> Fault {
-        if matches!(self, Fault::PowerOff { stall_ms: None }) { Fault::PowerOff { stall_ms: Some(ms) } } else { self.clone() }
+        match self {
+            Fault::PowerOff { stall_ms: None } => Fault::PowerOff { stall_ms: Some(ms) },
+            Fault::Crash { stall_ms: None } => Fault::Crash { stall_ms: Some(ms) },
+            other => other.clone(),
+        }
     }
 
     /// Whether only the pods of an application can show its effect.
     pub fn is_for_pods(&self) -> bool {
-        use Fault::{DeletePod, Drain, FillDisk, KillPod, Partition, PausePod, Reboot};
-        matches!(self, DeletePod { .. } | Reboot {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk { .. })
+        use Fault::{Crash, DeletePod, Drain, FillDisk, KillPod, Partition, PausePod, Reboot};
+        matches!(
+            self,
+            Crash { .. }
+                | DeletePod { .. }
+                | Reboot {}
+                | KillPod {}
+                | PausePod {}
+                | Drain {}
+                | Partition { .. }
+                | FillDisk { .. }
+        )
     }
 
     /// The process that the fault stops or pauses, if it is a single one.

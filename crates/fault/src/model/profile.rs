@@ -20,7 +20,7 @@ pub struct Profile {
     pub holds_s: &'static [u16],
     /// The shortest hold in a sweep, in seconds: long enough for someone to notice the fault.
     pub min_hold_s: u16,
-    /// Its node loses power, so it counts towards `search.at_most.power-off`.
+    /// Its node loses power, or its volumes lose as much. So it counts towards `search.at_most.power-off`.
     pub cuts_power: bool,
 }
 
@@ -39,6 +39,8 @@ pub enum Effect {
     Disk,
     /// The wall clock jumps.
     Clock,
+    /// The pods with volumes end at once, and lose what they have not flushed.
+    Crash,
     /// The VM goes off without a shutdown.
     Power,
 }

@@ -42,7 +42,7 @@ impl ClusterView {
     }
 
     /// Whether this volume of a pod is on the volume disk of the pod's node.
-    pub(crate) fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
+    pub fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
         match volume {
             Volume::Claim(name) => !self.foreign_claims.contains(&format!("{}/{name}", pod.namespace)),
             Volume::HostPath(path) => is_on_volume_disk(path),

@@ -17,14 +17,15 @@ use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::harm;
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
 use ktcw_fault::injected::{conflict, ended_by};
-use ktcw_fault::kinds::Scene;
+use ktcw_fault::kinds::{Scene, crash};
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::kube::claims::foreign_claims;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::disk::Stall;
 use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{FaultLog as _, Injector as _, Pending};
+use ktcw_fault::model::injector::{FaultLog as _, Injector as _, Pending, Proof};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
@@ -86,7 +87,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         context.repair_active_fault().await?;
     }
     let random = ktcw_state::random_id().as_fields().0;
-    let (chosen, stall, script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
+    let (chosen, stall, mut script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
     let active = context.log.pending().map_err(OpError::failed)?;
     if let Some(why) = conflict(&active, &script) {
         let hint = format!("ktcw-vm fault repair ID -c {}", env.cluster);
@@ -94,12 +95,13 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
     }
 
     // A pod may take half an hour to end, and other faults must expire meanwhile. Without a repair, there is nothing to journal.
-    let _lock = (!script.repair.is_empty()).then_some(lock);
+    let needs_repair = !script.repair.is_empty();
+    let _lock = needs_repair.then_some(lock);
     let id = format!("{}-{:06x}", request.kind, random >> 8);
     let description = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
     // Returns the fault's end, which is `duration` from now.
     let record = |repair: Vec<Act>| {
-        let until = Some(Timestamp::now() + request.duration).filter(|_| !script.repair.is_empty());
+        let until = Some(Timestamp::now() + request.duration).filter(|_| needs_repair);
         let pending = Pending { run: id.clone(), drill: description.clone(), repair, tidy: Vec::new(), until };
         until.map_or(Ok(()), |_| context.log.record(&pending)).map(|()| until).map_err(OpError::failed)
     };
@@ -115,10 +117,22 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
             stall_disks(&context, stall).await?;
         }
         let proving = perform_and_prove(&context, &script);
-        let proofs = match script.inject.iter().all(Act::is_cancellable) {
+        let mut proofs = match script.inject.iter().all(Act::is_cancellable) {
             true => or_interrupted(&stop, "", proving).await??,
             false => proving.await?,
         };
+        if let Some(power_cut) = crash::fallback(proofs.iter().filter(|(_, proof)| !proof.held).map(|(claim, _)| claim)) {
+            env.status(&format!("something still uses the old file system, so the crash must {}", power_cut.inject[0]));
+            record([&power_cut.repair[..], &script.repair].concat())?;
+            script = crash::with_fallback(script.clone(), &power_cut);
+            proofs.retain(|(claim, _)| script.claims.contains(claim));
+            proofs.extend(perform_and_prove(&context, &power_cut).await?);
+        }
+        let describe = |(claim, Proof { held, evidence }): (Claim, Proof)| match held {
+            true => Ok(format!("{claim} ({evidence})")),
+            false => Err(OpError::failed(format!("no proof that {claim} ({evidence})"))),
+        };
+        let proofs = proofs.into_iter().map(describe).collect::<Result<Vec<String>, OpError>>()?;
         for ended in ended_by(&active, &script.inject) {
             context.log.clear(&ended.run).map_err(OpError::failed)?;
             env.status(&format!("the power cut has ended {ended}"));
@@ -135,7 +149,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         }
         Err(error) => {
             repair_one(&context, &id).await.inspect_err(|_| env.status(&error.message))?;
-            Err(error.left(if script.repair.is_empty() { "Its pods may have ended." } else { "The fault was repaired." }))
+            Err(error.left(if needs_repair { "The fault was repaired." } else { "Its pods may have ended." }))
         }
     }
 }
@@ -257,19 +271,16 @@ async fn stall_disks(DrillContext { env, vms, .. }: &DrillContext, stall: &Stall
     stalled.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)
 }
 
-/// Returns the evidence.
+/// Returns the evidence for or against each claim.
 async fn perform_and_prove(
     DrillContext { etcd_cluster, vms, .. }: &DrillContext,
     script: &Script,
-) -> Result<Vec<String>, OpError> {
+) -> Result<Vec<(Claim, Proof)>, OpError> {
     for together in script.inject.chunks(if script.is_sequence { 1 } else { usize::MAX }) {
         // All acts must end before an error is returned, so that the repair cannot overtake one.
         let results = join_all(together.iter().map(|act| perform(etcd_cluster, vms, act))).await;
         results.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)?;
     }
-    let prove = async |claim| match await_proof(vms, claim, PROOF_TIMEOUT).await {
-        proof if proof.held => Ok(format!("{claim} ({})", proof.evidence)),
-        proof => Err(OpError::failed(format!("no proof that {claim} ({})", proof.evidence))),
-    };
-    join_all(script.claims.iter().map(prove)).await.into_iter().collect()
+    let prove = async |claim: &Claim| (claim.clone(), await_proof(vms, claim, PROOF_TIMEOUT).await);
+    Ok(join_all(script.claims.iter().map(prove)).await)
 }

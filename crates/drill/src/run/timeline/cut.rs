@@ -1,14 +1,16 @@
-//! What only a power cut has: the stall before it.
+//! What only power cuts and crashes have: the stall before them, and the real power cut after a crash that cannot be proven.
 
-use super::Timeline;
+use super::{Timeline, dead_man_timeout};
 use crate::history::failure::Failure;
 use crate::history::record::injected_acts;
 use crate::run::phases::Phases;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};
+use ktcw_fault::kinds::crash;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::script::Script;
+use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::spec::NodeName;
 
@@ -41,5 +43,32 @@ impl Timeline<'_> {
         }
         self.steps.borrow_mut()[index].stall = Some(stall);
         Ok(())
+    }
+
+    /// Only the node knows which containers had a volume at the moment of a crash.
+    pub(super) async fn note_crashed_containers(&self, index: usize) -> Result<(), Failure> {
+        let (step, injector) = (self.steps.borrow()[index].clone(), self.phases.injector);
+        let Some(mut crash) = step.crash.filter(|_| !injector.skips_injection()) else { return Ok(()) };
+        crash.containers = try_join_all(step.chosen.nodes.iter().map(|node| injector.crashed_containers(node))).await?.concat();
+        self.steps.borrow_mut()[index].crash = Some(crash);
+        Ok(())
+    }
+
+    /// Cuts the power of the nodes on which the old file system has survived a crash. Returns whether that has proven the step.
+    pub(super) async fn fall_back_to_power_cut(&self, index: usize, hold: &DurationExpr) -> Result<bool, Failure> {
+        let step = self.steps.borrow()[index].clone();
+        let unproven = step.proofs.iter().filter(|check| !check.proof.held).map(|check| &check.claim);
+        let Some(power_cut) = crash::fallback(unproven).filter(|_| !self.phases.injector.skips_injection()) else {
+            return Ok(false);
+        };
+        self.phases.report_progress("something still uses the old file system, so a real power cut must follow");
+        self.ensure_repair(&power_cut, dead_man_timeout(hold, &power_cut, self.timing())).await?;
+        let script = crash::with_fallback(step.script.clone(), &power_cut);
+        self.outstanding.borrow_mut().retain(|(act, _)| script.repair.contains(act) || !step.script.repair.contains(act));
+        self.steps.borrow_mut()[index].script = script;
+        self.avoid_disturbed_nodes();
+        self.interrupt_other_faults(index, &power_cut.inject);
+        try_join_all(power_cut.inject.iter().map(|act| self.start(act))).await?;
+        Ok(self.prove(index, false).await)
     }
 }
