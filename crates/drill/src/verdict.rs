@@ -116,6 +116,7 @@ pub fn judge(record: &Record) -> Judgement {
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
         checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject.is_some()));
         checks.extend(check::restarts::check(record, &restarts));
+        checks.extend(fault::rounds(record, application, &checks));
         availability = figures;
     }
     checks.extend((!record.is_control).then_some(repaired));

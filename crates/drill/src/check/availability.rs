@@ -48,13 +48,14 @@ pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> (Vec<C
         if let Some(observation) = application.observation {
             own.extend((!record.is_control).then(|| series.recovery(observation)));
             own.push(series.gap(observation));
-            own.extend(series.limits.max_failures.map(|most| series.failures(most)));
+            let in_each_round =
+                |most| record.round_periods().into_iter().map(|round| series.failures(most, round)).collect::<Vec<_>>();
+            own.extend(series.limits.max_failures.into_iter().flat_map(in_each_round).max_by_key(Check::severity));
         }
         let mut own_figures = application.observation.map(|observation| series.figures(observation));
         if index > record.drill.probes.len() {
-            let severity = |check: &Check| (check.verdict == Verdict::Fail, check.verdict != Verdict::Pass);
             let so_far = checks.split_off(checks.len() - own.len());
-            own = own.into_iter().zip(so_far).map(|(own, other)| std::cmp::max_by_key(own, other, severity)).collect();
+            own = own.into_iter().zip(so_far).map(|(own, other)| std::cmp::max_by_key(own, other, Check::severity)).collect();
             own_figures =
                 own_figures.into_iter().chain(figures.pop()).max_by_key(|one| (one.recovery.is_none(), one.outage.length()));
         }
@@ -202,20 +203,21 @@ impl Series<'_> {
         }
     }
 
-    /// Counts every failure from the first step on, even a single hiccup. The exceptions are those of `max_gap`.
-    fn failures(&self, most: usize) -> Check {
+    /// Counts every failure of a round from the first step on, even a single hiccup. The exceptions are those of `max_gap`.
+    fn failures(&self, most: usize, round: Gap) -> Check {
         let Record { steps, host, environment, is_control, marks, .. } = self.record;
         let period = if *is_control { marks.measured() } else { Gap { from: self.record.first_fault(), ..marks.measured() } };
+        let period = Gap { from: period.from.max(round.from), to: period.to.min(round.to) };
         let is_excused = |attempt: &Attempt| {
             steps.iter().filter_map(StepRecord::stalled).any(|stall| (stall.from..stall.to).contains(&attempt.ended))
                 || self.excused_from(attempt.time()).is_some()
         };
-        let attempts = || self.attempts.iter().filter(|attempt| attempt.ended >= period.from);
+        let attempts = || self.attempts.iter().filter(|attempt| (period.from..round.to).contains(&attempt.ended));
         let failed: Vec<_> =
             attempts().filter(|attempt| !is_excused(attempt)).filter_map(|it| Some((it.time(), it.failure.as_ref()?))).collect();
         let first =
             failed.first().map(|(time, why)| format!(", first at {:.1} s: {why}", time.from.seconds())).unwrap_or_default();
-        let seen = format!("{} of {}{first}", failed.len(), attempts().count());
+        let seen = format!("{} of {}{}{first}", failed.len(), attempts().count(), self.record.in_round(round.to));
         let check = |verdict, seen: &str| Check {
             expected: Some(format!("≤ {most}")),
             ..Check::new(CheckId::Failures, &self.title("failed attempts"), verdict, seen)

@@ -5,7 +5,7 @@ use crate::check::etcd::targets::{cluster_at_fault, target_changed};
 use crate::check::host::{MAX_STALL, starved};
 use crate::check::id::CheckId;
 use crate::check::result::{Check, Weight};
-use crate::history::application::ApplicationHistory;
+use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::failure::Blame;
 use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::claim::Claim;
@@ -34,6 +34,8 @@ pub(crate) fn proven(record: &Record) -> Option<Check> {
             }
         }
     }
+    // Rounds prove the same again and again.
+    held.dedup();
     let (verdict, seen) = if missing.is_empty() && !held.is_empty() {
         (Verdict::Pass, held.join("; "))
     } else {
@@ -105,6 +107,22 @@ pub(crate) fn missed_the_application(record: &Record, application: &ApplicationH
     let check =
         Check::new(CheckId::Effect, "effect of the fault on the application", Verdict::Unknown, seen).blaming(Blame::User);
     (!names.is_empty() && !record.touched().iter().any(matters)).then_some(check)
+}
+
+/// A run with fewer rounds than it should have cannot pass. `others`: its checks so far, which decide whether the application is to
+/// blame. `None`: it has no rounds.
+pub(crate) fn rounds(record: &Record, application: &ApplicationHistory, others: &[Check]) -> Option<Check> {
+    let (begun, wanted) = (record.steps.iter().filter(|step| step.has_begun()).count(), usize::from(record.drill.rounds));
+    let is_down = |check: &Check| matches!(check.id, CheckId::Recovery | CheckId::Pods) && check.verdict == Verdict::Fail;
+    let has_waited_in_vain = [application.probes_wait, application.pods_wait].contains(&Wait::TimedOut);
+    let (verdict, seen) = if has_waited_in_vain && others.iter().any(is_down) {
+        (Verdict::Fail, format!("the application did not come back in round {begun} of {wanted}"))
+    } else if begun < wanted {
+        (Verdict::Unknown, format!("the run ended after round {begun} of {wanted}"))
+    } else {
+        (Verdict::Pass, format!("all {wanted}"))
+    };
+    record.has_rounds().then(|| Check::new(CheckId::Rounds, "rounds", verdict, seen))
 }
 
 /// While a fault is still active, nothing can be expected to recover.

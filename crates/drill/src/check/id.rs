@@ -20,6 +20,8 @@ pub enum CheckId {
     Host,
     /// A step could not be done.
     Schedule,
+    /// The application has come back in each round.
+    Rounds,
     /// The application has blocked an eviction.
     Drain,
     /// The faults have missed the application.

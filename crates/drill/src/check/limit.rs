@@ -88,7 +88,8 @@ impl<'a> Limit<'a> {
             Some(format!("{OVERLOADED}, which explains up to {} of it: {TOO_SLOW}", human(delay)))
         };
         let verdict = if seen <= self.limit { Verdict::Pass } else { Verdict::Fail };
-        let check = Check::new(id, title, verdict, human(seen));
+        let round = periods.first().map(|period| self.record.in_round(period.from.plus(period.length() / 2))).unwrap_or_default();
+        let check = Check::new(id, title, verdict, human(seen) + &round);
         Check { expected: self.expected(), too_slow: verdict == Verdict::Fail, ..check }.unless_explained(explanation)
     }
 

@@ -75,6 +75,14 @@ pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
 /// `None`: the drill sets no limit.
 pub(crate) fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
     let most = record.drill.recovery.max_restarts?;
+    let of_round = |round: Gap| {
+        let own: Vec<&Restart> = restarts.iter().filter(|restart| (round.from..round.to).contains(&restart.at)).collect();
+        check_round(record, &own, most)
+    };
+    record.round_periods().into_iter().map(of_round).max_by_key(Check::severity)
+}
+
+fn check_round(record: &Record, restarts: &[&Restart], most: usize) -> Check {
     let verdict = if restarts.len() <= most { Verdict::Pass } else { Verdict::Fail };
     let seen = if restarts.is_empty() { "none".to_owned() } else { examples(restarts) };
     let killed = restarts.iter().filter(|restart| restart.exit.was_killed());
@@ -84,5 +92,5 @@ pub(crate) fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
         expected: Some(format!("≤ {most}")),
         ..Check::new(CheckId::Restarts, "restarts that no fault caused", verdict, seen)
     };
-    Some(check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most)))
+    check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most))
 }

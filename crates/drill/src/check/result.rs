@@ -85,6 +85,11 @@ impl Check {
         }
     }
 
+    /// Orders the results of one question: a failure is the worst, and then missing evidence.
+    pub(crate) fn severity(&self) -> (bool, bool) {
+        (self.verdict == Verdict::Fail, self.verdict != Verdict::Pass)
+    }
+
     /// What was observed and, for a failed check, what was expected instead.
     pub(crate) fn finding(&self) -> String {
         match &self.expected {

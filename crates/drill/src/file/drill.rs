@@ -37,6 +37,11 @@ pub struct Drill {
     /// How long the fault lasts after it is confirmed. At least half a second if it is confirmed by members that do not respond,
     /// or by an alarm.
     pub hold: Option<DurationExpr>,
+    /// How often the fault happens in one run, 1 to 1000. Each round chooses its target again, once the application works and the
+    /// client has written for 1 to 3 s. Limits apply to each round. Only for an application, and not together with `then`.
+    #[serde(default = "one_round", skip_serializing_if = "is_one_round")]
+    #[schemars(range(min = 1, max = MAX_ROUNDS))]
+    pub rounds: u16,
     /// What etcd and Kubernetes must do during and after the first fault.
     #[serde(default)]
     pub expect: Expect,
@@ -93,6 +98,14 @@ pub struct Drill {
     /// Where commands run and relative paths start. Default: the directory of the drill file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,
+}
+
+fn one_round() -> u16 {
+    1
+}
+
+fn is_one_round(rounds: &u16) -> bool {
+    *rounds == 1
 }
 
 impl Drill {
@@ -216,6 +229,9 @@ pub(crate) enum PodExpectation {
 
 /// Maximum length of a name, because it becomes part of file names and etcd keys.
 pub(crate) const MAX_NAME_LEN: usize = 63;
+
+/// This many take hours, and their report must stay readable.
+pub(crate) const MAX_ROUNDS: u16 = 1000;
 
 /// Allowed range of `load.interval_ms`. Shorter intervals would mostly measure the load itself; longer ones would make the
 /// baseline take minutes.

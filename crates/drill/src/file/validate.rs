@@ -1,7 +1,7 @@
 //! Validates drills: finds values and combinations that make no sense, or that would pass without checking anything.
 //! Reports all problems at once, each with the accepted values.
 
-use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MIN_INTERVAL_MS};
+use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
 use crate::file::schedule::{Action, Step};
 use ktcw_fault::injected::share_a_repair;
 use ktcw_fault::kinds::{Scene, script};
@@ -26,6 +26,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         problems.push(format!("name: {:?} is not valid; accepted: lower-case letters a-z, digits and '-'", drill.name));
     }
     problems.extend(first_fault_problem(drill));
+    problems.extend(rounds_problem(drill));
     problems.extend(size_problems(drill));
     problems.extend(load_problems(drill));
     for waived in &drill.expect.waive {
@@ -74,6 +75,18 @@ fn first_fault_problem(drill: &Drill) -> Option<String> {
         }),
         _ => Some(format!("missing {}; the first fault needs fault, target and hold", missing.join(" and "))),
     }
+}
+
+fn rounds_problem(drill: &Drill) -> Option<String> {
+    let problem = match drill.rounds {
+        1 => return None,
+        rounds if !(1..=MAX_ROUNDS).contains(&rounds) => &format!("{rounds} is out of range; accepted: 1 to {MAX_ROUNDS}"),
+        _ if !drill.then.is_empty() => "only a single fault can be repeated; remove [[then]], or use drill run --repeat",
+        _ if drill.fault.is_none() => "there is no fault to repeat",
+        _ if drill.watches_etcd() => "a drill that judges etcd has only one; use drill run --repeat",
+        _ => return None,
+    };
+    Some(format!("rounds: {problem}"))
 }
 
 /// Faults that get in each other's way on a node or a pod that the file names. Other targets are only known during the run.

@@ -442,6 +442,24 @@ impl Record {
         self.drill.watches_etcd() && !self.is_control
     }
 
+    /// Whether its steps are the rounds of one fault.
+    pub(crate) fn has_rounds(&self) -> bool {
+        self.drill.rounds > 1 && !self.is_control
+    }
+
+    /// Divides all time into the periods to which limits apply: one for each round, from its fault to the next one.
+    pub(crate) fn round_periods(&self) -> Vec<Gap> {
+        let starts: Vec<At> = self.fault_starts().skip(1).filter(|_| self.has_rounds()).collect();
+        let ends = starts.iter().copied().chain([At(u64::MAX)]);
+        [At::ZERO].into_iter().chain(starts.iter().copied()).zip(ends).map(|(from, to)| Gap { from, to }).collect()
+    }
+
+    /// ` in round 3`, for the last fault before this moment. Empty without rounds.
+    pub(crate) fn in_round(&self, moment: At) -> String {
+        let round = self.fault_starts().filter(|began| *began < moment).count().max(1);
+        if self.has_rounds() { format!(" in round {round}") } else { String::new() }
+    }
+
     /// The fault that the drill's `expect` describes. Empty in a control run.
     pub fn first_step(&self) -> &StepRecord {
         static NONE: LazyLock<StepRecord> = LazyLock::new(StepRecord::default);

@@ -43,6 +43,7 @@ pub fn drill(name: &str, title: String) -> Drill {
         // a cluster of three still gets ten writes a second.
         load: Load { interval_ms: 400, api: true, ..Load::default() },
         hold: Some(DurationExpr::seconds(1.0)),
+        rounds: 1,
         expect: Expect::default(),
         min_members: 1,
         min_control_planes: 1,

@@ -5,6 +5,7 @@ use super::resolver_files::HostResolver;
 use super::router::Router;
 use super::samples::{Nodes, names, router};
 use super::sandbox::{Sandbox, write_resolver_files};
+use crate::history::contacts::Contacts;
 use ktcw_engine::user_files::UserFiles;
 use nix::unistd::geteuid;
 use serde_json::json;

@@ -77,7 +77,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     ];
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
-    facts.extend(notes(report).map(|note| ("note", note)));
+    facts.extend(notes(report).into_iter().map(|note| ("note", note)));
     facts.extend(report.judgement.restarts.iter().map(|restart| ("restart that no fault caused", restart.with_log())));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {

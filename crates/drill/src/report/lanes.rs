@@ -53,6 +53,9 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
         Some(row(&step.title, stall.into_iter().chain([active])))
     };
     let mut rows: Vec<Row> = record.steps.iter().filter_map(step).collect();
+    if record.has_rounds() {
+        rows = vec![row("rounds", rows.into_iter().flat_map(|row| row.bars))];
+    }
     for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {
         let name = record.member_name(index);
         rows.push(row(&name, lanes.iter().map(|lane| member_bar(&name, lane))));

@@ -2,52 +2,54 @@
 
 use super::data::Report;
 use crate::history::record::{Record, StepRecord};
+use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::clock::human;
 use ktcw_fault::model::fault::Fault;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The circumstances of a run that affect what its result means, one sentence each.
-pub(crate) fn notes(report: &Report) -> impl Iterator<Item = String> {
-    back_off_note(&report.record)
-        .into_iter()
-        .chain(report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat()))
+/// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
+pub(crate) fn notes(report: &Report) -> Vec<String> {
+    let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
+    let mut notes: Vec<String> = back_off_note(&report.record).into_iter().chain(of_steps).collect();
+    notes.extend(losses_in_stalls(report).into_iter().chain(losses_by_round(report)));
+    let mut seen = BTreeSet::new();
+    notes.retain(|note| seen.insert(note.clone()));
+    notes
 }
 
-/// What the stall before a power cut has shown, and what the cut may have missed.
+/// The lost writes of this run, without the values that existed before it.
+pub(super) fn lost_writes(Report { record, judgement, .. }: &Report) -> Vec<&Add> {
+    let Some((findings, application)) = judgement.data.as_ref().zip(record.application.as_ref()) else { return Vec::new() };
+    findings.lost.iter().chain(&findings.intermittent).filter_map(|value| application.writes.add_of(*value)).collect()
+}
+
+/// The index of the first step that has taken effect after this write was sent. `None`: the write is younger than all.
+pub(super) fn next_step(record: &Record, write: &Add) -> Option<usize> {
+    record.steps.iter().position(|step| step.injection().to >= write.sent)
+}
+
+/// Which disks have stalled before a cut, and what the cut may have missed.
 fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> Vec<String> {
-    let data = judgement.data.as_ref().zip(record.application.as_ref());
-    let Some((stall, time)) = step.stall.as_ref().zip(step.stalled()) else {
+    let cut = match (step.crash.is_some(), record.has_rounds()) {
+        (true, true) => "each crash",
+        (true, false) => "the crash",
+        (false, true) => "each power cut",
+        (false, false) => "the power cut",
+    };
+    let Some(stall) = step.stall.as_ref().filter(|_| step.stalled().is_some()) else {
         let may_be_luck =
-            step.fault.as_ref().is_some_and(Fault::is_cut) && judgement.result == DrillOutcome::Pass && data.is_some();
+            step.fault.as_ref().is_some_and(Fault::is_cut) && judgement.result == DrillOutcome::Pass && judgement.data.is_some();
         return Vec::from_iter(
-            may_be_luck.then(|| {
-                format!("the {} of {} had no disk stall, which can miss a loss", name_of_cut(step), step.chosen.names())
-            }),
+            may_be_luck.then(|| format!("{cut} of {} had no disk stall, which can miss a loss", step.chosen.names())),
         );
     };
     let disks: Vec<String> = stall.plan.disks.iter().map(|(node, disk)| format!("the {disk} of {node}")).collect();
-    let mut notes =
-        vec![format!("{} stalled for {} before the {}", disks.join(" and "), human(time.length()), name_of_cut(step))];
-    if let Some((findings, application)) = data {
-        let lost: Vec<u64> = findings.lost.iter().chain(&findings.intermittent).copied().collect();
-        // The disk stays stalled until the VM is off.
-        let during = lost
-            .iter()
-            .filter_map(|value| application.writes.add_of(*value)?.answered)
-            .filter(|at| (time.from..=step.injection().to).contains(at));
-        notes.extend(
-            (!lost.is_empty()).then(|| format!("{} of the lost writes had been acknowledged during the stall", during.count())),
-        );
-    }
+    let mut notes = vec![format!("{} stalled for {} s before {cut}", disks.join(" and "), stall.plan.length().as_secs_f64())];
     if !stall.missed.is_empty() && step.crash.is_none() {
         notes.push(format!("the stall does not cover {}, so the cut can miss a loss there", stall.missed.join(", ")));
     }
     notes
-}
-
-fn name_of_cut(step: &StepRecord) -> &'static str {
-    if step.crash.is_some() { "crash" } else { "power cut" }
 }
 
 fn crash_notes(step: &StepRecord) -> Vec<String> {
@@ -61,7 +63,34 @@ fn crash_notes(step: &StepRecord) -> Vec<String> {
     notes
 }
 
+fn losses_in_stalls(report: &Report) -> Option<String> {
+    // A disk stays stalled until the cut is complete.
+    let stalls: Vec<_> = report.record.steps.iter().filter_map(|step| Some(step.stalled()?.from..=step.injection().to)).collect();
+    let lost = lost_writes(report);
+    let during = lost.iter().filter_map(|write| write.answered).filter(|at| stalls.iter().any(|stall| stall.contains(at)));
+    (!lost.is_empty() && !stalls.is_empty())
+        .then(|| format!("{} of the lost writes had been acknowledged during the stall", during.count()))
+}
+
+/// A later round can also destroy older data, so this says only when the writes were made.
+fn losses_by_round(report: &Report) -> Option<String> {
+    let (record, mut counts) = (&report.record, BTreeMap::<usize, usize>::new());
+    for write in lost_writes(report) {
+        *counts.entry(next_step(record, write).unwrap_or(usize::MAX)).or_default() += 1;
+    }
+    let describe = |(index, count): (&usize, &usize)| match index.checked_add(1) {
+        Some(round) => format!("{count} in round {round}"),
+        None => format!("{count} after the last round"),
+    };
+    let rounds: Vec<String> = counts.iter().map(describe).collect();
+    (record.has_rounds() && !rounds.is_empty())
+        .then(|| format!("lost writes, by the round that made them: {}", rounds.join(", ")))
+}
+
 fn back_off_note(record: &Record) -> Option<String> {
+    if record.has_rounds() {
+        return Some("during this run, kubelets restarted containers within 1 s (maxContainerRestartPeriod); by default they wait up to 5 min".to_owned());
+    }
     let nodes: Vec<String> = record.application.as_ref()?.back_off_reset.iter().map(ToString::to_string).collect();
     (!nodes.is_empty()).then(|| {
         format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and "))

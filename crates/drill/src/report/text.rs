@@ -31,12 +31,14 @@ pub fn text(report: &Report, all: bool) -> String {
         && record.upgrade.is_none()
         && !record.steps.is_empty()
     {
-        let _ = writeln!(out, "  fault     {} · hold {hold}", record.first_step().title);
+        let rounds = if record.has_rounds() { format!(" · {} rounds", record.drill.rounds) } else { String::new() };
+        let _ = writeln!(out, "  fault     {} · hold {hold}{rounds}", record.first_step().title);
     }
     for (index, step) in record.steps.iter().enumerate() {
         let _ = match index {
             0 if record.drill.fault.is_none() => writeln!(out, "  first     {}", step.title),
             0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
+            _ if record.has_rounds() => Ok(()),
             _ => writeln!(out, "  then      {}", step.title),
         };
     }

@@ -140,10 +140,16 @@ impl<'a> Phases<'a> {
         self.record.before.kubelets().filter(|_| self.drill.watches_application() && !self.record.is_control).cloned()
     }
 
+    /// The nodes whose kubelets restart containers at once during this run, so that later rounds are no slower than the first.
+    pub(crate) fn nodes_with_short_back_off(&self) -> impl Iterator<Item = NodeName> {
+        self.record.before.kubelets().filter(|_| self.record.has_rounds()).cloned()
+    }
+
     /// The acts that undo the preparation of the run.
     pub(crate) fn tidy(&self) -> Vec<Act> {
         let resets = self.nodes_with_delayed_writeback().map(|node| Act::ResetWriteback { node });
-        self.record.first_step().script.tidy.iter().cloned().chain(resets).collect()
+        let back_offs = self.nodes_with_short_back_off().map(|node| Act::RestoreBackOff { node });
+        self.record.first_step().script.tidy.iter().cloned().chain(resets).chain(back_offs).collect()
     }
 
     /// The journal entry that lets another process repair this run.

@@ -67,7 +67,8 @@ pub(crate) async fn precheck(
     let mut back_off_reset: Vec<NodeName> = Vec::new();
     if let Some(application) = &options.application {
         let frame = await_application(application.as_ref(), drill, etcd_cluster, options).await?;
-        if !options.is_control {
+        // A run with rounds restarts all kubelets anyway.
+        if !options.is_control && drill.rounds == 1 {
             back_off_reset.extend(nodes_in_back_off(drill, &frame));
         }
         if !back_off_reset.is_empty() {
@@ -92,7 +93,7 @@ pub(crate) async fn precheck(
     }
     drill.check_size(view.members.len(), view.control_planes.len(), view.workers.len())?;
     let Some((fault, target, hold)) = drill.first_fault() else { return Ok(Prechecked { view, first: None, back_off_reset }) };
-    let mut first = plan(drill, (fault, target), &view, etcd_cluster, options)?;
+    let mut first = plan(drill, (fault, target), &view, etcd_cluster, options, options.seed)?;
     ensure_fill_fits(&drill.name, fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(fault, Fault::Restore {}) {
         ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&first.chosen.nodes).await?)?;
@@ -133,9 +134,10 @@ pub(super) fn plan(
     view: &ClusterView,
     etcd_cluster: &EtcdCluster,
     options: &Options,
+    seed: u64,
 ) -> Result<StepRecord, NoTarget> {
     let fault = &drill.with_default_stall(fault);
-    let chosen = choose(&drill.request(fault, target), view, options.seed)?;
+    let chosen = choose(&drill.request(fault, target), view, seed)?;
     let mut script = fault.for_database_size(view.database_size()).kind().script(&Scene {
         target,
         nodes: &chosen.nodes,

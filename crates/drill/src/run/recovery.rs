@@ -5,6 +5,7 @@
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady};
 use crate::history::host::overlap;
+use crate::history::record::Record;
 use crate::run::phases::Phases;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::{At, Gap};
@@ -13,6 +14,8 @@ use ktcw_model::plural::examples;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(500);
+/// Between rounds, where each delay counts many times.
+const ROUND_POLL: Duration = Duration::from_millis(100);
 /// A wait is extended by the time that the host or our connection takes, up to this multiple of its limit.
 const MAX_WAIT_FACTOR: u32 = 3;
 /// A slow or noisy probe extends the observation, up to this multiple of its length.
@@ -20,7 +23,8 @@ const MAX_OBSERVATION_FACTOR: u32 = 6;
 
 impl Phases<'_> {
     pub(super) async fn recover_and_observe(&self, load: &ApplicationLoad) {
-        if !self.record.is_control {
+        // A round may have waited in vain already.
+        if !self.record.is_control && load.history().probes_wait == Wait::Skipped {
             self.await_recovery(load).await;
         }
         let length = self.drill.recovery.observe.of(&self.record.environment.timing);
@@ -83,7 +87,57 @@ impl Phases<'_> {
         }
     }
 
+    /// Waits until the application works after a round, and lets the client write. `record`: with the steps so far.
+    /// Returns false if no further round may follow. The history then says how the waits have ended.
+    pub(super) async fn await_next_round(&self, load: &ApplicationLoad, record: &Record, writing: Duration) -> bool {
+        let (timing, ended) = (&record.environment.timing, record.faults_ended());
+        let works = |from: At, history: &ApplicationHistory| {
+            let since = Gap { from, to: At(u64::MAX) };
+            let has_passed = |series| history.usable(series, since).last().is_some_and(|attempt| attempt.is_ok());
+            // A client that has exited makes no more attempts.
+            history.writes.failure.is_some() || (0..history.attempts.len()).all(has_passed)
+        };
+        let repaired = record.steps.last().and_then(|step| step.repaired);
+        let has_its_pods = |history: &ApplicationHistory| {
+            let now = Gap { from: self.clock.now(), to: At(u64::MAX) };
+            history.last_frame_at >= repaired && record.pod_history(&history.frames).problems(now).is_empty()
+        };
+        let (limit, pods_limit) = (self.drill.recovery_limit(timing) + STEADY, self.drill.recovery.pods.of(timing));
+
+        let mut since = ended;
+        // It must still work after the writing, because the next cut would hide that it has died again, or hangs.
+        for pause in [writing, Duration::ZERO] {
+            let probes_wait = self.wait_in(record, ROUND_POLL, load, since, limit, |history| works(since, history)).await;
+            let pods_wait = match probes_wait {
+                Wait::Recovered | Wait::RecoveredLate => {
+                    self.wait_in(record, ROUND_POLL, load, self.clock.now(), pods_limit, has_its_pods).await
+                }
+                Wait::Skipped | Wait::TimedOut | Wait::Starved => Wait::Skipped,
+            };
+            if pods_wait != Wait::Recovered {
+                let history = &mut *load.history();
+                (history.probes_wait, history.pods_wait) = (probes_wait, pods_wait);
+                return false;
+            }
+            sleep(pause).await;
+            since = self.clock.now();
+        }
+        load.history().writes.failure.is_none()
+    }
+
     async fn wait(&self, load: &ApplicationLoad, from: At, limit: Duration, holds: impl Fn(&ApplicationHistory) -> bool) -> Wait {
+        self.wait_in(&self.record, POLL, load, from, limit, holds).await
+    }
+
+    async fn wait_in(
+        &self,
+        record: &Record,
+        poll: Duration,
+        load: &ApplicationLoad,
+        from: At,
+        limit: Duration,
+        holds: impl Fn(&ApplicationHistory) -> bool,
+    ) -> Wait {
         let mut is_late = false;
         loop {
             if holds(&load.history()) {
@@ -91,7 +145,7 @@ impl Phases<'_> {
             }
             let waited = Gap { from, to: self.clock.now() };
             if waited.length() >= limit {
-                let booting = overlap(waited, &self.record.slow_boots(&load.history().frames));
+                let booting = overlap(waited, &record.slow_boots(&load.history().frames));
                 let (host, needed) = (self.host.history(), limit + overlap(waited, &load.history().disconnected));
                 is_late = waited.length() >= needed + host.delay(waited);
                 if is_late && waited.length() >= needed + booting {
@@ -101,7 +155,7 @@ impl Phases<'_> {
                     return if waited.length() >= needed + host.foreign_delay(waited) { Wait::TimedOut } else { Wait::Starved };
                 }
             }
-            sleep(POLL).await;
+            sleep(poll).await;
         }
     }
 }

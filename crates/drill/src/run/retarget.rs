@@ -55,7 +55,7 @@ impl Phases<'_> {
     /// Chooses other targets by the same rule and seed.
     fn choose_new_target(&mut self, rule: (&Fault, &FaultTarget), why: &TargetChange) -> Result<(), NoTarget> {
         let Phases { drill, options, .. } = *self;
-        self.record.steps = vec![plan(drill, rule, &self.record.before, &self.etcd_cluster, options)?];
+        self.record.steps = vec![plan(drill, rule, &self.record.before, &self.etcd_cluster, options, options.seed)?];
         self.announce_targets(Stage::TargetsChanged, &format!("{why}; {} now targets", drill.name));
         if let Some(running) = &self.running {
             running.load.prefer_member(self.untargeted_member());
@@ -65,11 +65,22 @@ impl Phases<'_> {
 
     /// Plans a fault for the cluster as it is now. Waits for an election that an earlier fault has caused.
     pub(super) async fn plan_now(&self, fault: &Fault, target: &FaultTarget, hold: Duration) -> Result<StepRecord, FaultError> {
+        self.plan_with_seed(fault, target, hold, self.options.seed).await
+    }
+
+    /// Like `plan_now`, but another seed chooses among several targets.
+    pub(super) async fn plan_with_seed(
+        &self,
+        fault: &Fault,
+        target: &FaultTarget,
+        hold: Duration,
+        seed: u64,
+    ) -> Result<StepRecord, FaultError> {
         let may_wait = target_role(target) != TargetRole::Nothing;
         let end = self.clock.now().plus(self.etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS);
         loop {
             let view = self.view_for(fault, target).await?;
-            match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options) {
+            match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options, seed) {
                 Ok(step) => return check_effect(&step, hold, &view, self.options).await.map(|()| step),
                 Err(_) if may_wait && self.clock.now() < end => sleep(Duration::from_millis(100)).await,
                 Err(no_target) => return Err(FaultError::unhealthy(no_target)),

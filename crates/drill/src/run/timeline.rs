@@ -1,6 +1,7 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 
 mod cut;
+mod rounds;
 
 use crate::file::schedule::{Action, Step};
 use crate::history::failure::{Blame, Failure};
@@ -137,7 +138,8 @@ impl<'a> Timeline<'a> {
             self.steps.replace(vec![self.phases.plan_now(fault, target, hold.of(self.timing())).await?]);
         }
         self.inject(0, hold).await?;
-        tokio::try_join!(biased; self.hold(0, hold), later).map(drop)
+        tokio::try_join!(biased; self.hold(0, hold), later)?;
+        Box::pin(self.later_rounds(fault, target, hold)).await
     }
 
     /// Returns its index.
@@ -177,13 +179,7 @@ impl<'a> Timeline<'a> {
                     Ok(None) => self
                         .phases
                         .report_progress(&format!("leaving out the optional fault at {at}, which can reach no replica now")),
-                    Err(error) if error.cause == Cause::Ours => return Err(error.into()),
-                    Err(error) => {
-                        let (title, failure) =
-                            (format!("the fault at {at}"), error.performing(format!("begin the fault at {at}")));
-                        self.phases.report_progress(&failure.message);
-                        self.add(StepRecord { title, fault: Some(fault), failure: Some(failure), ..StepRecord::default() });
-                    }
+                    Err(error) => self.add_unplanned(format!("the fault at {at}"), fault, error)?,
                 }
             }
             Action::Command { text, name, timeout } => {
@@ -191,6 +187,17 @@ impl<'a> Timeline<'a> {
                 self.run_command(&title, &text, timeout.as_ref()).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Records a fault that has found no target. Only an error of ours ends the run.
+    fn add_unplanned(&self, title: String, fault: Fault, error: FaultError) -> Result<(), Stop> {
+        if error.cause == Cause::Ours {
+            return Err(error.into());
+        }
+        let failure = error.performing(format!("begin {title}"));
+        self.phases.report_progress(&failure.message);
+        self.add(StepRecord { title, fault: Some(fault), failure: Some(failure), ..StepRecord::default() });
         Ok(())
     }
 
@@ -228,7 +235,7 @@ impl<'a> Timeline<'a> {
             let reachable = view.pods.iter().filter(|it| !pods.has_ended(&it.pod.containers) && can_hit(fault, &it.pod, &steps));
             *numbers = reachable.filter_map(|pod| pod.replica).filter(|number| numbers.contains(number)).collect();
         }
-        let Ok(step) = plan(drill, (fault, &target), &view, etcd_cluster, options) else { return Ok(None) };
+        let Ok(step) = plan(drill, (fault, &target), &view, etcd_cluster, options, options.seed) else { return Ok(None) };
         match check_effect(&step, hold, &view, options).await {
             Err(error) if error.cause == Cause::NotApplicable => Ok(None),
             checked => checked.map(|()| Some(step)),

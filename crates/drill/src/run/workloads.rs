@@ -1,18 +1,18 @@
 //! Starts the workloads before the schedule, and ends them after it.
 
-use crate::history::attempts::Attempt;
+use crate::history::attempts::{Attempt, STEADY};
 use crate::history::failure::{Blame, Failure};
 use crate::history::record::{LogSource, Record};
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::settle::kube_timeout;
 use crate::workload::api::KubeLoad;
-use crate::workload::application::ApplicationLoad;
+use crate::workload::application::{ApplicationLoad, await_working};
 use crate::workload::etcd_keys::read_prefix;
 use crate::workload::etcd_load::Load;
 use crate::workload::telemetry::Telemetry;
 use crate::workload::{etcd_load as load, final_state, telemetry};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use ktcw_clients::etcd::link::EtcdError;
 use ktcw_fault::etcd::delete_keys;
 use ktcw_fault::inject::perform;
@@ -31,6 +31,7 @@ impl Phases<'_> {
             self.report_act(act);
             perform(&self.etcd_cluster, self.injector, act).await?;
         }
+        self.shorten_back_off().await?;
         // This is the run's only flush: what `after_restore` writes must be as young as the client's writes.
         let delays: Vec<Act> = self.nodes_with_delayed_writeback().map(|node| Act::DelayWriteback { node }).collect();
         delays.iter().for_each(|act| self.report_act(act));
@@ -54,6 +55,18 @@ impl Phases<'_> {
         let jitter = Duration::from_millis(self.options.seed.wrapping_mul(618) % 1000);
         sleep(self.drill.load.baseline.of(&self.record.environment.timing) + jitter).await;
         Ok(())
+    }
+
+    async fn shorten_back_off(&self) -> Result<(), Failure> {
+        let acts: Vec<Act> = self.nodes_with_short_back_off().map(|node| Act::ShortenBackOff { node }).collect();
+        let Some(application) = self.options.application.as_deref().filter(|_| !acts.is_empty()) else { return Ok(()) };
+        acts.iter().for_each(|act| self.report_act(act));
+        // All must end before an error is returned, so that the repair cannot overtake one.
+        join_all(acts.iter().map(|act| self.injector.perform(act))).await.into_iter().collect::<Result<(), _>>()?;
+        // A new kubelet may call its pods not ready until it has probed them.
+        sleep(STEADY).await;
+        let (drill, timing) = (self.drill, &self.record.environment.timing);
+        await_working(application, drill, timing, &self.options.healthy, drill.recovery_limit(timing), |_| ()).await.map(drop)
     }
 
     /// Returns when each probe has passed, and each client has written its first value.

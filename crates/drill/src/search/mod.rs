@@ -152,6 +152,7 @@ impl Search {
             seed: Some(self.seed.wrapping_add(*number) % (1 << 63)),
             // These describe the file's own fault.
             expect: Expect::default(),
+            rounds: 1,
             ..file.with_schedule(steps)?
         })
     }

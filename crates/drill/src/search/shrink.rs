@@ -1,4 +1,4 @@
-//! Reduces a drill that fails: it drops steps, then shortens faults, then uses fewer targets, while the same check still fails.
+//! Reduces a drill that fails: it drops rounds and steps, then shortens faults, then uses fewer targets, while the same check still fails.
 //!
 //! Runs are random. So one failure accepts a smaller drill, but only several passes reject it. The candidates take turns, because the
 //! first failure of any of them saves the remaining runs of all.
@@ -27,6 +27,7 @@ const SHORT: usize = 4;
 enum Phase {
     /// Runs the original until it fails.
     Reproduce,
+    DropRounds,
     DropSteps,
     ShortenFaults,
     DropTargets,
@@ -37,7 +38,7 @@ enum Phase {
 /// A drill that the shrinker tries, with its results so far.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Candidate {
-    /// The original, or a version with fewer steps, shorter faults or fewer targets.
+    /// The original, or a version with fewer rounds or steps, shorter faults or fewer targets.
     pub drill: Drill,
     /// How many of its runs have failed the check.
     pub failures: usize,
@@ -140,7 +141,8 @@ impl Shrinker {
         }
         while self.check.is_some() && self.phase != Phase::Confirm && self.turn().is_none() {
             self.enter(match self.phase {
-                Phase::Reproduce => Phase::DropSteps,
+                Phase::Reproduce => Phase::DropRounds,
+                Phase::DropRounds => Phase::DropSteps,
                 Phase::DropSteps => Phase::ShortenFaults,
                 Phase::ShortenFaults => Phase::DropTargets,
                 Phase::DropTargets | Phase::Confirm => Phase::Confirm,
@@ -176,9 +178,15 @@ impl Shrinker {
             Phase::DropSteps => fewer_steps(&steps, kept),
             Phase::ShortenFaults => each_changed(&steps, shorter),
             Phase::DropTargets => each_changed(&steps, narrower),
-            Phase::Reproduce | Phase::Confirm => Vec::new(),
+            Phase::Reproduce | Phase::DropRounds | Phase::Confirm => Vec::new(),
         };
-        let drills = schedules.iter().filter_map(|steps| drill.with_schedule(steps)).filter(|drill| problems(drill).is_empty());
+        let halved =
+            (phase == Phase::DropRounds && drill.rounds > 1).then(|| Drill { rounds: drill.rounds / 2, ..drill.clone() });
+        let drills = schedules
+            .iter()
+            .filter_map(|steps| drill.with_schedule(steps))
+            .chain(halved)
+            .filter(|drill| problems(drill).is_empty());
         (self.phase, self.candidates) = (phase, drills.map(Candidate::new).collect());
     }
 }

@@ -5,6 +5,7 @@
 mod disks;
 mod quorum;
 mod recovery;
+mod rounds;
 mod searches;
 mod shortcuts;
 mod traits;
@@ -195,7 +196,7 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
             let options = Options { control, healthy, earlier_writes: report.new_values(), ..options() };
             report = run_dilated(&world, &drill, &options, dilation).await;
         }
-        assert!(!world.has_delayed_writeback(), "the setting must end with the run");
+        assert!(!world.has_settings_of_a_run(), "the settings must end with the run");
         report
     })
 }
@@ -296,6 +297,7 @@ fn one_run() {
         .chain(DEFECTIVE)
         .chain(WITHOUT_EVIDENCE)
         .chain(disks::SCENARIOS)
+        .chain(rounds::SCENARIOS)
         .chain(recovery::OWNERS)
         .chain(recovery::EVIDENCE)
         .chain(recovery::STEPS)

@@ -42,6 +42,13 @@ pub(crate) enum Trait {
     WritesOnce,
     FailsOneInFive,
     LosesWrites,
+    LosesWritesTheSecondTime,
+    /// Like `SlowStart`.
+    SlowTheSecondTime,
+    /// db-1 does not start after its third stop.
+    DiesTheThirdTime,
+    /// After its second stop, it works for a moment. Then it stays ready, but no longer answers.
+    HangsTheSecondTime,
     /// While db-1 runs, a write succeeds only if its disk does.
     WaitsForItsDisk,
     /// It flushes right after its answer, so only a disk that lags shows the difference.

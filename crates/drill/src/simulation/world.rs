@@ -73,6 +73,9 @@ struct State {
     last_read: At,
     restored: At,
     back_off: Duration,
+    has_short_back_off: bool,
+    /// How often a fault has stopped db-1.
+    stops: usize,
     first_fault: At,
     hiccup: At,
     controller_crash: At,
@@ -107,6 +110,8 @@ impl World {
             last_read: NEVER,
             restored: NEVER,
             back_off: Duration::from_secs(if has(Trait::InBackOff) { 20 } else { 0 }),
+            has_short_back_off: false,
+            stops: 0,
             first_fault: NEVER,
             hiccup: NEVER,
             controller_crash: NEVER,
@@ -152,13 +157,18 @@ impl World {
         state.lives.iter_mut().for_each(|life| life.to = life.to.min(now));
         state.is_paused = false;
         state.unreported = Gap { from: now.minus(Duration::from_millis(1)), to: now.plus(Duration::from_secs(1)) };
-        if self.has(Trait::LosesWrites) {
+        state.stops += 1;
+        if self.has(Trait::LosesWrites) || self.has(Trait::LosesWritesTheSecondTime) && state.stops == 2 {
             state.values.truncate(state.values.len() - 2);
         }
     }
 
     fn start_replica(&self, state: &mut State, delay: Duration) {
-        let startup = if self.has(Trait::SlowStart) { 9.0 } else { state.random.random_range(1.0..2.0) };
+        let startup = if self.has(Trait::SlowStart) || self.has(Trait::SlowTheSecondTime) && state.stops == 2 {
+            9.0
+        } else {
+            state.random.random_range(1.0..2.0)
+        };
         let from = self.clock.now().plus(delay + Duration::from_secs_f64(startup));
         let crashing = |pause: u64| {
             let start = move |nth| from.plus(Duration::from_secs((5 + pause) * nth));
@@ -166,6 +176,7 @@ impl World {
         };
         match self.traits {
             _ if self.has(Trait::NeverStarts) || self.has(Trait::NeverReplaced) => {}
+            _ if self.has(Trait::DiesTheThirdTime) && state.stops == 3 => {}
             _ if self.has(Trait::CrashLoop) => state.lives.extend(crashing(10)),
             _ if self.has(Trait::CrashesUnseen) => state.lives.extend(crashing(0)),
             _ => state.lives.push(Gap { from, to: NEVER }),
@@ -184,8 +195,9 @@ impl World {
         self.start_replica(state, boot);
     }
 
-    pub(crate) fn has_delayed_writeback(&self) -> bool {
-        self.state().has_delayed_writeback
+    pub(crate) fn has_settings_of_a_run(&self) -> bool {
+        let state = self.state();
+        state.has_delayed_writeback || state.has_short_back_off
     }
 
     /// Whether an attempt fails although the replicas that it needs are up.
@@ -207,6 +219,10 @@ impl World {
             state.has_delayed_writeback = matches!(act, Act::DelayWriteback { .. });
             return Ok(());
         }
+        if let Act::ShortenBackOff { .. } | Act::RestoreBackOff { .. } = act {
+            (state.has_short_back_off, state.back_off) = (matches!(act, Act::ShortenBackOff { .. }), Duration::ZERO);
+            return Ok(());
+        }
         if state.first_fault == NEVER && !matches!(act, Act::ResetBackOff { .. }) {
             state.first_fault = now;
             let mut soon = |is_due, least: f64| {
@@ -222,6 +238,7 @@ impl World {
             Act::KillPod { .. } => {
                 self.stop_replica(state);
                 self.start_replica(state, state.back_off);
+                state.back_off += Duration::from_secs(if state.has_short_back_off { 0 } else { 10 });
             }
             Act::DeletePod { .. } | Act::ForceDeletePod { .. } => {
                 self.stop_replica(state);
@@ -424,7 +441,9 @@ impl Application for World {
         if self.suffers(&state, Trait::KubectlFails) && since_fault < 9 {
             return sleep(timeout).map(|()| Err(Failure::ours("kubectl timed out"))).boxed();
         }
+        let has_started_long_ago = state.lives.last().is_some_and(|life| self.clock.now().since(life.from).as_millis() > 900);
         let is_silent = is_silent
+            || self.has(Trait::HangsTheSecondTime) && state.stops == 2 && has_started_long_ago
             || self.suffers(&state, Trait::Livelock)
             || self.suffers(&state, Trait::KeepsHanging) && since_fault % 10 >= 6;
         let (took, problem) = match () {

@@ -2,7 +2,7 @@
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
-    crash, cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
+    back_off, crash, cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
     move_leader, partition, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow, slow_disk,
     stall_disk, writeback,
 };
@@ -86,7 +86,9 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
         Act::ForceDeletePod { pod } => vms.force_delete_pod(pod).await,
         Act::KillPod { pod } => vms.change_containers(pod, kill_pod::KILL).await,
-        Act::ResetBackOff { node } => vms.within(vms.deadline() * 3, node, kill_pod::reset_back_off()).await.map(drop),
+        Act::ResetBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::reset()).await.map(drop),
+        Act::ShortenBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::shorten()).await.map(drop),
+        Act::RestoreBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::restore()).await.map(drop),
         Act::PausePod { pod } => vms.change_containers(pod, &pause_pod::pause()).await,
         Act::Drain { node } => vms.drain(node).await,
         Act::Uncordon { node } => vms.cordon(node, false).await,

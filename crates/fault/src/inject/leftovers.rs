@@ -7,7 +7,7 @@ use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
 use crate::kinds::reboot::SHUTDOWN_MARKER;
 use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
 use crate::kinds::slow::IS_SLOWED;
-use crate::kinds::{crash, writeback};
+use crate::kinds::{back_off, crash, writeback};
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
@@ -138,6 +138,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
                 push("a full volume disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::Volumes })
             }
             ["setting", writeback::SETTING] => push("delayed writeback".to_owned(), Act::ResetWriteback { node: node.clone() }),
+            ["setting", back_off::SETTING] => push("a short back-off".to_owned(), Act::RestoreBackOff { node: node.clone() }),
             ["quota"] => push("a reduced etcd quota".to_owned(), Act::Quota { node: node.clone(), mib: None }),
             ["joining"] => {
                 push(
@@ -319,6 +320,7 @@ mod tests {
             ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
             ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
             ("setting writeback", Act::ResetWriteback { node: node() }),
+            ("setting short-back-off", Act::RestoreBackOff { node: node() }),
             ("quota", Act::Quota { node: node(), mib: None }),
             ("joining", Act::Start { node: node(), process: Process::Etcd }),
             ("cert def -", Act::RenewCert { node: node() }),

@@ -41,12 +41,6 @@ impl FaultKind for KillPod {
 /// For [`Vms::change_containers`].
 pub(crate) const KILL: &str = "echo 1 >$group/cgroup.kill";
 
-/// A kubelet keeps the back-off of its containers in memory. Its restart leaves them running, and changes no setting.
-pub(crate) fn reset_back_off() -> String {
-    "systemctl restart kubelet.service\nuntil curl --silent --fail --output /dev/null http://127.0.0.1:10248/healthz; do sleep 0.5; done\n"
-        .to_owned()
-}
-
 pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
     let alive = vms.count_containers(pod, "grep -qsx 'populated 1' $group/cgroup.events").await?;
     Ok(Proof { held: alive == 0, evidence: format!("{alive} of {} containers have processes", pod.containers.len()) })

@@ -1,5 +1,6 @@
 //! One file for each fault: which options and targets it accepts, its script, and how its acts are performed and proven.
 
+pub(crate) mod back_off;
 pub mod crash;
 pub(crate) mod cut;
 pub(crate) mod delete_pod;

@@ -257,6 +257,16 @@ pub enum Act {
         /// Its kubelet is restarted, while its containers keep running.
         node: NodeName,
     },
+    /// Makes a kubelet wait at most a second before it restarts a container, also after a reboot.
+    ShortenBackOff {
+        /// Its kubelet is restarted, while its containers keep running.
+        node: NodeName,
+    },
+    /// Ends `ShortenBackOff`.
+    RestoreBackOff {
+        /// Its kubelet is restarted, unless it has its usual back-off already.
+        node: NodeName,
+    },
     /// Sends SIGSTOP to the processes of a pod.
     PausePod {
         /// Only the listed containers are hit. The act fails if all of them have already ended.
@@ -365,6 +375,8 @@ impl Act {
             | Act::Suspend { node }
             | Act::Resume { node }
             | Act::ResetBackOff { node }
+            | Act::ShortenBackOff { node }
+            | Act::RestoreBackOff { node }
             | Act::PowerOn { node }
             | Act::SkewClock { node, .. }
             | Act::SetClock { node }
@@ -472,6 +484,7 @@ impl Act {
                 | Act::Uncordon { .. }
                 | Act::RecoverDisk { .. }
                 | Act::ResetWriteback { .. }
+                | Act::RestoreBackOff { .. }
                 | Act::PowerOn { .. }
                 | Act::PowerOnHost { .. }
                 | Act::Quota { .. }
@@ -514,6 +527,8 @@ impl fmt::Display for Act {
             Act::Suspend { node } => write!(f, "suspend {node}"),
             Act::Resume { node } => write!(f, "resume {node}"),
             Act::ResetBackOff { node } => write!(f, "restart the kubelet of {node}, to reset its back-off"),
+            Act::ShortenBackOff { node } => write!(f, "restart the kubelet of {node} with a back-off of 1 s"),
+            Act::RestoreBackOff { node } => write!(f, "restart the kubelet of {node} with its usual back-off"),
             Act::PowerOn { node } => write!(f, "power on {node}"),
             Act::SkewClock { node, seconds } => write!(f, "change the clock of {node} by {seconds:+} s"),
             Act::SetClock { node } => write!(f, "correct the clock of {node}"),

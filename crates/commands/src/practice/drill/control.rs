@@ -122,7 +122,7 @@ impl Runner<'_> {
     /// Its name among the reports. The snapshot implies the time dilation. `None`: without a setup, the application may have changed.
     async fn control_file(&mut self, ControlRequest { drill, start, .. }: &ControlRequest) -> Result<Option<String>, OpError> {
         let Some(start) = start.as_ref().filter(|_| drill.setup.is_some()) else { return Ok(None) };
-        let files = self.digest_of(&Drill { seed: None, ..drill.clone() }, start).await?;
+        let files = self.digest_of(&Drill { seed: None, rounds: 1, ..drill.clone() }, start).await?;
         Ok(Some(format!("{}.control", digest(&(files, variables_of(drill, tools::var), env!("CARGO_PKG_VERSION")))?)))
     }
 }
