@@ -14,12 +14,12 @@ use ktcw_fault::etcd::MemberUrls;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_fault::model::disk::Stall;
+use ktcw_fault::model::disk::{DiskSample, Stall};
 use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Environment, Leftover, ObservedProcess, Proof};
 use ktcw_fault::model::script::Script;
-use ktcw_fault::model::target::Chosen;
+use ktcw_fault::model::target::{Chosen, TargetPod};
 use ktcw_fault::model::view::ClusterView;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
@@ -139,6 +139,20 @@ pub(crate) struct StallRecord {
     pub began: Option<At>,
     /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`.
     pub missed: Vec<String>,
+    /// One for each node on which a client's application had volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<StallSample>,
+}
+
+/// What the application had not flushed on one node, late in a stall. It never affects the verdict.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StallSample {
+    pub node: NodeName,
+    /// The application's pods with a volume there.
+    pub pods: Vec<TargetPod>,
+    /// When the result arrived. `None`: not before the cut.
+    pub at: Option<At>,
+    pub seen: DiskSample,
 }
 
 /// What the fault `crash` has reached.

@@ -1,6 +1,7 @@
 //! The report as a single HTML page that loads nothing from the network. The template is `templates/drill.html`, which escapes
 //! all values except the drawings and the scene.
 
+use super::causes;
 use super::data::{Report, ReportError};
 use super::notes::notes;
 use super::svg;
@@ -22,6 +23,8 @@ struct Page<'a> {
     verdict: String,
     class: &'static str,
     reasons: &'a [String],
+    /// What the application had not flushed before a loss.
+    files: Vec<String>,
     facts: Vec<(&'static str, String)>,
     figures: Vec<Row>,
     /// Longest time without a response for each API endpoint: new connections, an open connection, writes.
@@ -97,6 +100,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
             DrillOutcome::Invalid => "unknown",
         },
         reasons: &judgement.reasons,
+        files: causes::files(report),
         facts,
         figures: etcd_figures(report).into_iter().map(|(name, measured, expected)| Row { name, measured, expected }).collect(),
         api: api_rows(report),

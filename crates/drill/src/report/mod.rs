@@ -1,5 +1,6 @@
 //! The report of a drill, as text, JSON or an HTML page. All numbers in it come from the record or the judge.
 
+mod causes;
 mod compare;
 mod data;
 mod hint;

@@ -1,5 +1,6 @@
 //! The report as plain text: verdict, key figures with their limits, a timeline in one line, and the checks that did not pass.
 
+use super::causes;
 use super::data::Report;
 use super::notes::notes;
 use super::table::table;
@@ -75,6 +76,7 @@ pub fn text(report: &Report, all: bool) -> String {
     for check in judgement.checks.iter().filter(|check| check.id == CheckId::Lost && judgement.result == DrillOutcome::Pass) {
         let _ = writeln!(out, "    {}: {}", check.title, check.seen);
     }
+    out += &block("just before the cut", &causes::files(report));
     out += &availability_table(report);
     if judgement.etcd.is_some() {
         let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
@@ -118,6 +120,11 @@ pub fn text(report: &Report, all: bool) -> String {
     };
     out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
     out
+}
+
+/// A heading with indented lines. Empty without any.
+fn block(heading: &str, lines: &[String]) -> String {
+    if lines.is_empty() { String::new() } else { format!("\n  {heading}:\n    {}\n", lines.join("\n    ")) }
 }
 
 fn culprit(blame: Blame, record: &Record) -> &'static str {

@@ -7,7 +7,7 @@ use crate::file::drill::Drill;
 use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
-use crate::history::record::{CrashRecord, StallRecord, StepRecord};
+use crate::history::record::{CrashRecord, StallRecord, StallSample, StepRecord};
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
 use crate::workload::world::Application;
@@ -20,7 +20,7 @@ use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::disk::{DataDisk, Stall};
+use ktcw_fault::model::disk::{DataDisk, DiskSample, Stall};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Scope};
@@ -152,7 +152,9 @@ pub(super) fn plan(
     let title = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
     let missed = volumes_elsewhere(view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node)), view);
     let crash = matches!(fault, Fault::Crash { .. }).then(|| CrashRecord { containers: Vec::new(), missed: missed.clone() });
-    let stall = plan_stall(drill, fault, &chosen, view).map(|plan| StallRecord { plan, began: None, missed });
+    // Without a client, there is no loss to explain.
+    let samples = chosen.nodes.iter().filter(|_| drill.client.is_some()).filter_map(|node| plan_sample(node, view)).collect();
+    let stall = plan_stall(drill, fault, &chosen, view).map(|plan| StallRecord { plan, began: None, missed, samples });
     Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, stall, crash, ..StepRecord::default() })
 }
 
@@ -161,6 +163,13 @@ fn plan_stall(drill: &Drill, fault: &Fault, chosen: &Chosen, view: &ClusterView)
     // etcd would elect a new leader during the stall, and its limits count from the cut.
     plan.disks.retain(|(_, disk)| *disk != DataDisk::Etcd || !drill.watches_etcd());
     (!plan.disks.is_empty()).then_some(plan)
+}
+
+/// `None`: the application has nothing on the volume disk of this node.
+fn plan_sample(node: &NodeName, view: &ClusterView) -> Option<StallSample> {
+    let there = view.pods.iter().filter(|it| it.pod.node == *node && view.uses_volume_disk(it));
+    let pods: Vec<_> = there.map(|it| it.pod.clone()).collect();
+    (!pods.is_empty()).then(|| StallSample { node: node.clone(), pods, at: None, seen: DiskSample::default() })
 }
 
 /// Fails if the fault would prove nothing on these targets, or destroy the user's work.

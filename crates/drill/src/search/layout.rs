@@ -143,8 +143,7 @@ impl Layout {
 impl Role {
     /// Whether its pods keep data on the volume disks of their nodes.
     pub(crate) fn has_volume_disk(&self) -> bool {
-        let mut own = self.view.pods.iter().filter(|it| it.is_match);
-        own.any(|it| it.volumes.iter().any(|volume| self.view.is_on_volume_disk(&it.pod, volume)))
+        self.view.pods.iter().any(|it| it.is_match && self.view.uses_volume_disk(it))
     }
 
     fn pods_among(&self, chosen: &Chosen, whole_nodes: bool) -> Vec<&str> {

@@ -96,3 +96,25 @@ then = [{ at = "11 s", fault = { type = "power-off" }, target = { node = "worker
     assert_eq!(report.judgement.result, Pass, "{}", text(&report, false));
     assert!(report.record.steps[1].began().expect("begun") > report.record.steps[0].repaired.expect("repaired"));
 }
+
+#[test]
+fn after_a_loss_the_report_names_what_was_not_flushed() {
+    let observations = |traits| {
+        let report = simulate(&Scenario(traits, &[CRASH], CLIENT, Fail, ""), 0);
+        assert_eq!(report.record.steps[0].stalled().expect("a stall").length().as_secs(), 2, "a sample never delays the cut");
+        let text = text(&report, false);
+        let block =
+            text.split_once("just before the cut:\n").and_then(|(_, rest)| rest.lines().next()).unwrap_or("nothing").trim();
+        assert!(block == "nothing" || html(&report).expect("a page").contains(block));
+        format!("{:?}: {block}", report.judgement.result)
+    };
+    let worlds: [&[_]; 6] = [
+        &[AnswersBeforeFlush],
+        &[AnswersBeforeFlush, FlushHangs],
+        &[LosesWrites, WaitsForItsDisk, FlushHangs],
+        &[LosesWrites, WaitsForItsDisk],
+        &[AnswersBeforeFlush, HasManyFiles],
+        &[WaitsForItsDisk, FlushHangs],
+    ];
+    insta::assert_snapshot!(worlds.map(observations).join("\n"));
+}

@@ -53,6 +53,10 @@ pub(crate) enum Trait {
     WaitsForItsDisk,
     /// It flushes right after its answer, so only a disk that lags shows the difference.
     AnswersBeforeFlush,
+    /// One of its threads waits for the disk during a stall.
+    FlushHangs,
+    /// A sample of them takes minutes.
+    HasManyFiles,
     IgnoresDiskErrors,
     /// It stays read-only after any trouble with its disk.
     GivesUpOnItsDisk,

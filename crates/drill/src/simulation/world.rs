@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock, Gap};
-use ktcw_fault::model::disk::Volume;
+use ktcw_fault::model::disk::{DiskSample, PodFile, Volume};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
@@ -407,6 +407,17 @@ impl Injector for World {
     }
     fn crashed_containers<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
         async { Ok(Vec::from_iter(self.state().crashed.clone())) }.boxed()
+    }
+    fn sample_disk<'a>(
+        &'a self,
+        _: &'a NodeName,
+        _: &'a [TargetPod],
+        length: Duration,
+    ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
+        let log_if = |defect| Vec::from_iter(self.has(defect).then(|| PodFile { pod: "db-1".into(), path: "/data/log".into() }));
+        let sample =
+            DiskSample { unflushed: log_if(Trait::AnswersBeforeFlush), flushing: log_if(Trait::FlushHangs), is_complete: true };
+        sleep(if self.has(Trait::HasManyFiles) { length * 50 } else { length / 2 }).map(|()| Ok(sample)).boxed()
     }
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()

@@ -7,19 +7,20 @@ mod shell;
 
 pub use dispatch::perform;
 
-use crate::kinds::crash;
+use crate::kinds::{crash, unflushed};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
-use crate::model::disk::DataDisk;
+use crate::model::disk::{DataDisk, DiskSample};
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, Scope};
+use crate::model::target::TargetPod;
 use crate::model::view::HostView;
 use crate::vms::Vms;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use ktcw_clients::ssh::Output;
-use ktcw_model::cluster_time::{Instant, sleep};
+use ktcw_model::cluster_time::{Instant, sleep, timeout};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
@@ -41,14 +42,20 @@ pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Durati
 }
 
 /// Stalls a disk before a power cut, waits for `length`, and proves that nothing has released it. It stays stalled, even after an
-/// error: the cut ends that, or else the search for leftovers.
+/// error: the cut ends that, or else the search for leftovers. `meanwhile` runs during the stall, and is dropped at its end.
 ///
 /// # Errors
 /// The node does not answer, or the disk did not stop.
-pub async fn stall_for(injector: &dyn Injector, node: &NodeName, disk: DataDisk, length: Duration) -> Result<(), FaultError> {
+pub async fn stall_for(
+    injector: &dyn Injector,
+    node: &NodeName,
+    disk: DataDisk,
+    length: Duration,
+    meanwhile: impl Future<Output = ()>,
+) -> Result<(), FaultError> {
     let (act, claim) = (Act::StallDisk { node: node.clone(), disk }, Claim::DiskStalled { node: node.clone(), disk });
     injector.perform(&act).await?;
-    sleep(length).await;
+    let _ = tokio::join!(sleep(length), timeout(length, meanwhile));
     match await_proof(injector, &claim, Duration::ZERO).await {
         Proof { held: true, .. } => Ok(()),
         Proof { evidence, .. } => Err(FaultError::ours(format!("no proof of its effect ({evidence})")).performing(act)),
@@ -69,6 +76,15 @@ impl Injector for Vms {
     fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
         let failed = |error: FaultError| error.performing("list the containers that the crash has killed");
         async move { crash::killed_containers(self, node).await.map_err(failed) }.boxed()
+    }
+
+    fn sample_disk<'a>(
+        &'a self,
+        node: &'a NodeName,
+        pods: &'a [TargetPod],
+        length: Duration,
+    ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
+        unflushed::sample(self, node, pods, length).boxed()
     }
 
     fn hosts(&self) -> Vec<HostView> {

@@ -44,7 +44,7 @@ pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(
     let is_target =
         |it: &&PodView| if chosen.pods.is_empty() { chosen.nodes.contains(&it.pod.node) } else { chosen.pods.contains(&it.pod) };
     let pods = || view.pods.iter().filter(is_target);
-    if view.pods.is_empty() || pods().any(|it| it.volumes.iter().any(|volume| view.is_on_volume_disk(&it.pod, volume))) {
+    if view.pods.is_empty() || pods().any(|it| view.uses_volume_disk(it)) {
         return Ok(());
     }
     Err(FaultError::not_applicable(match &volumes_elsewhere(pods(), view)[..] {

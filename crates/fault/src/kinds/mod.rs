@@ -29,6 +29,7 @@ pub(crate) mod slow_disk;
 pub(crate) mod stall_disk;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unflushed;
 pub(crate) mod upgrade;
 pub(crate) mod writeback;
 

@@ -73,6 +73,26 @@ impl Stall {
     }
 }
 
+/// What some pods had not flushed to a stalled volume disk, at one moment. Correct programs have such data too.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskSample {
+    /// The files with data that was still in the kernel's memory. Those that were open come first.
+    pub unflushed: Vec<PodFile>,
+    /// The files for whose flush a thread was waiting.
+    pub flushing: Vec<PodFile>,
+    /// If not, other files may have had unflushed data too.
+    pub is_complete: bool,
+}
+
+/// A file on a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PodFile {
+    /// The pod's name.
+    pub pod: String,
+    /// As its container sees it. Empty for a flush that names no file, such as `msync`.
+    pub path: String,
+}
+
 /// A volume of a pod that can keep data through a reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Volume {

@@ -3,8 +3,10 @@
 
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::disk::DiskSample;
 use crate::model::error::FaultError;
 use crate::model::script::Script;
+use crate::model::target::TargetPod;
 use crate::model::time_bounds::Timing;
 use crate::model::view::HostView;
 use futures::FutureExt;
@@ -98,6 +100,15 @@ pub trait Injector: Send + Sync {
     /// The IDs of the containers that [`Act::CrashVolumes`] has killed on a node. They are known until its repair.
     fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
         async move { Err(FaultError::ours(format!("{node} has no containers"))) }.boxed()
+    }
+    /// Looks at these pods of a node late in a stall of its volume disk, which lasts for another `length`.
+    fn sample_disk<'a>(
+        &'a self,
+        _node: &'a NodeName,
+        _pods: &'a [TargetPod],
+        _length: Duration,
+    ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
+        async { Ok(DiskSample::default()) }.boxed()
     }
     /// For tests only: skip the injection, but do everything else. Such a run must be invalid.
     fn skips_injection(&self) -> bool {

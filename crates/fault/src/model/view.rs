@@ -42,12 +42,17 @@ impl ClusterView {
     }
 
     /// Whether this volume of a pod is on the volume disk of the pod's node.
-    pub fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
+    pub(crate) fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
         match volume {
             Volume::Claim(name) => !self.foreign_claims.contains(&format!("{}/{name}", pod.namespace)),
             Volume::HostPath(path) => is_on_volume_disk(path),
             Volume::Other(_) => false,
         }
+    }
+
+    /// Whether any volume of a pod is on the volume disk of its node.
+    pub fn uses_volume_disk(&self, pod: &PodView) -> bool {
+        pod.volumes.iter().any(|volume| self.is_on_volume_disk(&pod.pod, volume))
     }
 
     /// Largest database size of the members, in bytes.

@@ -267,7 +267,7 @@ async fn start_timers(DrillContext { log, vms, etcd_cluster, .. }: &DrillContext
 /// Returns when it is time to cut the power.
 async fn stall_disks(DrillContext { env, vms, .. }: &DrillContext, stall: &Stall) -> Result<(), OpError> {
     stall.disks.iter().for_each(|(node, disk)| env.status(&format!("stalling the {disk} of {node} for {} ms", stall.ms)));
-    let stalled = join_all(stall.disks.iter().map(|(node, disk)| stall_for(vms, node, *disk, stall.length()))).await;
+    let stalled = join_all(stall.disks.iter().map(|(node, disk)| stall_for(vms, node, *disk, stall.length(), async {}))).await;
     stalled.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Timeline, dead_man_timeout};
 use crate::history::failure::Failure;
-use crate::history::record::injected_acts;
+use crate::history::record::{StallSample, injected_acts};
 use crate::run::phases::Phases;
 use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};
@@ -13,6 +13,7 @@ use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::spec::NodeName;
+use std::time::Duration;
 
 impl Timeline<'_> {
     /// Stalls the disks before a power cut, all at once. Returns when it is time for the cut.
@@ -27,7 +28,7 @@ impl Timeline<'_> {
         let length = stall.plan.length();
         let stall_one = async |(node, disk): &(NodeName, DataDisk)| {
             self.phases.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
-            let stalling = stall_for(*injector, node, *disk, length);
+            let stalling = stall_for(*injector, node, *disk, length, self.sample(index, node, *disk, length));
             if !injected_acts(&self.steps.borrow()).iter().any(|(_, act)| act.stops_vms() && act.nodes().contains(&node)) {
                 return stalling.await.map(|()| true);
             }
@@ -41,8 +42,23 @@ impl Timeline<'_> {
                 false => stall.missed.push(format!("the {disk} of {node}, which an earlier fault had stopped")),
             }
         }
-        self.steps.borrow_mut()[index].stall = Some(stall);
+        for recorded in self.steps.borrow_mut()[index].stall.iter_mut() {
+            (recorded.plan, recorded.missed) = (stall.plan.clone(), stall.missed.clone());
+        }
         Ok(())
+    }
+
+    /// Takes the sample that the step has planned for this disk. After an error it stays incomplete.
+    async fn sample(&self, index: usize, node: &NodeName, disk: DataDisk, length: Duration) {
+        let is_for_disk = |sample: &StallSample| sample.node == *node && disk == DataDisk::Volumes;
+        let planned =
+            self.steps.borrow()[index].stall.iter().flat_map(|stall| &stall.samples).find(|it| is_for_disk(it)).cloned();
+        let Some(planned) = planned else { return };
+        let Ok(seen) = self.phases.injector.sample_disk(node, &planned.pods, length).await else { return };
+        let step = &mut self.steps.borrow_mut()[index];
+        if let Some(sample) = step.stall.iter_mut().flat_map(|stall| &mut stall.samples).find(|it| is_for_disk(it)) {
+            (sample.at, sample.seen) = (Some(self.phases.clock.now()), seen);
+        }
     }
 
     /// Only the node knows which containers had a volume at the moment of a crash.
