@@ -23,8 +23,8 @@ pub trait RunObserver {
     fn judged(&mut self, report: &Report);
     /// The report as it is about to be saved.
     fn json(&mut self, json: &str);
-    /// `page`: the HTML page, which only runs with an application get at once.
-    fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>);
+    /// `page`: the HTML page, which only runs with an application get at once. `logs`: the file with the logs of that application.
+    fn saved(&mut self, run: &str, page: Option<PathBuf>, logs: Option<PathBuf>, hint: Option<String>);
     /// Called instead of `saved`. The verdict stays valid.
     fn save_failed(&mut self, why: &OpError);
 }
@@ -91,7 +91,9 @@ fn save_report(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, repo
         Some(_) => Some(dir.save_report(&format!("{run}.html"), html(&report).map_err(OpError::failed)?.as_bytes())?),
         None => None,
     };
-    observer.saved(run, page, hint(&report, &path));
+    let logs = Some(report.logs()).filter(|logs| !logs.is_empty());
+    let logs = logs.map(|logs| dir.save_report(&format!("{run}.log"), logs.as_bytes())).transpose()?;
+    observer.saved(run, page, logs, hint(&report, &path));
     Ok(path)
 }
 
@@ -162,7 +164,7 @@ mod tests {
         fn json(&mut self, json: &str) {
             json.clone_into(&mut self.json);
         }
-        fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<String>) {}
+        fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<PathBuf>, _: Option<String>) {}
         fn save_failed(&mut self, why: &OpError) {
             self.unsaved.push(why.message.clone());
         }

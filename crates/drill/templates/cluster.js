@@ -68,6 +68,9 @@ function show() {
   ];
   byId("now").replaceChildren();
   for (const line of lines) draw(byId("now"), "li", {}, line);
+  const logged = scene.logs.filter(([time]) => time <= at).slice(-20);
+  byId("log").textContent = logged.map(([time, source, text]) => `${seconds(time)}  ${source}: ${text}`).join("\n");
+  byId("log").hidden = logged.length === 0;
 }
 
 const [firstStep] = scene.steps;

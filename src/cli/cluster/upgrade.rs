@@ -112,7 +112,13 @@ impl RunObserver for Printer<'_> {
             render::print_line(json);
         }
     }
-    fn saved(&mut self, run: &str, _page: Option<std::path::PathBuf>, _hint_for_drills: Option<String>) {
+    fn saved(
+        &mut self,
+        run: &str,
+        _page: Option<std::path::PathBuf>,
+        _logs: Option<std::path::PathBuf>,
+        _hint_for_drills: Option<String>,
+    ) {
         if self.format == Format::Text {
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}\n", self.cluster));
         }

@@ -1,11 +1,15 @@
 //! Reads the user's workloads: pods, their logs, Services and events.
 
 use super::{Api, ApiError};
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{Event, Pod};
+use futures::{AsyncBufReadExt as _, StreamExt as _};
+use k8s_openapi::api::core::v1::{Event, Pod, Secret};
+use kube::ResourceExt as _;
 use kube::api::{ListParams, LogParams, WatchEvent, WatchParams};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
+
+/// A Secret can have 1 MiB, and a response must fit into our size limit.
+const SECRETS_PER_PAGE: u32 = 10;
 
 /// A built-in kind of object, such as `Pod`.
 pub trait Watchable: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static {}
@@ -82,6 +86,48 @@ impl Api {
         let options =
             LogParams { container: Some(container.to_owned()), tail_lines: Some(lines), previous, ..LogParams::default() };
         self.send(self.namespaced::<Pod>(namespace).logs(pod, &options)).await
+    }
+
+    /// Calls `on_line` for the last `lines` of a container's log, and then for new ones, until the container ends, `max_bytes` have
+    /// arrived, or the connection breaks. Each line begins with its time and a space. One that is cut short is dropped.
+    ///
+    /// # Errors
+    /// Those of [`Api::log_tail`]. Once the log has begun, there is no timeout.
+    pub async fn follow_log(
+        &self,
+        pod: &Pod,
+        container: &str,
+        lines: i64,
+        max_bytes: i64,
+        mut on_line: impl FnMut(&str),
+    ) -> Result<(), ApiError> {
+        let (container, tail_lines, limit_bytes) = (Some(container.to_owned()), Some(lines), Some(max_bytes));
+        let options = LogParams { container, tail_lines, limit_bytes, follow: true, timestamps: true, ..LogParams::default() };
+        let (pods, name) = (self.namespaced::<Pod>(&pod.namespace().unwrap_or_default()), pod.name_any());
+        let (mut log, mut line) = (Box::pin(self.send(pods.log_stream(&name, &options)).await?), Vec::new());
+        while log.read_until(b'\n', &mut line).await.is_ok() && line.pop() == Some(b'\n') {
+            on_line(&String::from_utf8_lossy(&std::mem::take(&mut line)));
+        }
+        Ok(())
+    }
+
+    /// The values of all Secrets in a namespace.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
+    pub async fn secret_values(&self, namespace: &str) -> Result<Vec<Vec<u8>>, ApiError> {
+        let (secrets, mut page, mut values) =
+            (self.namespaced::<Secret>(namespace), ListParams::default().limit(SECRETS_PER_PAGE), Vec::new());
+        loop {
+            let list = self.send(secrets.list(&page)).await?;
+            values.extend(
+                list.items.into_iter().flat_map(|secret| secret.data.unwrap_or_default().into_values()).map(|value| value.0),
+            );
+            match list.metadata.continue_.filter(|token| !token.is_empty()) {
+                Some(token) => page = page.continue_token(&token),
+                None => return Ok(values),
+            }
+        }
     }
 
     /// Calls `on_event` for new and repeated events of all namespaces, until the watch ends or is silent for the client's timeout.

@@ -3,6 +3,7 @@
 pub mod cluster_network;
 mod http_probe;
 pub mod installation;
+mod logs;
 pub(crate) mod owners;
 pub mod pods;
 mod probes;
@@ -11,20 +12,25 @@ pub mod shell;
 mod variables;
 
 use crate::access::cluster_network::ClusterNetwork;
+use crate::access::logs::{Followers, LogBuffer};
 use crate::access::owners::Resources;
 use crate::access::probes::Prober;
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
-use crate::file::request::Secrets;
+use crate::file::secrets::Secrets;
 use crate::history::failure::Failure;
+use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
+use crate::workload::lock;
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::Api;
 use ktcw_engine::user_files::UserFiles;
+use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::Chosen;
@@ -34,11 +40,14 @@ use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How old the list of workloads and nodes in a frame may be. They rarely change, and each request costs an emulated API server.
 const WORKLOADS_MAX_AGE: Duration = Duration::from_secs(2);
+
+/// How often the last frame is searched for new containers, which costs no request.
+const LOG_POLL: Duration = Duration::from_millis(200);
 
 /// The implementation of [`Application`] for a cluster of VMs.
 pub struct Access {
@@ -46,7 +55,11 @@ pub struct Access {
     /// In the cluster's network, if the drill has any command.
     pub shell: Shell,
     probers: Vec<Prober>,
-    secrets: Secrets,
+    /// Those of the probes, and the values of the application's Secrets.
+    all_secrets: Mutex<Arc<Secrets>>,
+    log: Arc<Mutex<LogBuffer>>,
+    /// The pods of the last frame, with their names in it.
+    last_pods: Mutex<Vec<(String, Pod)>>,
     api: Api,
     scope: Scope,
     has_setup: bool,
@@ -71,11 +84,14 @@ impl Access {
         for probe in &drill.probes {
             probers.push(Prober::new(probe, &network, &shell).await?);
         }
+        let values = Scope::of(drill).secret_values(api).await.map_err(Failure::ours)?;
         Ok(Access {
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
-            secrets: Secrets::of(&drill.probes),
+            all_secrets: Mutex::new(Arc::new(Secrets::of(&drill.probes).and_values(&values))),
+            log: Arc::default(),
+            last_pods: Mutex::default(),
             api: api.within(Duration::from_secs(5)),
             scope: Scope::of(drill),
             has_setup: drill.setup.is_some(),
@@ -90,11 +106,7 @@ impl Access {
     pub async fn attempt(&self, probe: &Probe, timeout: Duration) -> Result<String, Failure> {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
-        answer.map_err(|failure| Failure {
-            message: self.secrets.mask(&failure.message),
-            output: self.secrets.mask(&failure.output),
-            ..failure
-        })
+        answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
     }
 
     /// Whether the client has connected only to servers outside the cluster.
@@ -102,11 +114,24 @@ impl Access {
         self.network.router.has_missed_cluster()
     }
 
+    fn all_secrets(&self) -> Arc<Secrets> {
+        lock(&self.all_secrets).clone()
+    }
+
+    /// Adds the Secrets that the run has created, and keeps those that it has deleted. Returns whether the API has answered.
+    async fn refresh_secrets(&self) -> bool {
+        let Ok(values) = self.scope.secret_values(&self.api).await else { return false };
+        let known = &mut *lock(&self.all_secrets);
+        *known = Arc::new(Secrets::clone(known).and_values(&values));
+        true
+    }
+
     /// One frame is read at a time, so that an old answer never replaces a newer one.
     async fn read_frame(&self) -> Result<Frame, Failure> {
         let (Access { api, scope, .. }, mut cache) = (self, self.cache.lock().await);
         let (objects, unready) = (scope.pods(api, "").await.map_err(Failure::ours)?, scope.unready_pods(api).await?);
         let pods: Vec<PodState> = objects.iter().map(|pod| scope.state(pod, &unready)).collect();
+        *lock(&self.last_pods) = pods.iter().map(|pod| pod.name.clone()).zip(objects.iter().cloned()).collect();
         // A pod that is scaled away must not appear beside the old number of replicas, so the owners are read after any change.
         if let Some((_, frame)) =
             cache.frame.as_ref().filter(|(read, frame)| read.elapsed() < WORKLOADS_MAX_AGE && frame.pods == pods)
@@ -160,16 +185,43 @@ impl Application for Access {
     fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
         let (name, namespace) = self.scope.split(pod);
         let log = self.api.log_tail(namespace, name, &exit.container, pods::LOG_LINES, true);
-        async { Some(self.secrets.mask(&log.await.ok()?).lines().map(one_line).collect()) }.boxed()
+        async { Some(self.all_secrets().mask(&log.await.ok()?).lines().map(one_line).collect()) }.boxed()
     }
 
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
-        pods::watch_events(&self.api, &self.scope.namespaces, &self.secrets, on_event).boxed()
+        async move {
+            let on_event = |text: String| on_event(one_line(&self.all_secrets().mask(&text)));
+            pods::watch_events(&self.api, &self.scope.namespaces, &on_event).await;
+        }
+        .boxed()
     }
 
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
-        async { pods::last_logs(&self.api, self.scope.pods(&self.api, "").await.unwrap_or_default(), &self.secrets).await }
+        async { pods::last_logs(&self.api, self.scope.pods(&self.api, "").await.unwrap_or_default(), &self.all_secrets()).await }
             .boxed()
+    }
+
+    fn mask(&self, text: &str) -> String {
+        self.all_secrets().mask(text)
+    }
+
+    fn follow_logs(&self, clock: Clock) -> BoxFuture<'_, ()> {
+        let mut followers = Followers::new(self.api.clone(), clock, self.log.clone());
+        async move {
+            loop {
+                let has_new_containers = followers.update(&lock(&self.last_pods));
+                if has_new_containers {
+                    self.refresh_secrets().await;
+                }
+                cluster_time::sleep(LOG_POLL).await;
+            }
+        }
+        .boxed()
+    }
+
+    /// Without the current Secrets, no line is safe to keep.
+    fn followed_logs(&self) -> BoxFuture<'_, Vec<LogLine>> {
+        async { if self.refresh_secrets().await { lock(&self.log).masked(&self.all_secrets()) } else { Vec::new() } }.boxed()
     }
 
     fn is_connected(&self) -> BoxFuture<'_, bool> {

@@ -1,6 +1,6 @@
 //! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
 
-use crate::file::request::Secrets;
+use crate::file::secrets::Secrets;
 use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
@@ -50,7 +50,7 @@ pub fn owner(pod: &Pod) -> Option<String> {
 }
 
 /// Sidecars are init containers.
-fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses).flatten())
 }
 
@@ -159,12 +159,12 @@ pub(crate) fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
     Some(PodView { replica: replicas.iter().position(is_same), ..view(pod, matching.iter().any(is_same))? })
 }
 
-/// Never returns.
-pub(super) async fn watch_events(api: &Api, namespaces: &[String], secrets: &Secrets, on_event: &(dyn Fn(String) + Sync)) {
+/// Never returns. The caller must mask and shorten the events.
+pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(String) + Sync)) {
     let describe = |Event { involved_object: object, reason, message, .. }: Event| {
         if object.namespace.is_none_or(|own| namespaces.contains(&own)) {
             let [name, reason, message] = [object.name, reason, message].map(Option::unwrap_or_default);
-            on_event(one_line(&format!("{name}: {reason}: {}", secrets.mask(&message))));
+            on_event(format!("{name}: {reason}: {message}"));
         }
     };
     let mut position = String::new();

@@ -81,6 +81,14 @@ impl Scope {
         .await
     }
 
+    /// The values of all Secrets.
+    ///
+    /// # Errors
+    /// See [`Scope`].
+    pub async fn secret_values(&self, api: &Api) -> Result<Vec<Vec<u8>>, ApiError> {
+        Ok(try_join_all(self.namespaces.iter().map(|namespace| retry_read(|| api.secret_values(namespace)))).await?.concat())
+    }
+
     /// The UIDs of the pods that are not ready by design.
     pub(super) async fn unready_pods(&self, api: &Api) -> Result<BTreeSet<String>, Failure> {
         let Some(selector) = &self.unready else { return Ok(BTreeSet::new()) };

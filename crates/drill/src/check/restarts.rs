@@ -4,15 +4,17 @@ use crate::check::host::starved;
 use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::application::ApplicationHistory;
+use crate::history::log::shape;
 use crate::history::pods::{Exit, PodState, new_exits};
 use crate::history::record::{Record, StepRecord, injected_acts};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
-use ktcw_model::plural::examples;
+use ktcw_model::plural::{counted, examples};
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -37,11 +39,28 @@ impl fmt::Display for Restart {
     }
 }
 
-impl Restart {
-    /// A sentence, and an indented line for each line of the log.
-    pub fn with_log(&self) -> String {
-        self.log.iter().fold(self.to_string(), |text, line| format!("{text}\n    {line}"))
+/// A sentence for each way in which a container has ended, with its last lines below it, indented. No line is shown twice.
+pub fn describe<'a>(restarts: impl IntoIterator<Item = &'a Restart>) -> Vec<String> {
+    let mut groups: Vec<Vec<&Restart>> = Vec::new();
+    let kind = |Restart { exit, .. }: &Restart| (exit.container.clone(), exit.code, exit.reason.clone());
+    for restart in restarts {
+        match groups.iter_mut().find(|group| kind(group[0]) == kind(restart)) {
+            Some(group) => group.push(restart),
+            None => groups.push(vec![restart]),
+        }
     }
+    let mut shown = BTreeSet::new();
+    let describe_group = |group: Vec<&Restart>| {
+        let others = if group.len() > 1 {
+            format!(", and {} like that", counted(group.len() - 1, "other restart"))
+        } else {
+            String::new()
+        };
+        let log = group.iter().map(|restart| &restart.log).find(|log| !log.is_empty()).into_iter().flatten();
+        log.filter(|line| shown.insert(shape(line)))
+            .fold(format!("{}{others}", group[0]), |text, line| format!("{text}\n    {line}"))
+    };
+    groups.into_iter().map(describe_group).collect()
 }
 
 /// In the order of their times. Leaves out the owners that were down before the first fault.
@@ -93,4 +112,24 @@ fn check_round(record: &Record, restarts: &[&Restart], most: usize) -> Check {
         ..Check::new(CheckId::Restarts, "restarts that no fault caused", verdict, seen)
     };
     check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn six_equal_restarts_show_their_log_once() {
+        let restart = |nth: u64, code| Restart {
+            at: At(nth * 1_000_000),
+            pod: format!("db-{}", nth % 2),
+            exit: Exit { container: "db".into(), id: nth.to_string(), code, reason: "Error".into() },
+            log: vec![
+                format!("10:0{nth} starting"),
+                if code == 1 { format!("10:0{nth} no peer at 10.0.0.{nth}") } else { "panic".into() },
+            ],
+        };
+        let restarts: Vec<Restart> = (1..=7).map(|nth| restart(nth, if nth == 3 { 2 } else { 1 })).collect();
+        insta::assert_snapshot!(describe(&restarts).join("\n"));
+    }
 }

@@ -95,9 +95,16 @@ pub struct Drill {
     /// A label selector for pods that are not ready by design, such as standbys. They count as ready while all their containers run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unready: Option<String>,
+    /// `false` keeps the application's logs out of reports, and does not save them.
+    #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+    pub logs: bool,
     /// Where commands run and relative paths start. Default: the directory of the drill file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,
+}
+
+fn yes() -> bool {
+    true
 }
 
 fn one_round() -> u16 {

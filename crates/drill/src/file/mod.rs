@@ -7,6 +7,7 @@ pub mod drill;
 pub mod request;
 pub mod schedule;
 pub mod search;
+pub mod secrets;
 #[cfg(test)]
 mod tests;
 pub mod validate;

@@ -6,9 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// Shorter secrets are not masked in other people's text, because they would match all over it.
-const MIN_SECRET_LEN: usize = 4;
-
 /// Looks up an environment variable.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -16,7 +13,7 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub struct ProbeRequest {
     pub(crate) address: Address,
     pub(crate) headers: HeaderMap,
-    secrets: Vec<String>,
+    pub(super) secrets: Vec<String>,
 }
 
 /// Replaces each `${NAME}`, and adds its value to `secrets`.
@@ -77,40 +74,12 @@ impl Probe {
     }
 }
 
-/// What the probes send that may be a password. Servers repeat it in their logs and redirects.
-pub struct Secrets(Vec<String>);
-
-impl Secrets {
-    /// Reads the variables of this process.
-    pub fn of(probes: &[Probe]) -> Secrets {
-        let requests = probes.iter().filter_map(|probe| probe.request(&|name| std::env::var(name).ok()).ok()?);
-        let mut secrets: Vec<String> =
-            requests.flat_map(|request| request.secrets).filter(|it| it.len() >= MIN_SECRET_LEN).collect();
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        Secrets(secrets)
-    }
-
-    /// Adds the words of these commands, because programs often quote their own arguments.
-    pub(crate) fn and_words_of(mut self, commands: &[String]) -> Secrets {
-        let words = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c)));
-        // As in `mysql -pSECRET`.
-        let values = words.clone().filter_map(|word| word.strip_prefix('-')?.get(1..));
-        self.0.extend(words.chain(values).filter(|word| word.len() >= MIN_SECRET_LEN).map(str::to_owned));
-        self.0.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        self
-    }
-
-    /// Replaces each secret with `***`.
-    pub fn mask(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::file::catalogue::parse;
     use crate::file::drill::Drill;
+    use crate::file::secrets::Secrets;
 
     fn drill(probe: &str) -> Result<Drill, String> {
         let text = format!("name = 'a'\nfault.type = 'kill-pod'\ntarget.pod = 'a'\nhold = '1 s'\nprobe = [{{ {probe} }}]");

@@ -2,6 +2,7 @@
 
 use crate::history::attempts::{Attempt, Tally};
 use crate::history::host::merged;
+use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
@@ -31,6 +32,9 @@ pub struct ApplicationHistory {
     pub(crate) events: Vec<Note>,
     /// `POD/CONTAINER (STATUS)` → its last lines.
     pub(crate) logs: BTreeMap<String, Vec<String>>,
+    /// In the order of time. Not part of the JSON report.
+    #[serde(skip)]
+    pub(crate) followed_logs: Vec<LogLine>,
     /// The ID of a container that has ended during the run → its last lines.
     pub(crate) exit_logs: BTreeMap<String, Vec<String>>,
     /// The nodes whose kubelets were restarted before the run, to reset their back-off.

@@ -5,6 +5,7 @@ pub mod attempts;
 pub mod failure;
 pub mod host;
 pub mod kube;
+pub mod log;
 pub mod ops;
 pub mod pods;
 pub mod record;

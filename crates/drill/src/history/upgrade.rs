@@ -44,6 +44,7 @@ pub fn drill(name: &str, title: String) -> Drill {
         load: Load { interval_ms: 400, api: true, ..Load::default() },
         hold: Some(DurationExpr::seconds(1.0)),
         rounds: 1,
+        logs: true,
         expect: Expect::default(),
         min_members: 1,
         min_control_planes: 1,

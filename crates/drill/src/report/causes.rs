@@ -3,12 +3,20 @@
 
 use super::data::Report;
 use super::notes::{lost_writes, next_step};
+use crate::history::log::{LogLine, shape};
 use crate::history::record::{StallSample, StepRecord};
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::disk::{DiskSample, PodFile};
+use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 
 const MAX_FILES: usize = 6;
+const MAX_LINES: usize = 6;
+/// Parts of the words with which programs report trouble, or what they do about it.
+const TROUBLE: [&str; 14] = [
+    "abort", "corrupt", "crash", "discard", "error", "fail", "fatal", "invalid", "lost", "panic", "recover", "rollback",
+    "truncat", "unclean",
+];
 
 /// The indices of the steps that have followed lost writes. After a loss of older data, that may be any step.
 fn suspects(report: &Report) -> BTreeSet<usize> {
@@ -65,4 +73,23 @@ fn describe(StallSample { node, seen, .. }: &StallSample, has_answered: bool) ->
         sentences.push(format!("on {node}, we saw no unflushed data: look at its own buffers, or at replication"));
     }
     sentences
+}
+
+/// The log lines around the first step that has lost writes: those that the application had not printed before, and of these the ones
+/// that sound like trouble, or else the last ones.
+pub(super) fn log_lines(report: &Report) -> Vec<String> {
+    let Report { record, .. } = report;
+    let (Some(application), Some(first)) = (&record.application, suspects(report).pop_first()) else { return Vec::new() };
+    let Some(began) = record.steps[first].began() else { return Vec::new() };
+    let end = record.round_periods().into_iter().map(|round| round.to).find(|end| *end > began).unwrap_or(At(u64::MAX));
+    let (lines, mut known) = (&application.followed_logs, BTreeSet::new());
+    known.extend(lines.iter().take_while(|line| line.at < record.first_fault()).map(|line| shape(&line.text)));
+    let new: Vec<&LogLine> =
+        lines.iter().filter(|line| (began..end).contains(&line.at) && known.insert(shape(&line.text))).collect();
+    let is_trouble = |line: &&LogLine| TROUBLE.iter().any(|word| line.text.to_lowercase().contains(word));
+    let mut shown: Vec<&LogLine> = new.iter().copied().filter(is_trouble).take(MAX_LINES).collect();
+    if shown.is_empty() {
+        shown = new[new.len().saturating_sub(MAX_LINES / 2)..].to_vec();
+    }
+    shown.into_iter().map(|line| one_line(&line.to_string())).collect()
 }

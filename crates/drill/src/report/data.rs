@@ -5,6 +5,7 @@ use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
+use crate::history::log::LogLine;
 use crate::history::ops::Outcome;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement, judge};
@@ -89,6 +90,19 @@ impl Report {
             }
             _ => serde_json::from_str(text).map_err(|error| malformed(error.to_string())),
         }
+    }
+
+    /// The application's logs during the run, as the text of a file. Empty without any.
+    pub fn logs(&self) -> String {
+        self.record.application.iter().flat_map(|history| &history.followed_logs).map(|line| format!("{line}\n")).collect()
+    }
+
+    /// Adds the text of [`logs`](Self::logs) to a report that was read from JSON.
+    pub fn with_logs(mut self, text: &str) -> Report {
+        if let Some(history) = &mut self.record.application {
+            history.followed_logs = text.lines().filter_map(LogLine::parse).collect();
+        }
+        self
     }
 
     /// The values whose writes were acknowledged in this run, in ascending order.

@@ -6,6 +6,7 @@ use super::data::{Report, ReportError};
 use super::notes::notes;
 use super::svg;
 use super::text::{api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, title, upgrade_tables};
+use crate::check::restarts;
 use crate::check::result::Check;
 use crate::file::application::SeriesLimits;
 use crate::history::application::ApplicationHistory;
@@ -81,7 +82,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
     facts.extend(notes(report).into_iter().map(|note| ("note", note)));
-    facts.extend(report.judgement.restarts.iter().map(|restart| ("restart that no fault caused", restart.with_log())));
+    facts.extend(restarts::describe(&judgement.restarts).into_iter().map(|restart| ("restart that no fault caused", restart)));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {
         verdict: if check.waived { "waived".to_owned() } else { check.verdict.to_string() },
@@ -130,6 +131,7 @@ fn scene(record: &Record, application: &ApplicationHistory) -> String {
         "probes": record.drill.series().into_iter().zip(&application.attempts).map(probe).collect::<Vec<_>>(),
         "frames": application.frames,
         "events": application.events,
+        "logs": application.followed_logs.iter().map(|line| json!([line.at, line.source, line.text])).collect::<Vec<_>>(),
     });
     // An event must not be able to end the script element.
     scene.to_string().replace('<', "\\u003c")

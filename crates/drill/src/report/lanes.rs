@@ -5,6 +5,7 @@ use crate::check::limit::{DISCONNECTED, STALLED};
 use crate::file::application::Consistency;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
+use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
 use crate::history::record::StepRecord;
 use crate::report::Report;
@@ -73,6 +74,7 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
             rows.push(row("stale reads", stale.map(|stale| bar(stale.read.sent, stale.read.answered, "bad", "stale"))));
         }
         rows.extend(pod_rows(&application.frames, record.marks.measured().to));
+        rows.extend(log_row(&application.followed_logs, record.marks.measured()));
         rows.push(row(
             "Kubernetes events",
             application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text)),
@@ -84,6 +86,14 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
         Some(row("ktcw-vm itself", ours.map(|(gap, why)| bar(gap.from, gap.to, "odd", why)))).filter(|row| !row.bars.is_empty()),
     );
     rows
+}
+
+/// A tick for the last line in each of 200 parts of the run. The slider shows the others.
+fn log_row(lines: &[LogLine], run: Gap) -> Option<Row> {
+    let part = |line: &LogLine| line.at.since(run.from).as_micros() * 200 / run.length().as_micros().max(1);
+    let ticks = lines.chunk_by(|a, b| part(a) == part(b)).filter_map(<[_]>::last).filter(|line| line.at <= run.to);
+    (!lines.is_empty())
+        .then(|| row("logs", ticks.map(|line| bar(line.at, line.at, "neutral", format!("{}: {}", line.source, line.text)))))
 }
 
 fn member_bar(name: &str, lane: &Lane) -> Bar {

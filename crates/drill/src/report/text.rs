@@ -7,15 +7,17 @@ use super::table::table;
 use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
 use crate::check::id::CheckId;
+use crate::check::restarts;
 use crate::check::result::Check;
 use crate::history::failure::Blame;
+use crate::history::log::shape;
 use crate::history::ops::Outcome;
 use crate::history::record::{Baseline, Record};
 use crate::verdict::DrillOutcome;
 use ktcw_fault::kube::ApiEndpoint;
 use ktcw_fault::model::clock::{At, human};
 use ktcw_model::event::Verdict;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -77,6 +79,7 @@ pub fn text(report: &Report, all: bool) -> String {
         let _ = writeln!(out, "    {}: {}", check.title, check.seen);
     }
     out += &block("just before the cut", &causes::files(report));
+    out += &block("new in its logs", &causes::log_lines(report));
     out += &availability_table(report);
     if judgement.etcd.is_some() {
         let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
@@ -111,14 +114,17 @@ pub fn text(report: &Report, all: bool) -> String {
     }
     let passed = judgement.checks.iter().filter(|check| check.verdict == Verdict::Pass).count();
     let _ = writeln!(out, "  {passed} of {} checks passed", judgement.checks.len());
-    for restart in &judgement.restarts {
-        let _ = writeln!(out, "  a restart that no fault caused: {}", restart.with_log());
+    for restart in restarts::describe(&judgement.restarts) {
+        let _ = writeln!(out, "  a restart that no fault caused: {restart}");
     }
     let is_down = |check: &Check| {
         check.verdict != Verdict::Pass
             && [CheckId::Baseline, CheckId::Recovery, CheckId::Pods, CheckId::Client].contains(&check.id)
     };
-    out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
+    if let Some(application) = record.application.as_ref().filter(|_| judgement.checks.iter().any(is_down)) {
+        let shown = out.lines().map(shape).collect();
+        out += &quote_new_logs(&application.logs, shown);
+    }
     out
 }
 
@@ -196,10 +202,18 @@ fn availability_table(report: &Report) -> String {
     table(header, rows, 1..header.len()).lines().map(|line| format!("\n  {line}")).collect::<String>() + "\n"
 }
 
-/// An indented block of lines for each container in `logs`. Leaves out those that have printed nothing.
+/// An indented block of lines for each container in `logs`. Leaves out those that have printed nothing new.
 pub fn quote_logs(logs: &BTreeMap<String, Vec<String>>) -> String {
-    let printed = logs.iter().filter(|(_, lines)| !lines.is_empty());
-    printed.map(|(container, lines)| format!("  last log lines of {container}:\n    {}\n", lines.join("\n    "))).collect()
+    quote_new_logs(logs, BTreeSet::new())
+}
+
+/// Replicas and restarts repeat the same lines. `shown`: the shapes of those that the reader has seen.
+fn quote_new_logs(logs: &BTreeMap<String, Vec<String>>, mut shown: BTreeSet<String>) -> String {
+    let quote = |(container, lines): (&String, &Vec<String>)| {
+        let new: Vec<&str> = lines.iter().map(String::as_str).filter(|line| shown.insert(shape(line))).collect();
+        (!new.is_empty()).then(|| format!("  last log lines of {container}:\n    {}\n", new.join("\n    ")))
+    };
+    logs.iter().filter_map(quote).collect()
 }
 
 /// The key figures: name, measured value, limit.

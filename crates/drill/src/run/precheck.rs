@@ -203,6 +203,7 @@ async fn await_application(
     match await_working(application, drill, timing, &options.healthy, deadline, say).await {
         Ok(frame) => Ok(frame),
         Err(failure) if failure.blame == Blame::User => Err(RunError::Unusable(failure)),
+        Err(failure) if !drill.logs => Err(RunError::ApplicationDown { failure, logs: Default::default() }),
         Err(failure) => Err(RunError::ApplicationDown { failure, logs: application.logs().await }),
     }
 }

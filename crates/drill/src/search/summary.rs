@@ -1,6 +1,6 @@
 //! The result of a search: what failed, and how often each fault and each pair was tried. It never says "safe".
 
-use crate::check::restarts::Restart;
+use crate::check::restarts::{self, Restart};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::ReportError;
@@ -191,9 +191,9 @@ impl Summary {
         }
         for RunRow { schedule, restarts, .. } in &self.runs {
             out.extend(
-                restarts
+                restarts::describe(restarts)
                     .iter()
-                    .map(|it| format!("\na restart that no fault caused, in schedule {schedule}: {}\n", it.with_log())),
+                    .map(|it| format!("\na restart that no fault caused, in schedule {schedule}: {it}\n")),
             );
         }
         let (tested, untested): (Vec<_>, Vec<_>) = self.coverage.iter().enumerate().partition(|(_, row)| row.runs > 0);

@@ -2,7 +2,7 @@
 
 use super::world::Trait::*;
 use super::{CLIENT, CRASH, PAUSE, POWER, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
-use crate::report::{html, text};
+use crate::report::{Report, html, text};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
 const STALL: &str = "fault = { type = 'stall-disk' }\ntarget = { node-of = 'name=db-1' }";
@@ -117,4 +117,23 @@ fn after_a_loss_the_report_names_what_was_not_flushed() {
         &[WaitsForItsDisk, FlushHangs],
     ];
     insta::assert_snapshot!(worlds.map(observations).join("\n"));
+}
+
+#[test]
+fn a_loss_shows_the_new_log_lines_and_only_the_page_and_their_own_file_have_the_others() {
+    let report = simulate(&Scenario(&[AnswersBeforeFlush], &[CRASH], CLIENT, Fail, ""), 0);
+    let (json, page) = (report.to_json().expect("JSON"), html(&report).expect("a page"));
+    let loaded = Report::from_json("a file", &json).expect("readable").with_logs(&report.logs());
+    assert_eq!(text(&loaded, false), text(&report, false));
+    assert_eq!(text(&report, false).matches("db-1/db: truncated").count(), 1);
+    assert_eq!(
+        [text(&report, true), json, page.clone(), report.logs()].map(|it| it.contains("overcommit")),
+        [false, false, true, true]
+    );
+    assert!(!page.contains("</script> in"));
+
+    let without = "logs = false\nhold = '1 s'\nclient.command = 'client'";
+    let report = simulate(&Scenario(&[AnswersBeforeFlush, PeerCrashes], &[CRASH], without, Fail, ""), 0);
+    let page = html(&report).expect("a page");
+    assert!(report.logs().is_empty() && ["overcommit", "the peer is gone", "data file"].iter().all(|line| !page.contains(line)));
 }

@@ -5,6 +5,7 @@ mod owners;
 pub(crate) use super::traits::Trait;
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
+use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
 use crate::workload::host::Contention;
 use crate::workload::world::{Application, ClientPipes};
@@ -533,6 +534,17 @@ impl Application for World {
     }
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
         async { [("db-1/db (Running)".to_owned(), vec!["unexpected </script> in the data file".to_owned()])].into() }.boxed()
+    }
+    fn followed_logs(&self) -> BoxFuture<'_, Vec<LogLine>> {
+        let of_life = |life: &Gap| {
+            let repair =
+                (life.from > At::ZERO && self.has(Trait::AnswersBeforeFlush)).then_some("truncated </script> in the log");
+            let at = life.from;
+            let texts = ["WARNING: overcommit may fail"].into_iter().chain(repair).chain(["ready"]);
+            texts.map(move |text| LogLine { at, source: "db-1/db".to_owned(), text: text.to_owned() })
+        };
+        let lines = self.state().lives.iter().filter(|life| life.from <= self.clock.now()).flat_map(of_life).collect();
+        async { lines }.boxed()
     }
     fn is_connected(&self) -> BoxFuture<'_, bool> {
         let is_connected = !self.is_disconnected();

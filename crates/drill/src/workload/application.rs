@@ -55,7 +55,10 @@ impl ApplicationLoad {
             observers.spawn(watch.clone().keep_probing(index));
         }
         observers.spawn(watch.clone().follow_pods());
-        observers.spawn(watch.clone().follow_exits());
+        if drill.logs {
+            observers.spawn(watch.clone().follow_exits());
+            observers.spawn(watch.clone().follow_logs());
+        }
         observers.spawn(watch.clone().follow_events());
         observers.spawn(watch.clone().keep_connected());
         client.spawn(client::run(watch.clone(), stop_writing.clone()));
@@ -82,9 +85,13 @@ impl ApplicationLoad {
         // The checker reports what is missing.
         let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
         self.observers.shutdown().await;
-        self.watch.read_exit_logs().await;
-        let logs = self.watch.application.logs().await;
-        self.history().logs = logs;
+        if self.watch.drill.logs {
+            let followed = self.watch.application.followed_logs().await;
+            self.watch.read_exit_logs().await;
+            let last = self.watch.application.logs().await;
+            let history = &mut *self.history();
+            (history.followed_logs, history.logs) = (followed, last);
+        }
     }
 }
 
@@ -163,6 +170,10 @@ impl Watch {
                 self.history().exit_logs.insert(exit.id, lines);
             }
         }
+    }
+
+    async fn follow_logs(self: Arc<Self>) {
+        self.application.follow_logs(self.clock).await;
     }
 
     async fn follow_events(self: Arc<Self>) {

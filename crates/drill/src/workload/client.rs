@@ -4,7 +4,7 @@ pub mod rehearsal;
 
 use super::watch::Watch;
 use crate::file::application::Client;
-use crate::file::request::Secrets;
+use crate::file::secrets::Secrets;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
@@ -270,7 +270,7 @@ impl<'a> Conversation<'a> {
 
     /// The error in a reply.
     fn reason(&self, reply: &Reply) -> String {
-        one_line(&self.secrets.mask(reply.error.as_deref().unwrap_or("no reason given")))
+        one_line(&self.secrets.mask(&self.watch.application.mask(reply.error.as_deref().unwrap_or("no reason given"))))
     }
 
     /// `None`: no answer in time. Late answers to earlier requests still count.

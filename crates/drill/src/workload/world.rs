@@ -2,8 +2,10 @@
 
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
+use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame};
 use futures::future::BoxFuture;
+use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::Chosen;
@@ -53,6 +55,18 @@ pub trait Application: Send + Sync {
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()>;
     /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
+    /// Replaces the values of the application's Secrets with `***`.
+    fn mask(&self, text: &str) -> String {
+        text.to_owned()
+    }
+    /// Collects the lines that the application's containers print, because a cut destroys the end of their logs. Never returns.
+    fn follow_logs(&self, _clock: Clock) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+    /// The newest of those lines, in the order of time.
+    fn followed_logs(&self) -> BoxFuture<'_, Vec<LogLine>> {
+        Box::pin(async { Vec::new() })
+    }
 
     /// Whether the node that carries the connections of probes and the client answers, and should keep them.
     fn is_connected(&self) -> BoxFuture<'_, bool>;

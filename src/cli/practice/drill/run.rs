@@ -119,9 +119,10 @@ impl RunObserver for Printer {
             render::print_line(json);
         }
     }
-    fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>) {
+    fn saved(&mut self, run: &str, page: Option<PathBuf>, logs: Option<PathBuf>, hint: Option<String>) {
         if self.format == Format::Text && !self.was_brief {
             page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
+            logs.iter().for_each(|logs| render::print_line(&format!("  logs      {}", logs.display())));
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
             let hint = hint.filter(|_| !self.is_hint_outdated);
             render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));

@@ -5,6 +5,7 @@ use crate::cli::args::{DrillSweep, Format, Global};
 use crate::cli::junit::{Case, Problem};
 use crate::cli::{exit, junit, render};
 use ktcw_commands::practice::drill::sweep::{Sweep, SweepRequest};
+use ktcw_drill::check::restarts;
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::search::summary::failure_file;
 use ktcw_drill::sweep::{Entry, matrix};
@@ -48,10 +49,9 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
             let mut lines = Vec::from_iter(entry.not_applicable().map(|why| format!("not applicable: {why}")));
             lines.extend(entry.worst_run().into_iter().flat_map(|run| run.reasons.clone()));
             lines.extend(
-                entry
-                    .results()
-                    .flat_map(|run| &run.restarts)
-                    .map(|it| format!("a restart that no fault caused: {}", it.with_log())),
+                restarts::describe(entry.results().flat_map(|run| &run.restarts))
+                    .iter()
+                    .map(|it| format!("a restart that no fault caused: {it}")),
             );
             lines.extend(file(entry).map(|file| format!("to repeat it: ktcw-vm drill run {file} -c {}", env.cluster)));
             if !lines.is_empty() {

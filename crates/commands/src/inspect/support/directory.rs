@@ -50,7 +50,8 @@ fn inclusion_policy(sub: &str, name: &str) -> Option<Oversize> {
         ("", "journal.jsonl" | "drill-watch.log" | "fault-expire.log") => Some(Oversize::KeepTail),
         // Damaged journals that `down` moved aside.
         ("", _) if name.starts_with("journal.damaged") && end(".jsonl") => Some(Oversize::KeepTail),
-        ("reports", _) if end(".json") || end(".html") => Some(Oversize::Omit),
+        // A page has the application's logs. `drill report --html` makes one without them from the JSON.
+        ("reports", _) if end(".json") => Some(Oversize::Omit),
         _ => None,
     }
 }
@@ -139,7 +140,8 @@ mod tests {
             ("", ".tmp-cluster.json-aB3dE6", None),
             ("", "notes.txt", None),
             ("reports", "leader-kill-20261124-220000.json", Some(Oversize::Omit)),
-            ("reports", "leader-kill-20261124-220000.html", Some(Oversize::Omit)),
+            ("reports", "leader-kill-20261124-220000.html", None),
+            ("reports", "leader-kill-20261124-220000.log", None),
             ("reports", "snapshot.db", None),
             ("reports", ".hidden.json", None),
             ("reports", "cluster.yaml", None),

@@ -7,7 +7,7 @@ use ktcw_drill::access::installation::{Installation, InstallationState, latest_w
 use ktcw_drill::access::pods::last_logs;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::application::Setup;
-use ktcw_drill::file::request::Secrets;
+use ktcw_drill::file::secrets::Secrets;
 use ktcw_drill::history::failure::{Blame, Failure};
 use ktcw_drill::report::quote_logs;
 use ktcw_drill::workload::application::await_working;
@@ -165,8 +165,16 @@ impl Installer<'_> {
             pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(self.scope.namespaces.clone()).collect();
         let warnings: String =
             latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
-        let logs = quote_logs(&last_logs(api, pods, &Secrets::of(&self.connection.drill.probes)).await);
-        Err(OpError::failed(format!("setup: {problem}: {failure}\n{warnings}{logs}").trim_end())
+        let drill = self.connection.drill;
+        let values = self.scope.secret_values(api).await;
+        let secrets = Secrets::of(&drill.probes).and_values(values.as_deref().unwrap_or_default());
+        let logs = if drill.logs && values.is_ok() { quote_logs(&last_logs(api, pods, &secrets).await) } else { String::new() };
+        // A container's termination message may be the end of its log.
+        let details = secrets.mask(&format!(
+            "{failure}
+{warnings}"
+        ));
+        Err(OpError::failed(format!("setup: {problem}: {details}{logs}").trim_end())
             .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
             .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))
     }

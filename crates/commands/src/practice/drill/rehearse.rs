@@ -4,7 +4,7 @@ use super::connection::{Connection, check_host};
 use super::series::check_watches_application;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::request::Secrets;
+use ktcw_drill::file::secrets::Secrets;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::workload::rehearsal::{self, OnAnswer};
 use ktcw_drill::workload::world::Application as _;

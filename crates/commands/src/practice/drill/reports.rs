@@ -19,7 +19,9 @@ pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
         let kind = if is_file(run) { Kind::Usage } else { Kind::Failed };
         OpError::new(kind, format!("{what}: {error}"))
     })?;
-    Report::from_json(&what, &text).map_err(OpError::failed)
+    // A report that was copied elsewhere has no logs.
+    let logs = ktcw_model::input_file::read_text(&path.with_extension("log"), MAX_REPORT_BYTES).unwrap_or_default();
+    Ok(Report::from_json(&what, &text).map_err(OpError::failed)?.with_logs(&logs))
 }
 
 /// Writes a report as HTML, next to its file or into the cluster's reports. Returns the path.

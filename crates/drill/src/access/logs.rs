@@ -1,0 +1,153 @@
+//! Follows the logs of the application's containers through the API, and keeps their newest lines in memory.
+
+use super::pods::containers;
+use crate::file::secrets::Secrets;
+use crate::history::log::LogLine;
+use crate::workload::lock;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::Api;
+use ktcw_fault::model::clock::{At, Clock};
+use ktcw_model::cluster_time::{Instant, sleep_until};
+use ktcw_model::sanitize::{bounded, visible};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::{AbortHandle, JoinSet};
+
+/// For all containers together.
+const MAX_BYTES: usize = 4 << 20;
+/// Each costs the API server a connection to a kubelet.
+const MAX_CONTAINERS: usize = 32;
+/// A request for a log begins with this many old lines, to bridge the time since the last one.
+const OVERLAP: usize = 100;
+/// One request reads at most this many bytes, and the next begins after `PAUSE` at the earliest. So a container that prints without end
+/// cannot keep an emulated API server busy; it only has gaps in its log.
+const REQUEST_BYTES: i64 = 256 << 10;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The lines as the API has sent them, so they still have their secrets.
+#[derive(Default)]
+pub(super) struct LogBuffer {
+    /// By `POD/CONTAINER`.
+    sources: BTreeMap<String, Source>,
+}
+
+#[derive(Default)]
+struct Source {
+    /// Each begins with the node's time in nanoseconds, so no two are equal.
+    lines: VecDeque<(At, String)>,
+    bytes: usize,
+}
+
+impl LogBuffer {
+    /// Ignores a line that an earlier request has brought. The container with the most bytes loses its oldest lines.
+    fn add(&mut self, source: &str, at: At, line: &str) {
+        let own = self.sources.entry(source.to_owned()).or_default();
+        if own.lines.iter().rev().take(OVERLAP * 2).any(|(_, known)| known == line) {
+            return;
+        }
+        own.lines.push_back((at, line.to_owned()));
+        own.bytes += line.len();
+        while self.sources.values().map(|source| source.bytes).sum::<usize>() > MAX_BYTES
+            && let Some(largest) = self.sources.values_mut().max_by_key(|source| source.bytes)
+        {
+            largest.bytes -= largest.lines.pop_front().map_or(0, |(_, line)| line.len());
+        }
+    }
+
+    /// Masks each line before it shortens it, because a part of a secret would not be recognised.
+    pub(super) fn masked(&self, secrets: &Secrets) -> Vec<LogLine> {
+        let mut all = Vec::new();
+        for (source, Source { lines, .. }) in &self.sources {
+            for (at, line) in lines {
+                let text = secrets.mask(line.split_once(' ').map_or("", |(_time, text)| text).trim_end());
+                all.push(LogLine {
+                    at: *at,
+                    source: source.clone(),
+                    text: bounded(&visible(&text).replace('\t', " ")).replace('\n', " "),
+                });
+            }
+        }
+        all.sort_by_key(|line| line.at);
+        all
+    }
+}
+
+/// One task for each container. They end when this is dropped.
+pub(super) struct Followers {
+    api: Api,
+    clock: Clock,
+    buffer: Arc<Mutex<LogBuffer>>,
+    tasks: JoinSet<()>,
+    /// By the ID of the container.
+    known: BTreeMap<String, AbortHandle>,
+}
+
+impl Followers {
+    pub(super) fn new(api: Api, clock: Clock, buffer: Arc<Mutex<LogBuffer>>) -> Followers {
+        Followers { api, clock, buffer, tasks: JoinSet::new(), known: BTreeMap::new() }
+    }
+
+    /// Follows the current containers of these pods, each with its name in reports. Returns whether any of them is new.
+    pub(super) fn update(&mut self, pods: &[(String, Pod)]) -> bool {
+        let mut old = std::mem::take(&mut self.known);
+        let mut has_new = false;
+        let all = pods.iter().flat_map(|(name, pod)| containers(pod).map(move |container| (name, pod, container)));
+        for (name, pod, container) in all {
+            let Some(id) = &container.container_id else { continue };
+            let is_running = container.state.as_ref().is_some_and(|state| state.running.is_some());
+            // A container that has ended gets one more request.
+            let key = format!("{id} {is_running}");
+            if let Some(task) = old.remove(&key) {
+                self.known.insert(key, task);
+            } else if self.tasks.len() < MAX_CONTAINERS {
+                let (api, clock, buffer, pod) = (self.api.clone(), self.clock, self.buffer.clone(), pod.clone());
+                let (source, container) = (format!("{name}/{}", container.name), container.name.clone());
+                let follow = async move {
+                    loop {
+                        let next = Instant::now() + PAUSE;
+                        let on_line = |line: &str| lock(&buffer).add(&source, clock.now(), line);
+                        // The kubelet may be down, or the container gone.
+                        let _ = api.follow_log(&pod, &container, OVERLAP as i64, REQUEST_BYTES, on_line).await;
+                        if !is_running {
+                            return;
+                        }
+                        sleep_until(next).await;
+                    }
+                };
+                self.known.insert(key, self.tasks.spawn(follow));
+                has_new = true;
+            }
+        }
+        // After a power cut, nothing closes their connections.
+        old.values().for_each(AbortHandle::abort);
+        while self.tasks.try_join_next().is_some() {}
+        has_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_kept_once_and_without_its_secrets() {
+        let (mut buffer, long) = (LogBuffer::default(), format!("T3 {}", "sesame".repeat(2000)));
+        for (at, line) in [(1, "T1 ready"), (3, "T1 ready"), (3, "T2 ready\u{1b}\r"), (4, &long)] {
+            buffer.add("db-0/db", At(at), line);
+        }
+        buffer.add("a/a", At(2), "T1 login sesame");
+        let lines = buffer.masked(&Secrets::default().and_values(&[b"sesame".to_vec()]));
+        assert_eq!(lines[..3].iter().map(|line| line.text.as_str()).collect::<Vec<_>>(), ["ready", "login ***", "ready\u{fffd}"]);
+        assert!(lines.len() == 4 && lines[3].text.len() <= 2048 && !lines[3].text.contains(char::is_alphabetic));
+    }
+
+    #[test]
+    fn a_container_that_prints_without_end_loses_only_its_own_oldest_lines() {
+        let mut buffer = LogBuffer::default();
+        buffer.add("quiet/app", At(0), "T hello");
+        (0..600).for_each(|nth| buffer.add("noisy/app", At(nth), &format!("{nth} {}", "x".repeat(10_000))));
+        let (quiet, noisy) = (&buffer.sources["quiet/app"], &buffer.sources["noisy/app"]);
+        assert!(quiet.lines.len() == 1 && noisy.bytes <= MAX_BYTES && noisy.lines.back().is_some_and(|(at, _)| *at == At(599)));
+    }
+}

@@ -1,0 +1,134 @@
+//! Masks secrets in other people's text, such as logs, events and errors.
+
+use super::application::Probe;
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::OnceLock;
+
+/// Shorter secrets are not masked, because they would match all over a text.
+const MIN_LEN: usize = 4;
+/// Of a longer line, or of a longer value in an encoding, only this much is looked for. That covers a private key, but not the archive of a Helm release.
+const MAX_LEN: usize = 4096;
+/// What most encoders of URLs escape (RFC 3986).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The texts that no report may show.
+#[derive(Clone, Default)]
+pub struct Secrets {
+    texts: BTreeSet<String>,
+    /// `None`: it could not be built.
+    matcher: OnceLock<Option<AhoCorasick>>,
+}
+
+impl Secrets {
+    /// What the probes send that may be a password. Servers repeat it in their logs and redirects. Reads the variables of this process.
+    pub fn of(probes: &[Probe]) -> Secrets {
+        let requests = probes.iter().filter_map(|probe| probe.request(&|name| std::env::var(name).ok()).ok()?);
+        Secrets::default().and(requests.flat_map(|request| request.secrets))
+    }
+
+    /// Adds the words of these commands, because programs often quote their own arguments.
+    pub(crate) fn and_words_of(self, commands: &[String]) -> Secrets {
+        let words = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c)));
+        // As in `mysql -pSECRET`.
+        let values = words.clone().filter_map(|word| word.strip_prefix('-')?.get(1..));
+        self.and(words.chain(values).map(str::to_owned))
+    }
+
+    /// Adds the values of Kubernetes Secrets, with the usual encodings of each.
+    pub fn and_values(self, values: &[Vec<u8>]) -> Secrets {
+        // `kubectl create secret --from-file` keeps the line break, and most programs drop it.
+        let variants = values.iter().flat_map(|value| [value, value.trim_ascii()]).filter(|value| value.len() >= MIN_LEN);
+        let start = |value: &[u8]| value[..value.len().min(MAX_LEN)].to_vec();
+        // Logs are masked line by line.
+        let lines = values.iter().flat_map(|value| value.split(|byte| *byte == b'\n')).map(|line| start(line.trim_ascii()));
+        let lines = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
+        self.and(variants.flat_map(|value| encodings(&start(value))).chain(lines))
+    }
+
+    fn and(mut self, texts: impl Iterator<Item = String>) -> Secrets {
+        let known = self.texts.len();
+        self.texts.extend(texts.filter(|text| text.len() >= MIN_LEN));
+        if self.texts.len() > known {
+            self.matcher = OnceLock::new();
+        }
+        self
+    }
+
+    /// Replaces each secret with `***`. Secrets that overlap become one.
+    pub fn mask(&self, text: &str) -> String {
+        // This kind is the quickest to build, and most texts are short.
+        let build = || AhoCorasick::builder().kind(Some(AhoCorasickKind::NoncontiguousNFA)).build(&self.texts).ok();
+        let Some(matcher) = self.matcher.get_or_init(build) else { return "***".to_owned() };
+        let mut found: Vec<Range<usize>> = matcher.find_overlapping_iter(text).map(|it| it.range()).collect();
+        found.sort_by_key(|range| range.start);
+        let (mut masked, mut done) = (String::new(), 0);
+        for range in found {
+            if range.start >= done {
+                masked += &text[done..range.start];
+                masked += "***";
+            }
+            done = done.max(range.end);
+        }
+        masked + &text[done..]
+    }
+}
+
+fn encodings(value: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(value).into_owned();
+    let in_json = serde_json::Value::from(text.as_str()).to_string();
+    let in_json = in_json[1..in_json.len() - 1].to_owned();
+    let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+    // Go's JSON also escapes these.
+    let mut all = vec![in_json.replace('&', r"\u0026").replace('<', r"\u003c").replace('>', r"\u003e")];
+    all.extend([in_json, hex.to_uppercase(), hex, url::form_urlencoded::byte_serialize(value).collect()]);
+    all.extend([NON_ALPHANUMERIC, RESERVED].map(|escaped| percent_encode(value, escaped).to_string()));
+    for engine in [STANDARD, URL_SAFE] {
+        all.push(engine.encode(value));
+        // Within longer data, such as `USER:PASSWORD`, a value has one of three alignments. Its ends share a character with their neighbours.
+        for offset in 0..3_usize {
+            let encoded = engine.encode([&[0; 2][..offset], value].concat());
+            all.push(encoded[(offset * 8).div_ceil(6)..(offset + value.len()) * 8 / 6].to_owned());
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_value_of_a_secret_is_masked_in_its_usual_encodings() {
+        let password = "p@ss \"w&rd\"?-ä";
+        let secrets = Secrets::default().and_values(&[format!("{password}\n").into_bytes()]);
+        let encoded = [
+            password,
+            r#"p@ss \"w&rd\"?-ä"#,
+            r#"p@ss \"w\u0026rd\"?-ä"#,
+            "p%40ss%20%22w%26rd%22%3F-%C3%A4",
+            "p%40ss+%22w%26rd%22%3F-%C3%A4",
+        ];
+        for text in encoded {
+            assert_eq!(secrets.mask(&format!("login={text};")), "login=***;", "{text}");
+        }
+        for user in ["a", "ab", "abc"] {
+            let login = STANDARD.encode(format!("{user}:{password}!"));
+            assert!(secrets.mask(&login).len() <= login.len() - 15, "{}", secrets.mask(&login));
+        }
+    }
+
+    #[test]
+    fn each_line_of_a_key_is_masked_and_overlapping_secrets_leave_nothing() {
+        let values = [&b"BEGIN\nc2VjcmV0\nEND"[..], b"abcdef", b"defghi", b"no", &[0xff, 0xfe, 1, 2]].map(<[u8]>::to_vec);
+        let secrets = Secrets::default()
+            .and_values(&values)
+            .and_values(&[format!("{}\nlate line", "chain\n".repeat(MAX_LEN)).into_bytes()]);
+        assert_eq!(secrets.mask("late line"), "***");
+        assert_eq!(secrets.mask("c2VjcmV0 abcdefghi no FFFE0102"), "*** *** no ***");
+    }
+}
