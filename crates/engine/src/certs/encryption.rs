@@ -27,7 +27,7 @@ pub(crate) fn read_command() -> String {
 }
 
 impl NodeKeys {
-    /// Reads the file of those control plane nodes for which `asks` holds. Leaves out a node that does not answer or has no such file.
+    /// Reads the file of those control plane nodes for which `asks` holds. Leaves out a node that does not answer, or has no API server yet.
     pub async fn read(plan: &Plan, guest: &dyn Guest, asks: impl Fn(&NodeName) -> bool) -> NodeKeys {
         let read = async |node: &NodeName| {
             let output = run_ok(guest, node, Cmd::new(read_command(), plan.timers.probe_deadline())).await.ok()?;
@@ -44,7 +44,8 @@ impl NodeKeys {
             if !["", ENCRYPTION_CONFIG].contains(&path) {
                 keys.redirected = Some((node.clone(), one_line(path)));
             }
-            keys.configs.extend((!config.is_empty()).then(|| (node, Secret::new(config))));
+            // An API server that needs the file cannot start without it, so an empty one counts, as invalid.
+            keys.configs.extend((!config.is_empty() || path == ENCRYPTION_CONFIG).then(|| (node, Secret::new(config))));
         }
         keys
     }
@@ -80,7 +81,7 @@ impl NodeKeys {
             encryption::check(own.expose()).map_err(|what| {
                 OpError::failed(format!("{node}: {ENCRYPTION_CONFIG} is invalid: {what}"))
                     .reason(Reason::Damaged)
-                    .hint(format!("correct it, {again}"))
+                    .hint(format!("correct it, or copy pki/encryption-config.yaml from the cluster's directory, {again}"))
             })?;
         }
         match self.configs.iter().find(|(_, other)| *other != config) {
@@ -176,7 +177,7 @@ mod tests {
         let (before, after) = (on_nodes([&old; 3].map(String::as_str)), on_nodes([&new; 3].map(String::as_str)));
 
         let mut errors = vec![after.ensure_stored(&plan, &keyring).expect_err("only on the nodes")];
-        for files in [[&new, &old, old.as_str()], [&new, &new, "a: ["]] {
+        for files in [[&new, &old, old.as_str()], [&new, &new, "a: ["], [&new, "", &new]] {
             errors.push(on_nodes(files).adopt(&plan, &mut keyring, |_| panic!("adopted")).expect_err("refused"));
         }
         let redirected = NodeKeys::parse([(NodeName::controller(0), format!("/etc/kubernetes/enc/enc.yaml\n{old}"))].into_iter());

@@ -147,7 +147,9 @@ impl Component {
             (Apiserver, "etcd-servers" | "etcd-prefix") | (Etcd, "data-dir" | "wal-dir") => {
                 (Nothing, "the cluster's data would no longer be where restarts, snapshots and drills look for it")
             }
-            (Apiserver, "encryption-provider-config") => (OwnFile, "it could not decrypt the Secrets"),
+            (Apiserver, "encryption-provider-config") => {
+                (Nothing, "it could not decrypt the Secrets; add your keys to the nodes' file, as docs/encryption.md describes")
+            }
             (Apiserver | ControllerManager, "service-cluster-ip-range") => {
                 (Nothing, "the Services for DNS and the API would be outside of the range; use --service-cidr")
             }

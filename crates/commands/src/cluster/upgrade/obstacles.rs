@@ -4,6 +4,7 @@ use crate::cluster::upgrade::apis::{Removed, kinds};
 use futures::future::join_all;
 use ktcw_clients::kube::retry_read;
 use ktcw_clients::ssh::{Cmd, Guest, run_ok};
+use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::error::OpError;
@@ -46,7 +47,7 @@ impl Inspection<'_> {
         let programs = build(target)?;
         let mut found = Vec::new();
         if !is_midway {
-            found.extend([self.health().await, self.disk_space().await]);
+            found.extend([self.health().await, self.disk_space().await, self.encryption_keys().await]);
         }
         if plan.control_planes().any(|node| plan.releases_of(&node.name).kubernetes != target.kubernetes) {
             let (old, new) = (kinds(&build(source)?)?, kinds(&programs)?);
@@ -83,6 +84,12 @@ impl Inspection<'_> {
         let problems: Vec<String> = report.problems().map(describe).collect();
         let error = OpError::failed(format!("these health checks do not pass: {}", examples(&problems)));
         Ok(if problems.is_empty() { Vec::new() } else { vec![error.hint(format!("ktcw-vm verify -c {}", plan.cluster))] })
+    }
+
+    /// The upgrade replaces the API server's unit, and its way back is a snapshot.
+    async fn encryption_keys(&self) -> Found {
+        let Session { plan, keyring, .. } = &self.cluster.session;
+        Ok(Vec::from_iter(NodeKeys::read(plan, self.guests, |_| true).await.ensure_stored(plan, keyring).err()))
     }
 
     async fn disk_space(&self) -> Found {

@@ -114,7 +114,13 @@ impl Run {
         if self.changes_files(plan) {
             if let Some(first) = apply::steps_before_change(plan, &inventory, &steps) {
                 self.run_steps(plan, first, &world, events).await?;
-                inventory = self.observe(plan, &world).await?;
+                let before = std::mem::replace(&mut inventory, self.observe(plan, &world).await?);
+                for node in
+                    plan.nodes.iter().map(|node| &node.name).filter(|node| !before.node(node).ssh && inventory.node(node).ssh)
+                {
+                    // The boot has installed the new files, so only its copies of edited ones are left to report.
+                    apply::replace_files(plan, &*world.guest, node, &[], &|text| events.note(text)).await?;
+                }
                 ensure_keys_are_adopted(plan, &world, &inventory).await?;
             }
             let observing = apply::observe_files(plan, &*world.guest, &world.keyring, &mut inventory);
@@ -196,13 +202,14 @@ impl Run {
     }
 }
 
-/// For nodes that were off when the command began. A joining controller would get other encryption keys than they have.
+/// For nodes that were off when the command began. Their keys must be in order, and a joining controller must not get other ones.
 async fn ensure_keys_are_adopted(plan: &Plan, world: &World, inventory: &apply::Inventory) -> Result<(), OpError> {
-    let Some(joining) = &plan.spec.membership.joining else { return Ok(()) };
-    let keys = NodeKeys::read(plan, &*world.guest, |node| node != joining && inventory.node(node).ssh).await;
-    match keys.changed(plan, &world.keyring)? {
+    let joining = plan.spec.membership.joining.as_ref();
+    let keys = NodeKeys::read(plan, &*world.guest, |node| Some(node) != joining && inventory.node(node).ssh).await;
+    let changed = keys.changed(plan, &world.keyring).map_err(|error| error.left("The nodes were started."))?;
+    match changed.and(joining) {
         None => Ok(()),
-        Some(_) => Err(OpError::failed("the encryption keys on the nodes have changed")
+        Some(joining) => Err(OpError::failed("the encryption keys on the nodes have changed")
             .left(format!("The nodes were started, but {joining} was not added."))
             .hint(format!("to adopt the keys and continue: ktcw-vm up -c {}", plan.cluster))),
     }

@@ -13,6 +13,7 @@ meta = {**cc_write_files.meta, "id": "cc_ktcw_write_files"}
 
 # Only the node knows which keys etcd's data needs: the user may have rotated them, or restored a snapshot from before a rotation.
 ENCRYPTION_CONFIG = "/etc/kubernetes/encryption.yaml"
+APISERVER_UNIT = "/etc/containers/systemd/kube-apiserver.container"
 
 
 def seed_version(entry):
@@ -24,6 +25,9 @@ def seed_version(entry):
 def stays(record, path, version):
     """Whether the file remains as it is. An edit remains until the seed has something new for that file."""
     if path == ENCRYPTION_CONFIG and record.versions and read(path):
+        return True
+    # With our unit, the API server could not read what it has encrypted with the keys of another file. ktcw-vm reports that edit.
+    if path == APISERVER_UNIT and record.is_edited(path) and f"={ENCRYPTION_CONFIG} ".encode() not in read(path):
         return True
     return record.is_latest(path, version) and (record.is_edited(path) or digest(read(path)) == version)
 
