@@ -148,7 +148,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
             }
             ["cert", sum, ..] if cert.is_some_and(|cert| cert != *sum) => {
                 push(
-                    "a wrong etcd certificate (an edited one is kept as server.pem.edited)".to_owned(),
+                    "a wrong etcd certificate (an edited one is kept beside it)".to_owned(),
                     Act::RenewCert { node: node.clone() },
                 );
             }

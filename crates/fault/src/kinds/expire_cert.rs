@@ -13,13 +13,13 @@ use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
-use ktcw_clients::ssh::{keep_edits, put, quote};
+use ktcw_clients::ssh::{KEEP_EDITS, put, quote};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::{CertPlan, PkiItem};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::KeyCert;
-use sha2::{Digest as _, Sha256};
 use std::time::Duration;
 
 /// The path of the certificate and of its key, without their endings.
@@ -69,11 +69,13 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultErro
     Ok(Proof { held: expired.is_some(), evidence: expired.map_or("the certificate is valid".to_owned(), ToString::to_string) })
 }
 
-/// Restores the server certificate from its backup.
+/// Restores the server certificate from its backup, and keeps one that the user has installed meanwhile.
 pub(crate) fn restore_cert(stem: &str) -> String {
     let stem = quote(stem);
     format!(
-        "if [ -e {CERT_BACKUP}/cert.pem ]; then cp {CERT_BACKUP}/key.pem {stem}-key.pem; cp {CERT_BACKUP}/cert.pem {stem}.pem; \
+        "if [ -e {CERT_BACKUP}/cert.pem ]; then \
+         sha256sum {CERT_BACKUP}/{{key,cert}}.pem | sed \"s| /.*key.pem| \"{stem}\"-key.pem|; s| /.*cert.pem| \"{stem}\".pem|\" | {KEEP_EDITS} --report-later; \
+         cp {CERT_BACKUP}/key.pem {stem}-key.pem; cp {CERT_BACKUP}/cert.pem {stem}.pem; \
          rm -rf {CERT_BACKUP}; fi\n"
     )
 }
@@ -89,9 +91,9 @@ impl Vms {
     async fn put_cert(&self, node: &NodeName, stem: &str, pair: &KeyCert) -> Result<(), FaultError> {
         let deadline = self.deadline();
         let (key, cert) = (format!("{stem}-key.pem"), format!("{stem}.pem"));
-        keep_edits(&*self.guest, node, &[(&key, pair.key.expose()), (&cert, &pair.cert)], deadline)
-            .await
-            .map_err(FaultError::ours)?;
+        // A fault cannot tell the user about a copy, so the next command that replaces files does.
+        let versions = format!("{}  {key}\n{}  {cert}\n", sha256_hex(pair.key.expose()), sha256_hex(&pair.cert));
+        self.within(deadline * 2, node, format!("printf %s {} | {KEEP_EDITS} --report-later\n", quote(&versions))).await?;
         put(&*self.guest, node, &key, pair.key.expose().as_bytes(), 0o600, deadline).await.map_err(FaultError::ours)?;
         put(&*self.guest, node, &cert, pair.cert.as_bytes(), 0o644, deadline).await.map_err(FaultError::ours)
     }
@@ -100,7 +102,7 @@ impl Vms {
     pub(crate) fn server_cert_sum(&self, node: &NodeName) -> Option<String> {
         let (plan, _) = self.server_cert(node).ok()?;
         let pem = self.keyring.item(&PkiItem::Cert { id: plan.id.clone() })?;
-        Some(Sha256::digest(pem.expose()).iter().map(|byte| format!("{byte:02x}")).collect())
+        Some(sha256_hex(pem.expose()))
     }
 
     /// Installs a server certificate that expires after a few seconds, waits until it has expired, and restarts etcd to close

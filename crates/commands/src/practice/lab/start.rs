@@ -4,7 +4,7 @@
 use crate::practice::lab::check_and_hint::{refused, snapshot_of};
 use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
 use jiff::Timestamp;
-use ktcw_clients::ssh::{Guest, put};
+use ktcw_clients::ssh::{Guest, keep_edits, put};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
@@ -317,6 +317,12 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
         return Err(format!("certificate {} is not stored on any node", cert.id));
     }
     let deadline = context.plan.timers.probe_deadline();
+    let contents: Vec<(&str, &str)> = files.iter().map(|(path, content, _)| (path.as_str(), content.as_str())).collect();
+    for (file, copy) in keep_edits(&*context.vms.guest, node, &contents, deadline).await.map_err(|error| text(&error))? {
+        context.env.status(&ktcw_model::sanitize::one_line(&format!(
+            "{node}: replacing the edited {file}; your version is kept as {copy}"
+        )));
+    }
     for (path, content, mode) in files {
         put(&*context.vms.guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(|error| text(&error))?;
     }

@@ -4,7 +4,7 @@ The node records the digest of every version of a file that ktcw-vm has written.
 system disk, so it goes back in time with a snapshot.
 
 As a program, this reads lines in the format of sha256sum: the files that the caller is about to write. It prints "FILE<tab>COPY" for
-each edit that it has kept, also during an earlier boot.
+each edit that it has kept, also during an earlier boot. With --report-later, it leaves that to the next call.
 """
 
 import hashlib
@@ -91,9 +91,10 @@ class Record:
 
 
 if __name__ == "__main__":
-    record = Record(*sys.argv[1:])
+    record = Record(*(argument for argument in sys.argv[1:] if argument != "--report-later"))
     planned = {path: version for version, path in (line.split("  ", 1) for line in sys.stdin.read().splitlines())}
     record.keep_edits(planned)
     # Before the files are written, so that an interruption cannot make one of them look edited.
     record.add(planned)
-    record.report()
+    if "--report-later" not in sys.argv:
+        record.report()
