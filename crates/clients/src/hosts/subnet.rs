@@ -135,14 +135,20 @@ pub fn host_routes() -> Vec<HostRoute> {
 
 /// A shell script that asks the kernel where packets would go, if the host has tables besides the main one. VPNs such as Tailscale have
 /// their own. Rules decide whether a table counts, and a route in it may have exceptions, so listing the tables is not enough.
-/// It asks about the start of each route of those tables, and about every candidate.
+/// It asks about the start of each route of those tables, and about every candidate. A default route there counts only for the candidates
+/// that a rule leads to it, and only if it does not also take the packets for the internet: then no choice would be better.
 pub(crate) fn policy_routes_script() -> String {
+    /// An address for documentation (RFC 5737). No packet is sent to it.
+    const INTERNET: &str = "203.0.113.1";
     let candidates: Vec<String> =
         BLOCKS.iter().map(|([a, b], low, size)| format!("seq -f {a}.{b}.%g.11 {low} {}", low + size - 1)).collect();
     format!(
         "PATH=$PATH:/usr/sbin:/sbin\n\
+         candidates() {{ {}; }}\n\
+         if ip -4 route show table all | grep -q '^default.* table ' && ! ip route get {INTERNET} 2>&1 | grep -q ' table '; then\n\
+         candidates | sed 's/^/route get /' | ip -force -batch - | grep ' table '\nfi\n\
          starts=$(ip -4 route show table all | sed -n '/ table local/d; / table /s/^\\([0-9][0-9.]*\\).*/\\1/p')\n\
-         [ -z \"$starts\" ] || {{ echo \"$starts\"; {}; }} | sed 's/^/route get fibmatch /' | ip -force -batch - | sort -u\n",
+         [ -z \"$starts\" ] || {{ echo \"$starts\"; candidates; }} | sed 's/^/route get fibmatch /' | ip -force -batch - | sort -u\n",
         candidates.join("; ")
     )
 }
@@ -283,6 +289,9 @@ mod tests {
         assert_eq!(routes_with("ip rule add priority 5270 lookup 52"), both);
         let except_the_lan = "ip rule add priority 5270 lookup 52; ip route add throw 192.168.0.0/24 table 52";
         assert_eq!(routes_with(except_the_lan), both);
+        let default_for = |rule: &str| routes_with(&format!("ip route add default dev lo table 7; ip rule add {rule} lookup 7"));
+        assert_eq!(default_for("to 192.168.100.0/24"), [route("192.168.100.11/32", "lo")]);
+        assert_eq!(default_for("from all"), [], "a VPN for everything");
     }
 
     #[test]
