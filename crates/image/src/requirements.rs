@@ -63,6 +63,20 @@ mod tests {
         assert_eq!(all().count(), LIST.lines().filter(|line| !line.starts_with('#')).count());
     }
 
+    /// These scripts run where the list is not: on another host, and in a namespace.
+    #[test]
+    fn scripts_demand_only_programs_of_the_list() {
+        for script in [
+            include_str!("../../clients/src/hosts/inspect.sh"),
+            include_str!("../../commands/src/hosts/private_libvirt/daemons.sh"),
+        ] {
+            let (_, rest) = script.split_once("for program in ").expect("a list of programs");
+            for program in rest.split(';').next().expect("its end").split(' ') {
+                assert!(all().any(|requirement| requirement.name == program), "{program}");
+            }
+        }
+    }
+
     #[test]
     fn the_debian_package_depends_on_everything_that_runs_vms() {
         let (_, rest) = include_str!("../../../Cargo.toml").split_once("depends = \"\"\"").expect("its dependencies");
