@@ -27,6 +27,7 @@ jobs:
           - drills
           - etcd
           - faults
+          - crashes
           - workloads
           - nodes
           - hosts

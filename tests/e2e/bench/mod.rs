@@ -4,6 +4,7 @@
 
 mod bare_qemu;
 pub(crate) mod baseline;
+pub(crate) mod crashes;
 pub(crate) mod emulation;
 pub(crate) mod from_memory;
 pub(crate) mod hosts;

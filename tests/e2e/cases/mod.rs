@@ -8,6 +8,7 @@ pub(crate) mod bad_input;
 pub(crate) mod certificates;
 pub(crate) mod clients;
 pub(crate) mod conformance;
+pub(crate) mod crashes;
 pub(crate) mod creation;
 pub(crate) mod disks;
 pub(crate) mod docs;

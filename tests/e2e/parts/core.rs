@@ -3,9 +3,9 @@
 use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, on_host, up};
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    addons, bad_input, certificates, creation, disks, drills, edits, faults, forks, growth, hosts, images, killed_drills,
-    kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services, settings, snapshots,
-    software, tools, upgrades, verdicts,
+    addons, bad_input, certificates, crashes, creation, disks, drills, edits, faults, forks, growth, hosts, images,
+    killed_drills, kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services,
+    settings, snapshots, software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -23,6 +23,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("drills", built_in().expect("a valid catalogue").into_iter().map(drill).collect()),
         ("etcd", etcd()),
         ("faults", faults()),
+        ("crashes", crashes()),
         ("workloads", workloads()),
         ("nodes", nodes()),
         ("hosts", hosts()),
@@ -217,6 +218,17 @@ fn faults() -> Vec<Test> {
     ];
     tests.extend(PRESETS.map(preset));
     tests
+}
+
+fn crashes() -> Vec<Test> {
+    vec![
+        on(PAIR, 4.0, crashes::pods_start_again_as_after_a_boot_and_keep_only_what_they_have_flushed),
+        on(PAIR, 6.0, crashes::a_pod_that_holds_the_mounts_of_its_node_gets_a_real_power_cut),
+        on(PAIR, 6.0, crashes::the_saved_log_has_the_last_second_before_a_power_cut_without_the_password),
+        on(PAIR, 5.0, crashes::a_killed_run_with_rounds_leaves_a_working_node_with_its_usual_back_off),
+        on(PAIR, 12.0, crashes::redis_loses_writes_only_if_it_flushes_once_a_second_and_the_report_names_its_file)
+            .needs(&[REDIS]),
+    ]
 }
 
 fn workloads() -> Vec<Test> {

@@ -5,9 +5,9 @@ use super::{ADDON_IMAGES, ADDONS, ETCD, OLD_VERSIONS, PAIR, REDIS, REPLICAS, alo
 use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    application, applications, backups, clients, conformance, creation, disks, docs, drills, etcd_verdicts, faults, forks,
-    growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports, power, recovery, repairs,
-    scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools, upgrades, verdicts, workloads,
+    application, applications, backups, clients, conformance, crashes, creation, disks, docs, drills, etcd_verdicts, faults,
+    forks, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports, power, recovery,
+    repairs, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools, upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -191,6 +191,12 @@ fn setups() -> Vec<Test> {
 
 fn databases() -> Vec<Test> {
     vec![
+        on(PAIR, 20.0, crashes::mongodb_loses_writes_only_with_a_majority_and_the_report_names_its_journal).needs(&[MONGODB]),
+        on(PAIR, 15.0, crashes::rounds_find_the_rare_loss_of_io_threads_in_one_run)
+            .needs(&["setup/container-images.sh examples/valkey"]),
+        on(REPLICAS, 25.0, crashes::postgresql_survives_twenty_crashes).needs(&[POSTGRESQL]),
+        on(REPLICAS, 10.0, crashes::etcd_survives_a_crash_of_all_three_members)
+            .needs(&["setup/container-images.sh examples/etcd"]),
         on(ADDONS, 25.0, application::a_replicated_database_loses_no_row).needs(&[SHOP]),
         on(TRIO, 20.0, applications::nats_loses_writes_only_with_its_default_settings).needs(&[NATS]),
         on(TRIO, 30.0, applications::postgresql_loses_writes_only_with_its_default_settings).needs(&[POSTGRESQL]),
@@ -261,6 +267,7 @@ fn docs() -> Vec<Test> {
 fn benchmarks() -> Vec<Test> {
     vec![
         alone(55.0, bench::up_plan_and_verify_meet_their_targets),
+        on(PAIR, 30.0, bench::crashes::rounds_of_crashes_give_six_times_as_many_cuts_as_power_off).needs(&[REDIS]),
         alone(15.0, bench::emulation::an_idle_cluster_takes_a_quarter_of_a_core),
         alone(50.0, bench::from_memory::a_cold_up_and_a_fork),
         alone(35.0, bench::from_memory::ten_clusters),
