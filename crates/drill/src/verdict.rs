@@ -109,6 +109,7 @@ pub fn judge(record: &Record) -> Judgement {
             let since = if record.is_control { At::ZERO } else { record.marks.fault().from };
             checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
             checks.extend(check::data::all_replicas(record, application, &client.may_leave));
+            checks.extend(check::data::other_server(record, application));
             data = findings;
         }
         checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(record, application)));

@@ -24,8 +24,8 @@ const REPLICAS: &str = "replicas.json";
 /// Follows the cluster's Services and pods until it is dropped. Valid until the next restore.
 pub struct ClusterNetwork {
     pub(super) gateway: Arc<Gateway>,
-    /// For all programs except probes.
-    pub(super) router: Arc<Router>,
+    /// For all programs except probes and the client.
+    router: Arc<Router>,
     scope: Scope,
     resolver_files: Vec<PathBuf>,
     replicas_file: PathBuf,

@@ -20,9 +20,11 @@ use crate::access::shell::Shell;
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::file::secrets::Secrets;
+use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
+use crate::network::router::Router;
 use crate::workload::lock;
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
@@ -54,6 +56,9 @@ pub struct Access {
     network: ClusterNetwork,
     /// In the cluster's network, if the drill has any command.
     pub shell: Shell,
+    /// The client has a router of its own, so that other commands cannot vouch for it.
+    client_shell: Shell,
+    client_router: Arc<Router>,
     probers: Vec<Prober>,
     /// Those of the probes, and the values of the application's Secrets.
     all_secrets: Mutex<Arc<Secrets>>,
@@ -85,7 +90,10 @@ impl Access {
             probers.push(Prober::new(probe, &network, &shell).await?);
         }
         let values = Scope::of(drill).secret_values(api).await.map_err(Failure::ours)?;
+        let client_router = network.new_router();
         Ok(Access {
+            client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
+            client_router,
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
@@ -107,11 +115,6 @@ impl Access {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
-    }
-
-    /// Whether the client has connected only to servers outside the cluster.
-    pub fn has_missed_cluster(&self) -> bool {
-        self.network.router.has_missed_cluster()
     }
 
     fn all_secrets(&self) -> Arc<Secrets> {
@@ -149,7 +152,7 @@ impl Application for Access {
     }
 
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure> {
-        let mut shell = self.shell.clone();
+        let mut shell = self.client_shell.clone();
         shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
         shell.start(command)
     }
@@ -162,12 +165,16 @@ impl Application for Access {
         self.shell.run_step(command, timeout).map(|result| result.map(drop)).boxed()
     }
 
+    fn client_contacts(&self) -> Contacts {
+        self.client_router.contacts()
+    }
+
     fn hidden_endpoints(&self) -> usize {
-        self.network.router.hidden_endpoints()
+        self.client_router.hidden_endpoints()
     }
 
     fn steer(&self, endpoint: Option<usize>) {
-        self.network.router.steer(endpoint);
+        self.client_router.steer(endpoint);
     }
 
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {

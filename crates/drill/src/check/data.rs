@@ -1,5 +1,6 @@
 //! Whether the application still has what it has acknowledged to the user's client.
 
+use crate::check::fault::confirmed;
 use crate::check::host::starved;
 use crate::check::id::CheckId;
 use crate::check::limit::DISCONNECTED;
@@ -9,9 +10,11 @@ use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
-use crate::history::record::Record;
-use crate::history::writes::{Findings, Known, StaleRead, Writes};
+use crate::history::pods::PodHistory;
+use crate::history::record::{Record, StepRecord, crashed_containers, injected_acts};
+use crate::history::writes::{Add, Findings, Known, StaleRead, Writes};
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::fault::Fault;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
@@ -76,6 +79,27 @@ fn client(writes: &Writes) -> Check {
         None if writes.is_finished => check(Verdict::Pass, format!("{counts}; {}", counted(writes.reads.len(), "final read"))),
         None => check(Verdict::Unknown, format!("{counts}; the run ended before the final reads")),
     }
+}
+
+/// Writes that are acknowledged while no pod can answer have gone elsewhere, so the run says nothing. `None`: there are none.
+pub(crate) fn other_server(record: &Record, application: &ApplicationHistory) -> Option<Check> {
+    // Kubernetes may end the other faults of pods at any time.
+    let keeps_pods_down = |step: &&StepRecord| step.fault.as_ref().is_some_and(Fault::is_cut) && step.failure.is_none();
+    let is_proven = |step: &&StepRecord| step.script.claims.iter().all(|claim| claim.observed() || confirmed(step, claim).0);
+    let outage = |step: &StepRecord| {
+        let (period, own) = (Gap { from: step.proven?, to: step.repair? }, std::slice::from_ref(step));
+        let pods = PodHistory::new(&application.frames, record.first_fault(), &injected_acts(own), Vec::new());
+        pods.with_dead(crashed_containers(own)).are_all_down(period).then_some(period)
+    };
+    let outages: Vec<Gap> = record.steps.iter().filter(keeps_pods_down).filter(is_proven).filter_map(outage).collect();
+    let is_impossible = |add: &&Add| {
+        let is_within = |outage: &Gap| outage.from <= add.sent && add.answered.is_some_and(|at| at <= outage.to);
+        add.outcome == Outcome::Ok && outages.iter().any(is_within)
+    };
+    let count = application.writes.adds.iter().filter(is_impossible).count();
+    let seen = format!("{} sent and acknowledged while all pods of the application were down", counted(count, "write"));
+    let check = Check::new(CheckId::OtherServer, "the client's server", Verdict::Unknown, seen);
+    (count > 0).then(|| check.weighing(Weight::Premise).blaming(Blame::User))
 }
 
 /// From the last write to the last read.

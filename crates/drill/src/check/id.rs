@@ -38,6 +38,8 @@ pub enum CheckId {
     Pods,
     /// The restarts that no fault has caused.
     Restarts,
+    /// Something has acknowledged writes while all pods of the application were down.
+    OtherServer,
     /// The client has done its writes and final reads.
     Client,
     /// No acknowledged write is missing.

@@ -98,6 +98,10 @@ pub struct Client {
     /// The pause between two of those reads.
     #[serde(default = "seconds::<1>")]
     pub(crate) read_interval: DurationExpr,
+    /// The client reaches the application only through the API server, as with `kubectl exec` or `kubectl port-forward`. Otherwise a run
+    /// stops before its first write unless the client has connected to a pod, a Service or a node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) through_api: bool,
 }
 
 pub(super) const MAX_CLIENTS: u8 = 64;

@@ -1,6 +1,7 @@
 //! What a run has seen of the user's application.
 
 use crate::history::attempts::{Attempt, Tally};
+use crate::history::contacts::Contacts;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
@@ -22,6 +23,9 @@ pub struct ApplicationHistory {
     pub(crate) control_was_repeated: bool,
     /// What the client has written and read. Empty if the drill has no client.
     pub writes: Writes,
+    /// Whom the client had reached by the end of the run.
+    #[serde(default)]
+    pub(crate) contacts: Contacts,
     /// One for each change.
     pub(crate) frames: Vec<Frame>,
     /// When the last request for a frame was sent that the API has answered. `None`: it has answered none.

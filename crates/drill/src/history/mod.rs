@@ -2,6 +2,7 @@
 
 pub mod application;
 pub mod attempts;
+pub mod contacts;
 pub mod failure;
 pub mod host;
 pub mod kube;

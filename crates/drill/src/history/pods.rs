@@ -280,6 +280,12 @@ impl<'a> PodHistory<'a> {
         containers.iter().any(|id| self.dead.contains(id.as_str()))
     }
 
+    /// Whether faults have ended all containers that the API has shown in `period`. False if it has shown none.
+    pub(crate) fn are_all_down(&self, period: Gap) -> bool {
+        let mut containers = self.during(period).iter().flat_map(|frame| &frame.pods).flat_map(|pod| &pod.containers).peekable();
+        containers.peek().is_some() && containers.all(|id| self.dead.contains(id.as_str()))
+    }
+
     fn replicas_in(&self, frame: &Frame) -> Vec<Replicas> {
         let is_dead = |pod: &PodState| self.has_ended(&pod.containers);
         let owners: BTreeSet<&str> = self.before.keys().copied().chain(frame.owners().map(String::as_str)).collect();

@@ -5,6 +5,7 @@ use super::gateway::Gateway;
 use super::host;
 use super::names::{Key, Names, key};
 use super::resolver_files::HostResolver;
+use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::workload::lock;
 use futures::future::BoxFuture;
@@ -13,7 +14,6 @@ use ktcw_model::plan::NetworkPlan;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
@@ -23,6 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// After this long, a connection without an answer is refused. Most programs give up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+const API_PORT: u16 = 6443;
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Copies in both directions until the connection ends.
@@ -45,8 +47,7 @@ pub(crate) struct Router {
     pub(super) host_resolver: HostResolver,
     gateway: Arc<Gateway>,
     steering: Mutex<Steering>,
-    has_tried_cluster: AtomicBool,
-    has_left_cluster: AtomicBool,
+    contacts: Mutex<Contacts>,
 }
 
 /// Which endpoint a Service that [hides its endpoints](Names::hides_endpoints) leads to.
@@ -64,15 +65,7 @@ struct Steering {
 impl Router {
     pub(crate) fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
         let host_resolver = HostResolver::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-        Router {
-            names,
-            plan,
-            host_resolver,
-            gateway,
-            steering: Mutex::default(),
-            has_tried_cluster: false.into(),
-            has_left_cluster: false.into(),
-        }
+        Router { names, plan, host_resolver, gateway, steering: Mutex::default(), contacts: Mutex::default() }
     }
 
     /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
@@ -82,9 +75,21 @@ impl Router {
         steering.refused.clear();
     }
 
-    /// Whether a server outside the cluster has accepted a connection, and none inside was asked.
-    pub(crate) fn has_missed_cluster(&self) -> bool {
-        self.has_left_cluster.load(Relaxed) && !self.has_tried_cluster.load(Relaxed)
+    /// The servers that have accepted a connection so far.
+    pub(crate) fn contacts(&self) -> Contacts {
+        lock(&self.contacts).clone()
+    }
+
+    fn note_contact(&self, server: SocketAddr) {
+        let api_service = self.plan.service_cidr.hosts().next().map(IpAddr::V4);
+        let contacts = &mut *lock(&self.contacts);
+        if !self.is_in_cluster(server.ip()) {
+            contacts.outside.insert(server.to_string());
+        } else if Some(server.ip()) == api_service || self.is_node(server.ip()) && server.port() == API_PORT {
+            contacts.api = true;
+        } else {
+            contacts.application = true;
+        }
     }
 
     /// How many turns reach every hidden endpoint of the Services that have been used.
@@ -135,7 +140,6 @@ impl Router {
     /// # Errors
     /// Ours if the gateway does not answer, and otherwise the application's.
     pub(crate) async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
-        self.has_tried_cluster.fetch_or(self.is_in_cluster(to.ip()), Relaxed);
         let direct = match to {
             _ if self.is_name_server(to) => {
                 let (ours, theirs) = tokio::io::duplex(host::MAX_DATAGRAM);
@@ -143,12 +147,13 @@ impl Router {
                 return Ok(Box::new(theirs));
             }
             SocketAddr::V4(internal) if self.is_internal(to.ip()) => {
-                return self.connect_internal(internal).await;
+                return self.connect_internal(internal).await.inspect(|_| self.note_contact(to));
             }
             _ if self.is_node(to.ip()) => TcpStream::connect(to).await,
-            _ => host::connect(to).await.inspect(|_| self.has_left_cluster.store(true, Relaxed)),
+            _ => host::connect(to).await,
         };
         let stream = direct.map_err(Failure::application)?;
+        self.note_contact(to);
         stream.set_nodelay(true).map_err(Failure::ours)?;
         Ok(Box::new(stream))
     }

@@ -105,7 +105,7 @@ async fn a_sticky_or_headless_service_can_be_steered_to_each_endpoint() {
         router.steer(turn);
         assert_eq!(python(&router, "print(ask('db', 7000))").await, answer);
     }
-    assert!(!router.has_missed_cluster());
+    assert_eq!(router.contacts(), Contacts { application: true, ..Contacts::default() });
 }
 
 #[tokio::test]
@@ -150,7 +150,7 @@ print(udp.recv(9).decode(), ask('{name}', {tcp_port}), own.accept()[0].recv(9).d
         );
         assert_eq!(python(&router, &program).await, "udp tcp own ConnectionRefusedError", "{ip}");
     }
-    assert!(router.has_missed_cluster());
+    assert!(router.contacts().check(true).is_err_and(|why| why.message.contains("127.0.0.1")));
 }
 
 #[test]

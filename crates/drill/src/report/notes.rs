@@ -6,12 +6,14 @@ use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Fault;
+use ktcw_model::plural::examples;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let mut notes: Vec<String> = back_off_note(&report.record).into_iter().chain(of_steps).collect();
+    let mut notes: Vec<String> =
+        back_off_note(&report.record).into_iter().chain(outside_note(&report.record)).chain(of_steps).collect();
     notes.extend(losses_in_stalls(report).into_iter().chain(losses_by_round(report)));
     let mut seen = BTreeSet::new();
     notes.retain(|note| seen.insert(note.clone()));
@@ -85,6 +87,14 @@ fn losses_by_round(report: &Report) -> Option<String> {
     let rounds: Vec<String> = counts.iter().map(describe).collect();
     (record.has_rounds() && !rounds.is_empty())
         .then(|| format!("lost writes, by the round that made them: {}", rounds.join(", ")))
+}
+
+fn outside_note(record: &Record) -> Option<String> {
+    let contacts = &record.application.as_ref()?.contacts;
+    let addresses = Vec::from_iter(&contacts.outside);
+    // Otherwise the run has stopped, and its reason names them.
+    (!addresses.is_empty() && (contacts.application || contacts.api))
+        .then(|| format!("the client has also connected to {}, outside the cluster", examples(&addresses)))
 }
 
 fn back_off_note(record: &Record) -> Option<String> {

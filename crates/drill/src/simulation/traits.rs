@@ -74,6 +74,12 @@ pub(crate) enum Trait {
     RepairFails,
     CommandFails,
     ClientCrashes,
+    /// The client connects to the API server instead of a pod.
+    ClientUsesTheApi,
+    /// It connects to a server on this computer instead of a pod.
+    ClientUsesLocalhost,
+    /// It connects to both.
+    ClientAlsoUsesLocalhost,
     /// The node that carries our connections crashes within 12 s of the fault.
     ControllerCrashes,
     NoOtherController,

@@ -4,6 +4,7 @@ mod owners;
 
 pub(crate) use super::traits::Trait;
 use crate::file::application::Probe;
+use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
@@ -297,10 +298,12 @@ impl World {
         };
         let exit = |id| Exit { container: "db".to_owned(), id, code: 2, reason: "Error".to_owned() };
         let has_crashed = self.suffers(&state, Trait::PeerCrashes);
+        // On one node, the replicas lose power together.
+        let container = if self.has(Trait::SameNode) { format!("primary-{begun}") } else { "primary".to_owned() };
         let primary = PodState {
             restarts: has_crashed.into(),
             exits: Vec::from_iter(has_crashed.then(|| exit("first primary".to_owned()))),
-            ..pod("db-0", NodeName::worker(0), vec!["primary".to_owned()])
+            ..pod("db-0", NodeName::worker(0), vec![container])
         };
         let replica = PodState {
             uid: format!("db-1-{}", state.deletions.0),
@@ -555,6 +558,11 @@ impl Application for World {
             self.state().controller_crash = NEVER;
         }
         async {}.boxed()
+    }
+    fn client_contacts(&self) -> Contacts {
+        let (api, is_misled) = (self.has(Trait::ClientUsesTheApi), self.has(Trait::ClientUsesLocalhost));
+        let outside = (is_misled || self.has(Trait::ClientAlsoUsesLocalhost)).then(|| "127.0.0.1:6379".to_owned());
+        Contacts { application: !api && !is_misled, api, outside: outside.into_iter().collect() }
     }
     fn hidden_endpoints(&self) -> usize {
         if self.has(Trait::StickyService) { 2 } else { 0 }

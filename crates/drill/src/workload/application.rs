@@ -81,6 +81,7 @@ impl ApplicationLoad {
     pub(crate) async fn conclude(&mut self) {
         self.stop_writing.cancel();
         self.client.join_next().await;
+        self.history().contacts = self.watch.application.client_contacts();
         self.watch.run_final_check().await;
         // The checker reports what is missing.
         let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;

@@ -102,6 +102,7 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
     let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
+    copies[0].check_contacts().map_err(|failure| (0, failure))?;
     copies[0].watch.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
@@ -126,6 +127,15 @@ impl<'a> Conversation<'a> {
         let (output, process) = (BufReader::new(output), Some(process));
         let secrets = Secrets::of(&watch.drill.probes).and_words_of(&watch.drill.commands());
         Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new(), secrets }
+    }
+
+    /// Must pass before the first write.
+    fn check_contacts(&self) -> Result<(), Failure> {
+        self.watch
+            .application
+            .client_contacts()
+            .check(self.client.through_api)
+            .map_err(|failure| failure.during("nothing was written"))
     }
 
     /// Ends the program, and returns the end of its standard error.

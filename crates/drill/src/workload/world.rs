@@ -1,6 +1,7 @@
 //! How a run reaches the user's application. `access` implements it for VMs, and tests simulate it.
 
 use crate::file::application::Probe;
+use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame};
@@ -38,6 +39,10 @@ pub trait Application: Send + Sync {
     /// Any failure may be the application's, unless the shell could not start a program.
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
+    /// The servers that the copies of the client have reached so far. A simulated client can reach only its application.
+    fn client_contacts(&self) -> Contacts {
+        Contacts { application: true, ..Contacts::default() }
+    }
     /// The most ready endpoints of any sticky or headless Service that the client has used. It may have seen only one of them.
     fn hidden_endpoints(&self) -> usize;
     /// Leads the client's new connections through such Services to this endpoint, counted from 0. `None`: as for a pod.

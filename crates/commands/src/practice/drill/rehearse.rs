@@ -56,13 +56,7 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
     }
     // No run counts this far.
     let unused_value = Timestamp::now().as_second().unsigned_abs();
-    // Until the cluster has a `db`, that name may lead to the user's real database.
-    let check_server = || match access.has_missed_cluster() {
-        true => Err(Failure::user("not tried, because the read has reached only servers outside the cluster")),
-        false => Ok(()),
-    };
-    let values =
-        rehearsal::rehearse(access.clone(), drill, timing, unused_value, check_server, &|text| env.status(text), on_answer).await;
+    let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, &|text| env.status(text), on_answer).await;
     if let Some(check) = &drill.check {
         let input = values.iter().map(|value| format!("{value}\n")).collect();
         on_answer("check", shown(access.shell.check(&check.command, input, check.timeout.of(timing)).await));

@@ -19,13 +19,12 @@ use std::time::Duration;
 pub type OnAnswer<'a> = &'a mut dyn FnMut(&str, Result<String, Failure>);
 
 /// Returns the values that the application should have now. `fallback_value` is written if the existing values cannot be read.
-/// Nothing is written if `check_server` fails after the first read.
+/// Nothing is written if the first read has been answered by something other than the application.
 pub async fn rehearse(
     application: Arc<dyn Application>,
     drill: &Drill,
     timing: &Timing,
     fallback_value: u64,
-    check_server: impl Fn() -> Result<(), Failure>,
     on_wait: &dyn Fn(&str),
     on_answer: OnAnswer<'_>,
 ) -> Vec<u64> {
@@ -42,6 +41,8 @@ pub async fn rehearse(
 
     let read = copy.read_once(client.start_timeout(timing)).await;
     on_answer("client: read", read.as_ref().map(describe).map_err(Failure::clone));
+    // Until the cluster has a `db`, that name may lead to the user's real database.
+    let has_found_a_server = read.is_ok() || !watch.application.client_contacts().outside.is_empty();
     let value = match read.map(|replicas| Writes::after(&replicas)) {
         Ok(writes) => {
             values.extend(writes.acknowledged());
@@ -50,7 +51,7 @@ pub async fn rehearse(
         Err(failure) if failure.blame == Blame::Application => fallback_value,
         Err(_) => return values,
     };
-    if let Err(failure) = check_server() {
+    if has_found_a_server && let Err(failure) = copy.check_contacts() {
         on_answer("client: add", Err(failure));
         return values;
     }

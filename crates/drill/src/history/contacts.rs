@@ -1,0 +1,38 @@
+//! Which servers the client has reached. One that talks to the user's own database would pass every drill, and write into that database.
+
+use crate::history::failure::Failure;
+use ktcw_model::plural::examples;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The servers that have accepted a TCP connection of any copy of the client. Name servers do not count.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Contacts {
+    /// A pod, a Service or a node, other than the API.
+    pub(crate) application: bool,
+    /// Kubernetes' API.
+    pub(crate) api: bool,
+    /// `IP:PORT` of those outside the cluster, including this computer.
+    pub(crate) outside: BTreeSet<String>,
+}
+
+impl Contacts {
+    /// `through_api`: the drill says that the client reaches the application through the API.
+    ///
+    /// # Errors
+    /// The user's, if nothing shows that the client has reached the application.
+    pub(crate) fn check(&self, through_api: bool) -> Result<(), Failure> {
+        let outside = examples(&Vec::from_iter(&self.outside));
+        Err(Failure::user(match (self.api, self.outside.is_empty()) {
+            _ if self.application || self.api && through_api => return Ok(()),
+            (_, false) => {
+                format!("it has reached no pod, but {outside} outside the cluster; connect to the name of a Service instead")
+            }
+            (true, true) => {
+                "it has reached only the API server; if it works with kubectl exec, set client.through_api = true".to_owned()
+            }
+            (false, true) => "it has answered without a connection to the cluster; connect to the name of a Service".to_owned(),
+        }))
+    }
+}
