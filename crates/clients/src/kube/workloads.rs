@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Event, Pod, Secret};
 use kube::ResourceExt as _;
 use kube::api::{ListParams, LogParams, WatchEvent, WatchParams};
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 /// A Secret can have 1 MiB, and a response must fit into our size limit.
@@ -111,18 +112,18 @@ impl Api {
         Ok(())
     }
 
-    /// The values of all Secrets in a namespace.
+    /// All Secrets in a namespace: name → key → value.
     ///
     /// # Errors
     /// The [request errors](Api#errors).
-    pub async fn secret_values(&self, namespace: &str) -> Result<Vec<Vec<u8>>, ApiError> {
+    pub async fn secrets_in(&self, namespace: &str) -> Result<BTreeMap<String, BTreeMap<String, Vec<u8>>>, ApiError> {
         let (secrets, mut page, mut values) =
-            (self.namespaced::<Secret>(namespace), ListParams::default().limit(SECRETS_PER_PAGE), Vec::new());
+            (self.namespaced::<Secret>(namespace), ListParams::default().limit(SECRETS_PER_PAGE), BTreeMap::new());
         loop {
             let list = self.send(secrets.list(&page)).await?;
-            values.extend(
-                list.items.into_iter().flat_map(|secret| secret.data.unwrap_or_default().into_values()).map(|value| value.0),
-            );
+            for secret in list.items {
+                values.insert(secret.name_any(), secret.data.into_iter().flatten().map(|(key, value)| (key, value.0)).collect());
+            }
             match list.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => page = page.continue_token(&token),
                 None => return Ok(values),

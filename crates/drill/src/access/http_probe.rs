@@ -170,7 +170,7 @@ mod tests {
         fn new(url: &str) -> Test {
             let (nodes, probe) =
                 (Arc::new(Nodes::default()), toml::from_str::<Probe>(&format!("http = '{url}'")).expect("a probe"));
-            let request = probe.request(&|_| None).expect("valid").expect("a request");
+            let request = probe.request(&|_| Err("unused".to_owned())).expect("valid").expect("a request");
             Test(nodes.clone(), HttpProbe::new(request, Arc::new(router(&nodes, names()))))
         }
 

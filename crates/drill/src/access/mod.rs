@@ -82,14 +82,15 @@ impl Access {
     /// `shell`: outside the cluster's network.
     ///
     /// # Errors
-    /// The user's if a probe needs a variable that is not set. Ours if the API does not answer, or the host allows no sandbox.
+    /// Ours if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the command of a
+    /// setup may still create it.
     pub async fn open(drill: &Drill, vms: &Vms, api: &Api, shell: Shell, files: Arc<UserFiles>) -> Result<Access, Failure> {
         let network = ClusterNetwork::open(&vms.plan, vms.guest.clone(), api, Scope::of(drill), files).await?;
+        let secrets = Scope::of(drill).secrets(api).await.map_err(Failure::ours)?;
         let mut probers = Vec::new();
         for probe in &drill.probes {
-            probers.push(Prober::new(probe, &network, &shell).await?);
+            probers.push(Prober::new(probe, &network, &shell, &secrets).await?);
         }
-        let values = Scope::of(drill).secret_values(api).await.map_err(Failure::ours)?;
         let client_router = network.new_router();
         Ok(Access {
             client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
@@ -97,7 +98,7 @@ impl Access {
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
-            all_secrets: Mutex::new(Arc::new(Secrets::of(&drill.probes).and_values(&values))),
+            all_secrets: Mutex::new(Arc::new(Secrets::of(drill).and_data(&secrets))),
             log: Arc::default(),
             last_pods: Mutex::default(),
             api: api.within(Duration::from_secs(5)),
@@ -110,22 +111,23 @@ impl Access {
     /// One attempt of one of the drill's probes. Returns the response or the output, which only the terminal may show.
     ///
     /// # Errors
-    /// The user's if the probe names nothing that has ever existed. Ours if the gateway or the API does not answer.
+    /// The user's if the probe names a Secret that is missing, or nothing that has ever existed. Ours if the gateway or the API does not answer.
     pub async fn attempt(&self, probe: &Probe, timeout: Duration) -> Result<String, Failure> {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
     }
 
-    fn all_secrets(&self) -> Arc<Secrets> {
+    /// Masks what must not be shown.
+    pub fn all_secrets(&self) -> Arc<Secrets> {
         lock(&self.all_secrets).clone()
     }
 
     /// Adds the Secrets that the run has created, and keeps those that it has deleted. Returns whether the API has answered.
     async fn refresh_secrets(&self) -> bool {
-        let Ok(values) = self.scope.secret_values(&self.api).await else { return false };
+        let Ok(values) = self.scope.secrets(&self.api).await else { return false };
         let known = &mut *lock(&self.all_secrets);
-        *known = Arc::new(Secrets::clone(known).and_values(&values));
+        *known = Arc::new(Secrets::clone(known).and_data(&values));
         true
     }
 

@@ -4,6 +4,7 @@ use super::cluster_network::ClusterNetwork;
 use super::http_probe::HttpProbe;
 use super::shell::Shell;
 use crate::file::application::Probe;
+use crate::file::references::SecretData;
 use crate::history::failure::{Blame, Failure};
 use crate::network::router::Router;
 use ktcw_clients::ssh::quote;
@@ -21,18 +22,23 @@ pub(super) struct Prober {
     router: Arc<Router>,
     /// In a sandbox of its own if the probe is a command.
     shell: Shell,
-    /// Also for `tcp`.
-    http: Option<HttpProbe>,
+    /// Also for `tcp`. The error: a reference has no value.
+    http: Result<Option<HttpProbe>, Failure>,
     turns: AtomicUsize,
     has_passed: AtomicBool,
 }
 
 impl Prober {
-    pub(crate) async fn new(probe: &Probe, network: &ClusterNetwork, shell: &Shell) -> Result<Prober, Failure> {
+    pub(crate) async fn new(
+        probe: &Probe,
+        network: &ClusterNetwork,
+        shell: &Shell,
+        secrets: &SecretData,
+    ) -> Result<Prober, Failure> {
         let router = network.new_router();
         let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
-        let http = probe.request(&ktcw_engine::cluster::tools::var).map_err(Failure::user)?;
-        let http = http.map(|request| HttpProbe::new(request, router.clone()));
+        let http = probe.request(&|reference| reference.resolve(secrets)).map_err(Failure::user);
+        let http = http.map(|request| Some(HttpProbe::new(request?, router.clone())));
         Ok(Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) })
     }
 
@@ -54,7 +60,7 @@ impl Prober {
 
     async fn ask(&self, turn: usize, timeout: Duration) -> Result<String, Failure> {
         let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
-        match (&self.http, self.probe.condition()) {
+        match (self.http.as_ref().map_err(Failure::clone)?, self.probe.condition()) {
             (Some(http), _) if self.probe.tcp.is_some() => {
                 cluster_time::timeout(timeout, http.connect_only(turn)).await.map_err(timed_out)?.map(|()| String::new())
             }

@@ -1,5 +1,6 @@
 //! Which pods belong to the application, and what they are called in a run's history.
 
+use crate::file::references::SecretData;
 use super::owners::{Resources, condition, is_autoscaled, is_managed, outdated_pods, sizes, text};
 use super::pods::{self, WORKLOADS};
 use crate::file::drill::Drill;
@@ -81,12 +82,17 @@ impl Scope {
         .await
     }
 
-    /// The values of all Secrets.
+    /// All Secrets with their values.
     ///
     /// # Errors
     /// See [`Scope`].
-    pub async fn secret_values(&self, api: &Api) -> Result<Vec<Vec<u8>>, ApiError> {
-        Ok(try_join_all(self.namespaces.iter().map(|namespace| retry_read(|| api.secret_values(namespace)))).await?.concat())
+    pub async fn secrets(&self, api: &Api) -> Result<SecretData, ApiError> {
+        let lists = try_join_all(self.namespaces.iter().map(|namespace| retry_read(|| api.secrets_in(namespace)))).await?;
+        let mut all = SecretData::new();
+        for (namespace, list) in self.namespaces.iter().zip(lists) {
+            all.extend(list.into_iter().map(|(name, values)| (self.qualify(&name, Some(namespace)), values)));
+        }
+        Ok(all)
     }
 
     /// The UIDs of the pods that are not ready by design.

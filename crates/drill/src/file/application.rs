@@ -1,5 +1,6 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
+use super::references::escape_for_url;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::selector::is_dns_name;
 use ktcw_fault::model::target::FaultTarget;
@@ -42,10 +43,11 @@ pub struct Probe {
     /// `http://NAME[:PORT]/PATH` or `https://…` answers a GET with a status of 2xx. NAME is a Service or a pod. Redirects are
     /// followed, and must end on the same page as before the fault, on any replica. Certificates are not verified.
     pub(crate) http: Option<String>,
-    /// Headers for `http`. `${NAME}` stands for an environment variable. No report has their values.
+    /// Headers for `http`. `${NAME}` stands for an environment variable, and `${secret:NAME/KEY}` for a value in a Secret. No report
+    /// has their values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) headers: BTreeMap<String, String>,
-    /// `USER:PASSWORD` for `http`. `${NAME}` stands for an environment variable. No report has it.
+    /// `USER:PASSWORD` for `http`, with references as in `headers`. No report has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) basic_auth: Option<String>,
     /// `NAME:PORT` of a Service or a pod accepts a connection.
@@ -254,7 +256,7 @@ impl Probe {
     pub(super) fn url(&self) -> Option<Url> {
         let text = self.http.as_ref().filter(|text| text.contains("://") && !text.contains(char::is_whitespace))?;
         // In `http://me:12/34@web`, a password would pass for a port and a path.
-        Url::parse(text).ok().filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
+        Url::parse(&escape_for_url(text)).ok().filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
     }
 
     /// `http` without its login, and without its query, which may have a token.

@@ -1,5 +1,6 @@
 //! The limits that a drill sets for the user's application, and the validation of the keys that describe it.
 
+use super::references::placeholder;
 use super::application::{Client, MAX_CLIENTS, Probe, SeriesLimits, Then, is_namespace, seconds};
 use super::drill::Drill;
 use ktcw_fault::model::fault::Fault;
@@ -79,8 +80,7 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
         problems.push("recovery.observe: that is too short to see anything; accepted: at least 1 s".to_owned());
     }
     for (index, probe) in drill.probes.iter().enumerate() {
-        // Whether a variable is set is not a property of the file.
-        let problem = probe.problem().map(str::to_owned).or_else(|| probe.request(&|_| Some("any:value".to_owned())).err());
+        let problem = probe.problem().map(str::to_owned).or_else(|| probe.request(&placeholder).err());
         let problem = problem.or_else(|| Some(selector::check(&probe.selector()?).err()?.message));
         problems.extend(problem.map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
     }

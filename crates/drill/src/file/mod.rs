@@ -4,6 +4,7 @@ pub mod application;
 mod application_rules;
 pub mod catalogue;
 pub mod drill;
+pub mod references;
 pub mod request;
 pub mod schedule;
 pub mod search;

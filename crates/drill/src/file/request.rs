@@ -1,13 +1,11 @@
-//! The request of an HTTP probe with its login, which may come from the environment, and which no report may show.
+//! The request of an HTTP probe with its login, which may come from the environment or from a Secret, and which no report may show.
 
 use super::application::{Address, Probe};
+use super::references::{Lookup, expand, expand_in_url};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-
-/// Looks up an environment variable.
-pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+use percent_encoding::percent_decode_str;
 
 /// What an `http` or `tcp` probe sends, and where.
 pub struct ProbeRequest {
@@ -16,42 +14,25 @@ pub struct ProbeRequest {
     pub(super) secrets: Vec<String>,
 }
 
-/// Replaces each `${NAME}`, and adds its value to `secrets`.
-fn expand(text: &str, variables: Variables, secrets: &mut Vec<String>) -> Result<String, String> {
-    let mut parts = text.split("${");
-    let mut expanded = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let is_name = |(name, _): &(&str, &str)| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        let (name, rest) = part.split_once('}').filter(is_name).ok_or("write a variable as ${NAME}")?;
-        let value = variables(name).ok_or_else(|| format!("the environment variable {name} is not set"))?;
-        expanded += &format!("{value}{rest}");
-        secrets.push(value);
-    }
-    Ok(expanded)
-}
-
 impl Probe {
     /// `None`: it has no valid `http` or `tcp`.
     ///
     /// # Errors
-    /// A variable is not set, or a header or the login is malformed. The message has no value.
-    pub fn request(&self, variables: Variables) -> Result<Option<ProbeRequest>, String> {
+    /// A reference has no value, or a header or the login is malformed. The message has no value.
+    pub fn request(&self, lookup: Lookup) -> Result<Option<ProbeRequest>, String> {
         let Some(mut address) = self.address() else { return Ok(None) };
         let (mut headers, mut secrets) = (HeaderMap::new(), Vec::new());
         if address.page().contains("$%7B") || address.host.contains('$') {
-            return Err("variables work only in the login, in the query and in headers".to_owned());
+            return Err("references work only in the login, in the query and in headers".to_owned());
         }
         if let Some((page, query)) = address.path.split_once('?') {
-            let encoded = |name: &str| Some(utf8_percent_encode(&variables(name)?, NON_ALPHANUMERIC).to_string());
-            let query = expand(query, &encoded, &mut secrets)?;
+            let query = expand_in_url(query, lookup, &mut secrets)?;
             address.path = format!("{page}?{query}");
             secrets.extend(query.split('&').map(str::to_owned));
         }
         for (name, value) in &self.headers {
-            let (name, value) = (
-                HeaderName::try_from(name).map_err(|_| "a header has an invalid name")?,
-                expand(value, variables, &mut secrets)?,
-            );
+            let (name, value) =
+                (HeaderName::try_from(name).map_err(|_| "a header has an invalid name")?, expand(value, lookup, &mut secrets)?);
             headers.insert(&name, HeaderValue::try_from(&value).map_err(|_| format!("the header {name} has an invalid value"))?);
             // As in `Bearer TOKEN`.
             secrets.extend(value.rsplit(' ').next().filter(|_| name != "host").map(str::to_owned));
@@ -62,7 +43,7 @@ impl Probe {
                 .into_owned()
         });
         for login in self.basic_auth.iter().chain(&in_url) {
-            let login = expand(login, variables, &mut secrets)?;
+            let login = expand(login, lookup, &mut secrets)?;
             let (user, password) = login.split_once(':').ok_or("basic_auth: accepted: USER:PASSWORD")?;
             let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(&login))).map_err(|error| error.to_string())?;
             if headers.insert(AUTHORIZATION, value).is_some() {
@@ -79,6 +60,7 @@ mod tests {
     use super::*;
     use crate::file::catalogue::parse;
     use crate::file::drill::Drill;
+    use crate::file::references::Reference;
     use crate::file::secrets::Secrets;
 
     fn drill(probe: &str) -> Result<Drill, String> {
@@ -87,19 +69,25 @@ mod tests {
     }
 
     fn request(probe: &str) -> Result<ProbeRequest, String> {
-        Ok(drill(probe)?.probes[0].request(&|name| (name == "WORD").then(|| "a/b@c".to_owned()))?.expect("a request"))
+        let lookup = |reference: Reference| match reference {
+            Reference::Variable("WORD") | Reference::Secret("db", "word") => Ok(b"a/b@c".to_vec()),
+            other => other.resolve_before_setup(),
+        };
+        Ok(drill(probe)?.probes[0].request(&lookup)?.expect("a request"))
     }
 
     #[test]
-    fn a_login_comes_from_the_file_or_from_the_environment() {
+    fn a_login_comes_from_the_file_the_environment_or_a_secret() {
         for probe in [
             "http = 'http://me:a%2Fb%40c@web'",
             "http = 'http://me:${WORD}@web'",
             "http = 'http://web', basic_auth = 'me:${WORD}'",
+            "http = 'http://me:${secret:db/word}@web'",
+            "http = 'http://web', basic_auth = 'me:${secret:db/word}'",
         ] {
             assert_eq!(request(probe).expect(probe).headers[AUTHORIZATION], "Basic bWU6YS9iQGM=", "{probe}");
         }
-        let with_token = request("http = 'http://web/x?key=${WORD}', headers.X-Key = '$1 ${WORD}!'").expect("valid");
+        let with_token = request("http = 'http://web/x?key=${secret:db/word}', headers.X-Key = '$1 ${WORD}!'").expect("valid");
         assert!(with_token.address.path == "/x?key=a%2Fb%40c" && with_token.headers["x-key"] == "$1 a/b@c!");
         assert!(request("http = 'http://web', basic_auth = '${LOGIN}'").is_err_and(|why| why.contains("LOGIN is not set")));
     }
@@ -114,7 +102,7 @@ mod tests {
             "http = 'http://web/', headers.Authorization = 'Bearer sesame'",
         ] {
             let drill = drill(probe).expect(probe);
-            let (recorded, log) = (drill.without_secrets(), Secrets::of(&drill.probes).mask("GET /?key=sesame"));
+            let (recorded, log) = (drill.without_secrets(), Secrets::of(&drill).mask("GET /?key=sesame"));
             assert!(!format!("{recorded:?} {log}").contains("sesame"), "{probe}");
             assert_eq!(drill.probes[0].label(0), recorded.probes[0].label(0));
         }

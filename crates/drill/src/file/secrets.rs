@@ -1,6 +1,7 @@
 //! Masks secrets in other people's text, such as logs, events and errors.
 
-use super::application::Probe;
+use super::drill::Drill;
+use super::references::{Reference, SecretData};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
@@ -26,8 +27,8 @@ pub struct Secrets {
 
 impl Secrets {
     /// What the probes send that may be a password. Servers repeat it in their logs and redirects. Reads the variables of this process.
-    pub fn of(probes: &[Probe]) -> Secrets {
-        let requests = probes.iter().filter_map(|probe| probe.request(&|name| std::env::var(name).ok()).ok()?);
+    pub fn of(drill: &Drill) -> Secrets {
+        let requests = drill.probes.iter().filter_map(|probe| probe.request(&|it: Reference| it.resolve_before_setup()).ok()?);
         Secrets::default().and(requests.flat_map(|request| request.secrets))
     }
 
@@ -40,7 +41,11 @@ impl Secrets {
     }
 
     /// Adds the values of Kubernetes Secrets, with the usual encodings of each.
-    pub fn and_values(self, values: &[Vec<u8>]) -> Secrets {
+    pub fn and_data(self, secrets: &SecretData) -> Secrets {
+        self.and_values(&Vec::from_iter(secrets.values().flat_map(|values| values.values().cloned())))
+    }
+
+    pub(crate) fn and_values(self, values: &[Vec<u8>]) -> Secrets {
         // `kubectl create secret --from-file` keeps the line break, and most programs drop it.
         let variants = values.iter().flat_map(|value| [value, value.trim_ascii()]).filter(|value| value.len() >= MIN_LEN);
         let start = |value: &[u8]| value[..value.len().min(MAX_LEN)].to_vec();
@@ -82,7 +87,7 @@ fn encodings(value: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(value).into_owned();
     let in_json = serde_json::Value::from(text.as_str()).to_string();
     let in_json = in_json[1..in_json.len() - 1].to_owned();
-    let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = ktcw_model::digest::hex(value);
     // Go's JSON also escapes these.
     let mut all = vec![in_json.replace('&', r"\u0026").replace('<', r"\u003c").replace('>', r"\u003e")];
     all.extend([in_json, hex.to_uppercase(), hex, url::form_urlencoded::byte_serialize(value).collect()]);

@@ -125,7 +125,7 @@ impl<'a> Conversation<'a> {
             printed
         });
         let (output, process) = (BufReader::new(output), Some(process));
-        let secrets = Secrets::of(&watch.drill.probes).and_words_of(&watch.drill.commands());
+        let secrets = Secrets::of(&watch.drill).and_words_of(&watch.drill.commands());
         Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new(), secrets }
     }
 

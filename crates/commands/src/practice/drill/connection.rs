@@ -57,7 +57,7 @@ pub(super) fn user_shell(session: &Session, namespace: &str, directory: &Path) -
 /// Fails if this computer cannot run the drill's probes or commands. Needs no cluster, so it can come before the setup.
 pub(super) async fn check_host(drill: &Drill) -> Result<(), OpError> {
     for (index, probe) in drill.probes.iter().enumerate() {
-        probe.request(&tools::var).map_err(|why| {
+        probe.request(&|reference| reference.resolve_before_setup()).map_err(|why| {
             let error = OpError::usage(format!("probe {:?}: {why}", probe.label(index)));
             if Caller::find().is_some() {
                 error.hint("sudo removes your variables; export them inside `make shell`")

@@ -166,14 +166,11 @@ impl Installer<'_> {
         let warnings: String =
             latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
         let drill = self.connection.drill;
-        let values = self.scope.secret_values(api).await;
-        let secrets = Secrets::of(&drill.probes).and_values(values.as_deref().unwrap_or_default());
+        let values = self.scope.secrets(api).await;
+        let secrets = Secrets::of(drill).and_data(values.as_ref().unwrap_or(&Default::default()));
         let logs = if drill.logs && values.is_ok() { quote_logs(&last_logs(api, pods, &secrets).await) } else { String::new() };
         // A container's termination message may be the end of its log.
-        let details = secrets.mask(&format!(
-            "{failure}
-{warnings}"
-        ));
+        let details = secrets.mask(&format!("{failure}\n{warnings}"));
         Err(OpError::failed(format!("setup: {problem}: {details}{logs}").trim_end())
             .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
             .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))

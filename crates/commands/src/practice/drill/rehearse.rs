@@ -4,7 +4,6 @@ use super::connection::{Connection, check_host};
 use super::series::check_watches_application;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::secrets::Secrets;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::workload::rehearsal::{self, OnAnswer};
 use ktcw_drill::workload::world::Application as _;
@@ -49,7 +48,7 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
             drill.namespace()
         ));
     }
-    let secrets = Secrets::of(&drill.probes);
+    let secrets = access.all_secrets();
     let shown = |answer: Result<String, Failure>| answer.map(|text| one_line(&secrets.mask(&text)));
     for (index, probe) in drill.probes.iter().enumerate() {
         on_answer(&probe.label(index), shown(access.attempt(probe, probe.timeout.of(timing)).await));

@@ -1,0 +1,123 @@
+//! References in a drill file: `${NAME}` for an environment variable, and `${secret:NAME/KEY}` for a value in a Kubernetes Secret.
+
+use ktcw_engine::cluster::tools;
+use ktcw_fault::model::selector::is_dns_name;
+use ktcw_model::sanitize::one_line;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use std::collections::BTreeMap;
+
+/// Secret → key → value. A Secret outside the drill's main namespace is called `NAME.NAMESPACE`.
+pub type SecretData = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
+
+/// Looks up a reference. The error says why it has no value.
+pub type Lookup<'a> = &'a dyn Fn(Reference) -> Result<Vec<u8>, String>;
+
+/// The text between `${` and `}`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reference<'a> {
+    /// The name of an environment variable of this process.
+    Variable(&'a str),
+    /// The name of a Secret, and one of its keys.
+    Secret(&'a str, &'a str),
+}
+
+impl Reference<'_> {
+    fn parse(text: &str) -> Option<Reference<'_>> {
+        let is_word =
+            |word: &str, others: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c));
+        let Some(path) = text.strip_prefix("secret:") else { return is_word(text, "_").then_some(Reference::Variable(text)) };
+        let (name, key) = path.split_once('/')?;
+        (is_dns_name(name) && is_word(key, "_-.")).then_some(Reference::Secret(name, key))
+    }
+
+    /// Its value, which may have any bytes.
+    ///
+    /// # Errors
+    /// The variable is not set, or the Secret or its key does not exist. The message lists those that do.
+    pub(crate) fn resolve(self, secrets: &SecretData) -> Result<Vec<u8>, String> {
+        let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { one_line(&names.join(", ")) };
+        match self {
+            Reference::Variable(name) => {
+                tools::var(name).map(String::into_bytes).ok_or_else(|| format!("the environment variable {name} is not set"))
+            }
+            Reference::Secret(name, key) => {
+                // Helm keeps each release in a Secret.
+                let names = || list(secrets.keys().map(String::as_str).filter(|it| !it.starts_with("sh.helm.")).collect());
+                let values = secrets.get(name).ok_or_else(|| format!("there is no Secret {name}; Secrets: {}", names()))?;
+                let keys = || list(values.keys().map(String::as_str).collect());
+                values.get(key).cloned().ok_or_else(|| format!("Secret {name} has no key {key}; its keys: {}", keys()))
+            }
+        }
+    }
+
+    /// For the time before the setup, when no Secret exists yet: these get a placeholder.
+    ///
+    /// # Errors
+    /// The variable is not set.
+    pub fn resolve_before_setup(self) -> Result<Vec<u8>, String> {
+        match self {
+            Reference::Variable(_) => self.resolve(&SecretData::new()),
+            Reference::Secret(..) => placeholder(self),
+        }
+    }
+}
+
+/// A value that is valid wherever a reference is. Whether the real one exists is not a property of the file.
+pub(super) fn placeholder(_: Reference) -> Result<Vec<u8>, String> {
+    Ok(b"any:value".to_vec())
+}
+
+/// Replaces each reference, and adds its value to `secrets`.
+pub(super) fn expand(text: &str, lookup: Lookup, secrets: &mut Vec<String>) -> Result<String, String> {
+    const SYNTAX: &str = "write a reference as ${VARIABLE} or ${secret:NAME/KEY}";
+    let mut parts = text.split("${");
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (inner, rest) = part.split_once('}').ok_or(SYNTAX)?;
+        let inner = percent_decode_str(inner).decode_utf8_lossy();
+        let value = String::from_utf8_lossy(&lookup(Reference::parse(&inner).ok_or(SYNTAX)?)?).into_owned();
+        expanded += &format!("{value}{rest}");
+        secrets.push(value);
+    }
+    Ok(expanded)
+}
+
+/// Like `expand`, for a part of a URL: the values are percent-encoded.
+pub(super) fn expand_in_url(text: &str, lookup: Lookup, secrets: &mut Vec<String>) -> Result<String, String> {
+    let encoded = |reference: Reference| Ok(percent_encode(&lookup(reference)?, NON_ALPHANUMERIC).to_string().into_bytes());
+    expand(text, &encoded, secrets)
+}
+
+/// Percent-encodes the `:` and `/` in references, so that they do not split the URL that has them. `expand` accepts the result.
+pub(super) fn escape_for_url(url: &str) -> String {
+    let escape = |part: &str| match part.split_once('}') {
+        Some((inner, rest)) => format!("${{{}}}{rest}", inner.replace(':', "%3A").replace('/', "%2F")),
+        None => format!("${{{part}"),
+    };
+    let mut parts = url.split("${");
+    parts.next().unwrap_or_default().to_owned() + &parts.map(escape).collect::<String>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(text: &str) -> Result<String, String> {
+        let secrets = SecretData::from([("db".to_owned(), [("root.password".to_owned(), b"a/@ ${B}\xff\n".to_vec())].into())]);
+        expand_in_url(&escape_for_url(text), &|reference| reference.resolve(&secrets), &mut Vec::new())
+    }
+
+    #[test]
+    fn a_value_may_have_any_bytes() {
+        assert_eq!(expanded("me:${secret:db/root.password}@db").as_deref(), Ok("me:a%2F%40%20%24%7BB%7D%FF%0A@db"));
+    }
+
+    #[test]
+    fn the_error_lists_what_exists() {
+        assert_eq!(expanded("${secret:web/password}"), Err("there is no Secret web; Secrets: db".to_owned()));
+        assert_eq!(expanded("${secret:db/password}"), Err("Secret db has no key password; its keys: root.password".to_owned()));
+        for malformed in ["${secret:db}", "${secret:db/}", "${secret:/key}", "${}", "${A"] {
+            assert!(expanded(malformed).is_err_and(|why| why.starts_with("write a reference")), "{malformed}");
+        }
+    }
+}
