@@ -292,6 +292,21 @@ impl Probe {
         Some(if first.ends_with(':') { format!("{first} {}", words.next().unwrap_or_default()) } else { first })
     }
 
+    /// Only Kubernetes' own kinds are known. Anyone may add conditions to them, but nobody adds these two.
+    fn names_impossible_condition(&self) -> bool {
+        let Some((condition, objects)) = self.condition() else { return false };
+        let name = condition.split('=').next().unwrap_or_default().to_lowercase();
+        let is_impossible = |kind: &str| {
+            // A custom resource, such as `services.serving.knative.dev`, keeps its group.
+            let kind = kind.trim_end_matches(".apps").trim_end_matches(".batch");
+            let is = |names: &[&str]| names.iter().any(|name| kind.strip_prefix(name).is_some_and(|rest| ["", "s"].contains(&rest)));
+            let has_neither = is(&["statefulset", "sts", "daemonset", "ds", "replicaset", "rs", "service", "svc", "job", "pvc"]);
+            name == "ready" && (has_neither || is(&["deployment", "deploy"])) || name == "available" && (has_neither || is(&["pod", "po"]))
+        };
+        let mut kinds = objects.iter().enumerate().take_while(|(_, word)| !word.starts_with('-'));
+        kinds.any(|(index, word)| word.split_once('/').map(|(kind, _)| kind).or((index == 0).then_some(word)).is_some_and(|kind| is_impossible(&kind.to_lowercase())))
+    }
+
     fn subjects(&self) -> impl Iterator<Item = &String> {
         [&self.http, &self.tcp, &self.command, &self.condition].into_iter().flatten()
     }
@@ -321,6 +336,10 @@ impl Probe {
             (
                 self.condition.is_some() && !condition.is_some_and(|(name, _)| is_condition(&name)),
                 "accepted: CONDITION KIND/NAME, such as \"Available deployment/web\"",
+            ),
+            (
+                self.names_impossible_condition(),
+                "that kind never has this condition; write \"Ready pod/db-0\", \"Ready pods -l app=db\" or \"Available deployment/web\"",
             ),
             (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
             (self.timeout.of(&Timing::native()).is_zero(), "its timeout must be above 0"),

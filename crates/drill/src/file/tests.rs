@@ -222,3 +222,23 @@ fn a_drill_watches_etcd_unless_it_is_only_about_an_application() {
     assert_eq!(watches(&format!("target = 'all-members'\n{probe}")), (false, true, 1));
     assert_eq!(watches("target = 'worker'\nclient = { command = 'client' }"), (false, true, 1));
 }
+
+#[test]
+fn a_condition_that_its_kind_never_has_is_refused() {
+    let is_valid =
+        |condition: &str| super::catalogue::parse(&format!("name = 'a'\nprobe = [{{ condition = '{condition}' }}]")).is_ok();
+    for never in [
+        "Ready statefulset/db",
+        "ready sts db",
+        "Ready=True pod/a StatefulSets.apps/db",
+        "Ready deploy/web",
+        "Available pods -l a=b",
+    ] {
+        assert!(!is_valid(never), "{never}");
+    }
+    for possible in
+        ["Ready pod/sts", "Ready pod ds", "Available deployment/web", "Ready services.serving.knative.dev/web", "Complete job/a"]
+    {
+        assert!(is_valid(possible), "{possible}");
+    }
+}
