@@ -141,7 +141,7 @@ fn syntax_problem(text: &str) -> Option<String> {
     }
 }
 
-/// The directory of a kustomization, and all local ones that it builds on.
+/// The directory of a kustomization, and all local ones that it builds on. Fails if one of them needs Helm.
 pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
@@ -149,6 +149,8 @@ pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, 
         resources: Option<Vec<String>>,
         bases: Option<Vec<String>>,
         components: Option<Vec<String>>,
+        #[serde(rename = "helmCharts")]
+        charts: Option<Vec<serde::de::IgnoredAny>>,
     }
     let (mut found, mut open) = (BTreeSet::new(), vec![kustomization.to_owned()]);
     while let Some(directory) = open.pop() {
@@ -156,8 +158,13 @@ pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, 
         let Some((file, directory)) = kustomization_in(&directory).zip(directory.canonicalize().ok()) else { continue };
         if found.insert(directory.clone()) {
             let text = input_file::read_text(&file, 1 << 20).map_err(|error| unreadable(&file, error))?;
-            let References { resources, bases, components } =
+            let References { resources, bases, components, charts } =
                 serde_saphyr::from_str(&text).map_err(|error| unreadable(&file, error))?;
+            if charts.is_some_and(|charts| !charts.is_empty()) {
+                return Err(unreadable(&file, "it has helmCharts, and `kubectl apply -k` does not run Helm").hint(
+                    "write command = \"kubectl kustomize --enable-helm DIRECTORY | kubectl apply -f -\", and list it in inputs",
+                ));
+            }
             open.extend(
                 [resources, bases, components].into_iter().flatten().flatten().map(|reference| directory.join(reference)),
             );
@@ -209,6 +216,13 @@ mod tests {
             directories_of(&root.join("overlays/prod")).expect("valid"),
             [root.join("base"), root.join("overlays/prod")].into()
         );
+    }
+
+    #[test]
+    fn a_kustomization_that_needs_helm_is_refused_also_as_a_base() {
+        let (_directory, root) =
+            tree(&[("base/kustomization.yaml", "helmCharts: [{name: db}]"), ("prod/kustomization.yaml", "resources: [../base]")]);
+        assert!(sources(&root.join("prod")).expect_err("needs Helm").message.contains("helmCharts"));
     }
 
     #[test]
