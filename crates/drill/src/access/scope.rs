@@ -1,15 +1,17 @@
 //! Which pods belong to the application, and what they are called in a run's history.
 
-use crate::file::references::SecretData;
 use super::owners::{Resources, condition, is_autoscaled, is_managed, outdated_pods, sizes, text};
 use super::pods::{self, WORKLOADS};
 use crate::file::drill::Drill;
+use crate::file::references::SecretData;
 use crate::history::failure::Failure;
 use crate::history::pods::{Frame, PodState, Workload};
+use crate::network::names::pod_ip;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::{node_name, ready_condition};
 use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_engine::observe::addon_warnings::elements;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::plural::counted;
 use serde_json::{Value, json};
@@ -33,6 +35,16 @@ fn blame(selector: &str, error: ApiError) -> Failure {
         ApiError::Status { status: 400, .. } => Failure::user(format!("selector {selector:?}: {error}")),
         _ => Failure::ours(error),
     }
+}
+
+/// The pods that get a Service's connections. If none is ready, as during a fault, all of its pods.
+fn endpoint_pods(slices: &[Value], mut pods: Vec<Pod>) -> Vec<Pod> {
+    let endpoints = slices.iter().flat_map(|slice| elements(&slice["endpoints"]));
+    let (ready, others): (Vec<&Value>, Vec<&Value>) = endpoints.partition(|endpoint| endpoint["conditions"]["ready"] != false);
+    let addresses: Vec<&Value> =
+        if ready.is_empty() { others } else { ready }.iter().flat_map(|it| elements(&it["addresses"])).collect();
+    pods.retain(|pod| pod_ip(pod).is_some_and(|ip| addresses.iter().any(|address| **address == ip.to_string())));
+    pods
 }
 
 impl Scope {
@@ -102,18 +114,31 @@ impl Scope {
         Ok(pods.into_iter().filter_map(|pod| pod.metadata.uid).collect())
     }
 
-    /// The running pods, and whether each matches the label selector.
+    /// The running pods, and whether each matches: a label selector, or `service/NAME` for the pods behind that Service.
     ///
     /// # Errors
     /// `Blame::User` if the API rejects the selector. `Blame::KtcwVm` if the pods cannot be listed despite retries.
     pub async fn views(&self, api: &Api, selector: &str) -> Result<Vec<PodView>, Failure> {
-        let matching = retry_read(|| self.pods(api, selector)).await.map_err(|error| blame(selector, error))?;
+        let matching = match selector.strip_prefix("service/") {
+            Some(service) => retry_read(|| self.pods_behind(api, service)).await,
+            None => retry_read(|| self.pods(api, selector)).await,
+        };
+        let matching = matching.map_err(|error| blame(selector, error))?;
         let matching: Vec<&Pod> = matching.iter().collect();
         let view = |pod: &Pod| {
             let view = pods::view_among(pod, &matching)?;
             Some(PodView { owner: self.state(pod, &BTreeSet::new()).owner, ..view })
         };
         Ok(retry_read(|| self.pods(api, "")).await.map_err(Failure::ours)?.iter().filter_map(view).collect())
+    }
+
+    /// Asks the Service's endpoints instead of its selector, because some operators write them by themselves.
+    async fn pods_behind(&self, api: &Api, service: &str) -> Result<Vec<Pod>, ApiError> {
+        let (name, namespace) = self.split(service);
+        let query = format!("endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D{name}");
+        let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/{query}");
+        let (slices, pods) = tokio::try_join!(api.list(&path), self.pods(api, ""))?;
+        Ok(endpoint_pods(&slices, pods))
     }
 
     /// `unready`: see `unready_pods`.
@@ -177,6 +202,18 @@ impl Scope {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_service_means_its_ready_pods_or_else_all_of_them() {
+        let behind = |ready: [bool; 2]| {
+            let pod = |n| json!({ "metadata": { "name": format!("db-{n}") }, "status": { "podIP": format!("10.0.0.{n}") } });
+            let endpoint = |n: usize| json!({ "addresses": [format!("10.0.0.{n}")], "conditions": { "ready": ready[n] } });
+            let pods = serde_json::from_value(json!([pod(0), pod(1), pod(2)])).expect("pods");
+            let found = endpoint_pods(&[json!({ "endpoints": [endpoint(0), endpoint(1)] })], pods);
+            found.into_iter().filter_map(|pod| pod.metadata.name).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!([behind([false, true]), behind([false, false])], ["db-1", "db-0 db-1"]);
+    }
 
     #[test]
     fn a_pod_that_is_unready_by_design_must_still_run() {

@@ -49,7 +49,7 @@ pub enum FaultTarget {
     HostOfVip,
     /// The link between the etcd leader's host and a random other host with an etcd member.
     TwoHosts,
-    /// All pods that match a label selector. Targets that name pods need a probe or a client.
+    /// All pods that match a label selector, or `service/NAME` for those behind a Service. Targets that name pods need a probe or a client.
     Pods(String),
     /// One pod that matches a label selector. Consecutive seeds take them in turn.
     OnePod(String),
