@@ -67,5 +67,8 @@ as_root() {
     http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do
     [ -z "${!name+set}" ] || keep+=("$name=${!name}")
   done
-  sudo -- env "${keep[@]}" "$@"
+  # pip's settings may have a password, so they stay off the command line.
+  local pip
+  pip=$(IFS=, && echo "${!PIP_*}")
+  sudo ${pip:+"--preserve-env=$pip"} -- env "${keep[@]}" "$@"
 }

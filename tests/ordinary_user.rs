@@ -15,6 +15,7 @@ const TEST_UID: u32 = 12345;
 
 /// A sudo stub that logs the call and clears the environment.
 const SUDO: &str = r#"#!/bin/sh
+case $1 in --preserve-env=PIP_*) shift ;; esac
 [ "$1" = -- ] || exit 9
 shift
 echo sudo >>"$HOME/asked"

@@ -21,8 +21,10 @@ const TAIL: usize = 15;
 /// How often a silent tool is reported. Go compiles Kubernetes for many minutes without any output, which looks like a hung download.
 const SILENCE_MS: u16 = 60_000;
 
-/// Inside a private libvirt, which cannot download anything: the network namespace from which it was started.
-const OUTER_NETWORK: &str = "/run/libvirt/outer-network";
+/// Inside a private libvirt, which cannot download anything: the path of the network namespace from which it was started.
+pub fn outer_network() -> Option<&'static str> {
+    Some("/run/libvirt/outer-network").filter(|path| Path::new(path).exists())
+}
 
 /// One run of a tool.
 pub(crate) struct Tool {
@@ -140,8 +142,8 @@ impl Tool {
         // The kernel kills the tool when this program ends, even if it is killed.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]);
-        if Path::new(OUTER_NETWORK).exists() {
-            command.args(["nsenter", &format!("--net={OUTER_NETWORK}"), "--"]);
+        if let Some(network) = outer_network() {
+            command.args(["nsenter", &format!("--net={network}"), "--"]);
         }
         if let Some(namespaces) = self.namespaces {
             command.arg("unshare").args(namespaces.arguments()).arg("--");

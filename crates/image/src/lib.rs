@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 
 pub use build::{build, build_addon, build_release};
 pub use cache::{CachedImage, MEMORY_IMAGES, cache_dir, find, find_key, list, modified_since_build, verify_image};
-pub use command::installed;
+pub use command::{installed, outer_network};
 pub use inputs::{Inputs, addon_programs};
 pub use preflight::{MissingTool, preflight};
 pub use prune::{Pruned, prune};

@@ -11,6 +11,7 @@ pub mod scope;
 pub mod shell;
 mod variables;
 
+use crate::file::client_url;
 use crate::access::cluster_network::ClusterNetwork;
 use crate::access::logs::{Followers, LogBuffer};
 use crate::access::owners::Resources;
@@ -59,6 +60,8 @@ pub struct Access {
     /// The client has a router of its own, so that other commands cannot vouch for it.
     client_shell: Shell,
     client_router: Arc<Router>,
+    /// With the values of its references. The error: one of them has none.
+    client_url: Option<Result<String, String>>,
     probers: Vec<Prober>,
     /// Those of the probes, and the values of the application's Secrets.
     all_secrets: Mutex<Arc<Secrets>>,
@@ -95,6 +98,7 @@ impl Access {
         Ok(Access {
             client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
             client_router,
+            client_url: drill.client_url().map(|url| client_url::resolve(url, &|reference| reference.resolve(&secrets))),
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
@@ -156,6 +160,9 @@ impl Application for Access {
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure> {
         let mut shell = self.client_shell.clone();
         shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
+        if let Some(url) = self.client_url.clone() {
+            shell.environment.push(("KTCW_URL".into(), url.map_err(Failure::user)?.into()));
+        }
         shell.start(command)
     }
 

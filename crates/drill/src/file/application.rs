@@ -74,8 +74,16 @@ pub struct Probe {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Client {
-    /// A shell command, which runs on this computer.
-    pub(crate) command: String,
+    /// A Python script, which runs on this computer. It gets the packages that it declares (PEP 723) in a private environment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub script: Option<PathBuf>,
+    /// Instead of `script`: a shell command, which runs on this computer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
+    /// The program finds it in `KTCW_URL`. Write its password as `${secret:NAME/KEY}` for a value in a Secret, or as `${NAME}` for an
+    /// environment variable. No report has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
     /// Without an answer for this long, the outcome of an `add` is unknown.
     #[serde(default = "seconds::<5>")]
     pub(crate) timeout: DurationExpr,
@@ -108,7 +116,18 @@ pub struct Client {
 
 pub(super) const MAX_CLIENTS: u8 = 64;
 
+/// The variable with the path of the Python that has the packages of the client's script.
+pub const PYTHON_VARIABLE: &str = "KTCW_PYTHON";
+
 impl Client {
+    /// The line for `sh` that starts one copy.
+    pub(crate) fn command_line(&self) -> String {
+        match &self.script {
+            Some(script) => format!("exec \"${PYTHON_VARIABLE}\" -- {}", ktcw_clients::ssh::quote(&script.to_string_lossy())),
+            None => self.command.clone().unwrap_or_default(),
+        }
+    }
+
     /// How long the first `read` may take. All copies of the program start meanwhile, so a short `settle` does not apply to it.
     pub(crate) fn start_timeout(&self, timing: &Timing) -> Duration {
         self.settle.of(timing).max(Duration::from_secs(15))
@@ -256,7 +275,9 @@ impl Probe {
     pub(super) fn url(&self) -> Option<Url> {
         let text = self.http.as_ref().filter(|text| text.contains("://") && !text.contains(char::is_whitespace))?;
         // In `http://me:12/34@web`, a password would pass for a port and a path.
-        Url::parse(&escape_for_url(text)).ok().filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
+        Url::parse(&escape_for_url(text))
+            .ok()
+            .filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
     }
 
     /// `http` without its login, and without its query, which may have a token.
@@ -299,12 +320,19 @@ impl Probe {
         let is_impossible = |kind: &str| {
             // A custom resource, such as `services.serving.knative.dev`, keeps its group.
             let kind = kind.trim_end_matches(".apps").trim_end_matches(".batch");
-            let is = |names: &[&str]| names.iter().any(|name| kind.strip_prefix(name).is_some_and(|rest| ["", "s"].contains(&rest)));
+            let is =
+                |names: &[&str]| names.iter().any(|name| kind.strip_prefix(name).is_some_and(|rest| ["", "s"].contains(&rest)));
             let has_neither = is(&["statefulset", "sts", "daemonset", "ds", "replicaset", "rs", "service", "svc", "job", "pvc"]);
-            name == "ready" && (has_neither || is(&["deployment", "deploy"])) || name == "available" && (has_neither || is(&["pod", "po"]))
+            name == "ready" && (has_neither || is(&["deployment", "deploy"]))
+                || name == "available" && (has_neither || is(&["pod", "po"]))
         };
         let mut kinds = objects.iter().enumerate().take_while(|(_, word)| !word.starts_with('-'));
-        kinds.any(|(index, word)| word.split_once('/').map(|(kind, _)| kind).or((index == 0).then_some(word)).is_some_and(|kind| is_impossible(&kind.to_lowercase())))
+        kinds.any(|(index, word)| {
+            word.split_once('/')
+                .map(|(kind, _)| kind)
+                .or((index == 0).then_some(word))
+                .is_some_and(|kind| is_impossible(&kind.to_lowercase()))
+        })
     }
 
     fn subjects(&self) -> impl Iterator<Item = &String> {

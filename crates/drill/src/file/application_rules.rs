@@ -1,8 +1,9 @@
 //! The limits that a drill sets for the user's application, and the validation of the keys that describe it.
 
-use super::references::placeholder;
 use super::application::{Client, MAX_CLIENTS, Probe, SeriesLimits, Then, is_namespace, seconds};
+use super::client_url::ClientUrl;
 use super::drill::Drill;
+use super::references::placeholder;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::selector;
 use ktcw_fault::model::target::FaultTarget;
@@ -68,6 +69,10 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     if let Some(Client { count, .. }) = drill.client.as_ref().filter(|client| !(1..=MAX_CLIENTS).contains(&client.count)) {
         problems.push(format!("client.count: {count} is out of range; accepted: 1 to {MAX_CLIENTS}"));
     }
+    if drill.client.as_ref().is_some_and(|client| client.script.is_some() == client.command.is_some()) {
+        problems.push("client: needs exactly one of script and command".to_owned());
+    }
+    problems.extend(drill.client_url().and_then(|url| ClientUrl::parse(url).err()).map(|why| format!("client.url: {why}")));
     let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]);
     let timeouts = timeouts.chain(drill.check.iter().map(|check| &check.timeout));
     let of_commands =

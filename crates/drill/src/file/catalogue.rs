@@ -140,7 +140,7 @@ pub fn parse(text: &str) -> Result<Drill, String> {
 fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
     let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
     let line = text.lines().nth(number).unwrap_or_default().to_lowercase();
-    if !["@", "?", "auth", "header", "pass", "token", "key", "command"].iter().any(|sign| line.contains(sign)) {
+    if !["@", "?", "auth", "header", "pass", "token", "key", "command", "url"].iter().any(|sign| line.contains(sign)) {
         return describe_toml_error(error);
     }
     let parts: Vec<&str> = error.message().split('"').collect();

@@ -3,6 +3,7 @@
 pub mod application;
 mod application_rules;
 pub mod catalogue;
+pub mod client_url;
 pub mod drill;
 pub mod references;
 pub mod request;

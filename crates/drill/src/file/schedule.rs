@@ -7,7 +7,7 @@ use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Stands for a command or a login wherever a drill is recorded.
@@ -230,6 +230,16 @@ impl Drill {
         self.directory.as_deref().unwrap_or(Path::new("."))
     }
 
+    /// The path of the client's Python script. `None`: there is no client, or it is a command.
+    pub fn client_script(&self) -> Option<PathBuf> {
+        Some(self.directory().join(self.client.as_ref()?.script.as_ref()?))
+    }
+
+    /// The client's URL, with its references.
+    pub fn client_url(&self) -> Option<&str> {
+        self.client.as_ref()?.url.as_deref()
+    }
+
     /// All shell commands. They may hold passwords.
     pub fn commands(&self) -> Vec<String> {
         self.clone().commands_mut().map(std::mem::take).collect()
@@ -239,6 +249,7 @@ impl Drill {
     pub(crate) fn without_secrets(&self) -> Drill {
         let mut drill = self.clone();
         drill.commands_mut().for_each(|command| HIDDEN.clone_into(command));
+        drill.client.iter_mut().flat_map(|client| &mut client.url).for_each(|url| HIDDEN.clone_into(url));
         for (index, probe) in drill.probes.iter_mut().enumerate() {
             (probe.name, probe.http) = (Some(probe.label(index)), probe.public_url());
             probe.headers.values_mut().chain(&mut probe.basic_auth).for_each(|value| HIDDEN.clone_into(value));
@@ -250,9 +261,9 @@ impl Drill {
         let optional = (self.setup.iter_mut().map(|setup| &mut setup.command))
             .chain(self.probes.iter_mut().map(|probe| &mut probe.command))
             .chain(self.then.iter_mut().map(|then| &mut then.command))
+            .chain(self.client.iter_mut().map(|client| &mut client.command))
             .chain([&mut self.after_restore]);
         (optional.flatten())
-            .chain(self.client.iter_mut().map(|client| &mut client.command))
             .chain(self.check.iter_mut().map(|check| &mut check.command))
             .chain(self.search.actions.iter_mut().map(|action| &mut action.command))
     }

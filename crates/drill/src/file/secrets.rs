@@ -1,11 +1,11 @@
 //! Masks secrets in other people's text, such as logs, events and errors.
 
 use super::drill::Drill;
-use super::references::{Reference, SecretData};
+use super::references::{Reference, SecretData, expand_in_url};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -26,10 +26,14 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// What the probes send that may be a password. Servers repeat it in their logs and redirects. Reads the variables of this process.
+    /// What the probes and the client send that may be a password. Servers repeat it in their logs and redirects. Reads the variables of this process.
     pub fn of(drill: &Drill) -> Secrets {
         let requests = drill.probes.iter().filter_map(|probe| probe.request(&|it: Reference| it.resolve_before_setup()).ok()?);
-        Secrets::default().and(requests.flat_map(|request| request.secrets))
+        let mut encoded = Vec::new();
+        // A variable that is not set has stopped the drill before.
+        let _ = expand_in_url(drill.client_url().unwrap_or_default(), &|it| it.resolve_before_setup(), &mut encoded);
+        let values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
+        Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values)
     }
 
     /// Adds the words of these commands, because programs often quote their own arguments.

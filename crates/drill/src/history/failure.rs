@@ -63,7 +63,7 @@ impl Failure {
     }
 
     /// Adds up to eight last lines of a command's output.
-    pub(crate) fn with_output(self, output: &[u8]) -> Failure {
+    pub fn with_output(self, output: &[u8]) -> Failure {
         let lines: Vec<String> = String::from_utf8_lossy(output).lines().rev().take(8).map(one_line).collect();
         Failure { output: lines.iter().rev().map(|line| format!("\n    {line}")).collect(), ..self }
     }

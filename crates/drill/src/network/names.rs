@@ -232,7 +232,7 @@ impl Names {
         let by_address = |ip| self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service);
         let mut meaning = host.parse().map_or_else(|_| self.search(host), |ip| Some(by_address(ip)));
         for _ in 0..MAX_ALIASES {
-            meaning = match meaning.ok_or_else(|| self.unknown(host, port))? {
+            meaning = match meaning.ok_or_else(|| self.unknown(host, Some(port)))? {
                 Meaning::Absent => break,
                 Meaning::Address(ip) => return Ok(Destination::Address(SocketAddrV4::new(ip, port))),
                 Meaning::Service(service) => match alias(service) {
@@ -248,15 +248,14 @@ impl Names {
         Err(Failure::application(format!("{host} has no address")))
     }
 
-    fn unknown(&self, host: &str, port: u16) -> Failure {
+    pub(super) fn unknown(&self, host: &str, port: Option<u16>) -> Failure {
         let at_home = self.services.iter().filter(|((namespace, _), _)| *namespace == self.home);
         let services =
             at_home.flat_map(|((_, name), service)| tcp_ports(service).map(move |port| format!("{name}:{}", port.port)));
         let pods = self.pods.keys().filter(|(namespace, _)| *namespace == self.home).map(|(_, name)| name.as_str());
         let (services, pods) = (services.collect::<Vec<_>>().join(", "), pods.collect::<Vec<_>>().join(", "));
-        Failure::user(format!(
-            "there is no Service {host} with port {port}, and no such pod; Services: [{services}]; pods: [{pods}]"
-        ))
+        let port = port.map(|port| format!(" with port {port}")).unwrap_or_default();
+        Failure::user(format!("there is no Service {host}{port}, and no such pod; Services: [{services}]; pods: [{pods}]"))
     }
 
     /// The endpoints behind a Service's address, ready or not. Any other address stands for itself.

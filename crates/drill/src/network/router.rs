@@ -75,6 +75,17 @@ impl Router {
         steering.refused.clear();
     }
 
+    /// Fails unless a name or an address belongs to the cluster. This computer's resolver would look up any other name.
+    pub(crate) fn check_in_cluster(&self, host: &str) -> Result<(), Failure> {
+        let names = self.names.borrow();
+        match host.parse() {
+            Ok(ip) if self.is_in_cluster(ip) => Ok(()),
+            Ok(_) => Err(Failure::user(format!("{host} is not an address in the cluster"))),
+            Err(_) if names.search(host).is_some() => Ok(()),
+            Err(_) => Err(names.unknown(host, None)),
+        }
+    }
+
     /// The servers that have accepted a connection so far.
     pub(crate) fn contacts(&self) -> Contacts {
         lock(&self.contacts).clone()

@@ -114,7 +114,7 @@ async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> 
 
 impl<'a> Conversation<'a> {
     fn start(watch: &'a Watch, client: &'a Client, number: u8) -> Result<Conversation<'a>, Failure> {
-        Ok(Conversation::new(watch, client, number, watch.application.start_client(&client.command, number)?))
+        Ok(Conversation::new(watch, client, number, watch.application.start_client(&client.command_line(), number)?))
     }
 
     fn new(watch: &'a Watch, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
@@ -144,7 +144,8 @@ impl<'a> Conversation<'a> {
         sleep(Duration::from_millis(100)).await;
         self.process = None;
         let printed = cluster_time::timeout(Duration::from_secs(1), self.errors.join_next()).await;
-        printed.ok().flatten().and_then(Result::ok).unwrap_or_default()
+        let printed = printed.ok().flatten().and_then(Result::ok).unwrap_or_default();
+        self.watch.application.mask(&String::from_utf8_lossy(&printed)).into_bytes()
     }
 
     async fn work(&mut self, stop: &CancellationToken) -> Result<(), (u8, Failure)> {
@@ -308,7 +309,7 @@ impl<'a> Conversation<'a> {
             return Err(Failure::user("it exited"));
         }
         let mut reply: Reply = serde_json::from_slice(&line).map_err(|error| {
-            let printed = format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end());
+            let printed = self.watch.application.mask(&format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end()));
             Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
                 .with_output(printed.as_bytes())
         })?;

@@ -32,7 +32,7 @@ pub trait Application: Send + Sync {
     /// Starts one copy of the user's client. `number` counts the copies from 0.
     ///
     /// # Errors
-    /// `Blame::KtcwVm` if no process can be started. A mistake in the command shows only later, when its pipes close.
+    /// `Blame::User` if its URL names a missing Secret or a host outside the cluster. `Blame::KtcwVm` if no process can be started. A mistake in the command shows only later, when its pipes close.
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
     /// Only exit code 1 is the application's failure.
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;

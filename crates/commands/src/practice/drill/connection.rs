@@ -1,8 +1,12 @@
 //! Connects the user's commands and probes to the cluster.
 
+use super::python::Interpreter;
 use ktcw_drill::access::Access;
 use ktcw_drill::access::shell::Shell;
+use ktcw_drill::file::application::PYTHON_VARIABLE;
+use ktcw_drill::file::client_url;
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::file::references::Reference;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::network::sandbox;
 use ktcw_drill::run::options::RunError;
@@ -10,6 +14,7 @@ use ktcw_drill::runs::explain;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
+use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::user_files::UserFiles;
@@ -27,7 +32,8 @@ pub(super) struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     pub(crate) fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
-        let (shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
+        let (mut shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
+        shell.environment.extend(Interpreter::of(drill)?.map(|python| (PYTHON_VARIABLE.into(), python.program().into())));
         Ok(Connection { context, drill, shell, files })
     }
 
@@ -54,19 +60,28 @@ pub(super) fn user_shell(session: &Session, namespace: &str, directory: &Path) -
     Ok((Shell { directory: directory.to_owned(), environment, caller, sandbox: None }, Arc::new(files)))
 }
 
-/// Fails if this computer cannot run the drill's probes or commands. Needs no cluster, so it can come before the setup.
-pub(super) async fn check_host(drill: &Drill) -> Result<(), OpError> {
+/// Fails if this computer cannot run the drill's probes, commands or client, and installs the client's packages. Needs no cluster, so it
+/// can come before the setup.
+pub(super) async fn prepare_host(env: &Env, drill: &Drill) -> Result<(), OpError> {
+    let unset = |why: String| match Caller::find() {
+        Some(_) => OpError::usage(why).hint("sudo removes your variables; export them inside `make shell`"),
+        None => OpError::usage(why),
+    };
+    let lookup = |reference: Reference| reference.resolve_before_setup();
     for (index, probe) in drill.probes.iter().enumerate() {
-        probe.request(&|reference| reference.resolve_before_setup()).map_err(|why| {
-            let error = OpError::usage(format!("probe {:?}: {why}", probe.label(index)));
-            if Caller::find().is_some() {
-                error.hint("sudo removes your variables; export them inside `make shell`")
-            } else {
-                error
-            }
-        })?;
+        probe.request(&lookup).map_err(|why| unset(format!("probe {:?}: {why}", probe.label(index))))?;
     }
-    if drill.commands().is_empty() { Ok(()) } else { sandbox::check_host().await }
+    client_url::resolve(drill.client_url().unwrap_or_default(), &lookup).map_err(unset)?;
+    let needs_helm = drill.setup.iter().flat_map(|setup| &setup.command).any(|command| command.starts_with("helm "));
+    if needs_helm && !ktcw_image::installed("helm") {
+        return Err(OpError::host("the setup needs Helm, which is not on your PATH")
+            .hint("install it: https://helm.sh/docs/intro/install"));
+    }
+    if drill.client.is_some() || !drill.commands().is_empty() {
+        sandbox::check_host().await?;
+    }
+    let Some(python) = Interpreter::of(drill)? else { return Ok(()) };
+    python.prepare(env).await
 }
 
 /// The kubeconfig with another default namespace, as JSON.

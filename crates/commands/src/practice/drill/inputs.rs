@@ -55,9 +55,17 @@ pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathB
     Ok(digests)
 }
 
-/// The digests of those words of the commands that are files in `directory`, such as the script of a client.
-pub(super) fn named_files(commands: &[String], directory: &Path) -> Result<Vec<String>, OpError> {
-    scripts(commands, directory).iter().map(|path| file_digest(path)).collect()
+/// The digests of the client's script, and of the scripts that the drill's commands name.
+pub(super) fn script_digests(drill: &Drill) -> Result<Vec<String>, OpError> {
+    digests(&scripts_of(drill))
+}
+
+fn digests(files: &[PathBuf]) -> Result<Vec<String>, OpError> {
+    files.iter().map(|path| file_digest(path)).collect()
+}
+
+fn scripts_of(drill: &Drill) -> Vec<PathBuf> {
+    scripts(&drill.commands(), drill.directory()).into_iter().chain(drill.client_script()).collect()
 }
 
 fn scripts(commands: &[String], directory: &Path) -> Vec<PathBuf> {
@@ -82,15 +90,15 @@ pub(super) fn command_digest(
     let variables = variables_in(setup.command.clone().unwrap_or_default(), files, variable);
     digest(&(
         setup.command.as_ref().map(|command| (command, directory)),
-        named_files(setup.command.as_slice(), directory)?,
+        digests(&scripts(setup.command.as_slice(), directory))?,
         variables,
     ))
 }
 
 /// The variables that the drill's probes, commands and scripts may read, with their values.
 pub(super) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
-    let commands = drill.commands();
-    variables_in(format!("{} {}", json!(drill.probes), commands.join(" ")), scripts(&commands, drill.directory()), variable)
+    let text = format!("{} {} {}", json!(drill.probes), drill.commands().join(" "), drill.client_url().unwrap_or_default());
+    variables_in(text, scripts_of(drill), variable)
 }
 
 /// Each language has its own syntax for variables, so any word of `text` or of the files counts as one.

@@ -9,6 +9,7 @@ mod inputs;
 mod install;
 mod manifests;
 pub mod progress;
+mod python;
 pub mod rehearse;
 pub mod reports;
 pub mod run;

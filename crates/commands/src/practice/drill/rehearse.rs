@@ -1,6 +1,6 @@
 //! `drill try`: tries a drill's probes, client and check once against what is installed, without a setup, a fault or a restore.
 
-use super::connection::{Connection, check_host};
+use super::connection::{Connection, prepare_host};
 use super::series::check_watches_application;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
@@ -25,7 +25,7 @@ pub async fn rehearse(env: &Env, drill: &Drill, on_answer: OnAnswer<'_>) -> Resu
     // A drill that ran meanwhile would find a value that it has never written.
     let cluster =
         LockedCluster::on_reachable_hosts(env, "drill try", |session| preconditions::check(Command::RunDrill, &session.dir))?;
-    check_host(drill).await?;
+    prepare_host(env, drill).await?;
     let context = DrillContext::new(Session::open(env)?, &cluster.lock, cluster.host.clone(), "drill try")?;
     context.ensure_not_stopped().await?;
     let connection = Connection::open(&cluster.session, &context, drill)?;

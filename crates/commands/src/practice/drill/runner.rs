@@ -1,6 +1,6 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 
-use super::connection::{Connection, check_host};
+use super::connection::{Connection, prepare_host};
 use super::watchdog::WatchdogLog;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
@@ -75,7 +75,7 @@ impl<'a> Runner<'a> {
         let cluster =
             LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
         for drill in drills {
-            check_host(drill).await?;
+            or_interrupted(&cluster.stop, "The cluster is unchanged.", Box::pin(prepare_host(env, drill))).await??;
         }
         let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
         let runner = Runner {

@@ -1,7 +1,7 @@
 //! What sweeps, searches and shrinking share: the snapshot from which their runs start, and the files that they keep.
 
 use super::control::ControlRun;
-use super::inputs::{digest, named_files};
+use super::inputs::{digest, script_digests};
 use super::runner::Runner;
 use super::setup::snapshot_name;
 use jiff::Timestamp;
@@ -78,7 +78,7 @@ impl Runner<'_> {
                 retry_read(|| fingerprint(api, scope)).await.map_err(OpError::failed)?
             }
         };
-        digest(&(drill, named_files(&drill.commands(), drill.directory())?, application))
+        digest(&(drill, script_digests(drill)?, application))
     }
 
     /// The pods of the drill's namespaces, and the nodes.

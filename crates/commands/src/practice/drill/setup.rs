@@ -5,6 +5,7 @@
 //!                                      └─ another or a changed setup ─► drill-9a07…
 //! ```
 
+use super::python::Interpreter;
 use super::connection::Connection;
 use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
 use super::install::install;
@@ -60,11 +61,12 @@ pub fn create_file(path: &Path) -> Result<(), OpError> {
     written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
 }
 
-/// Checks the files that the drill's setup names. Needs no cluster.
+/// Checks the files that the drill's setup and client name. Needs no cluster.
 ///
 /// # Errors
-/// `Kind::Usage` if a manifest, an input or an image archive is missing, or a manifest is malformed, a URL or a Helm chart.
+/// `Kind::Usage` if a manifest, an input, an image archive or the script is missing, or a manifest is malformed, a URL or a Helm chart.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
+    Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };
     if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {
         return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));

@@ -72,7 +72,7 @@ impl Conversation<'_> {
         let mut failure = match self.ask(request, fields, timeout).await {
             Ok(Some(reply @ Reply { result: Outcome::Ok, .. })) => return Ok(reply),
             Ok(Some(Reply { result, error, .. })) => {
-                let reason = one_line(error.as_deref().unwrap_or("no reason given"));
+                let reason = one_line(&self.watch.application.mask(error.as_deref().unwrap_or("no reason given")));
                 return Err(Failure::application(format!("it answered {}: {reason}", serde_json::json!(result))));
             }
             Ok(None) => Failure::user(format!(

@@ -1,0 +1,136 @@
+//! Gives the script of a client the packages that it declares (PEP 723), in a virtual environment in the cache directory.
+
+use super::inputs::digest;
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::history::failure::Failure;
+use ktcw_engine::caller::Caller;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_model::input_file;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use tokio::process::Command;
+
+/// The keys of a script's metadata that concern us.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Requirements {
+    dependencies: Vec<String>,
+    requires_python: String,
+}
+
+/// What a script runs in.
+pub(super) struct Interpreter {
+    requirements: Requirements,
+    /// `None`: the script declares nothing, so it gets the `python3` on the `PATH`.
+    environment: Option<PathBuf>,
+}
+
+/// The TOML between `# /// script` and the last `# ///` of that comment.
+fn requirements(script: &str) -> Result<Requirements, String> {
+    let mut lines = script.lines().skip_while(|line| *line != "# /// script");
+    if lines.next().is_none() {
+        return Ok(Requirements::default());
+    }
+    let comment: Vec<&str> = lines.clone().map_while(|line| line.strip_prefix("# ").or((line == "#").then_some(""))).collect();
+    let end = comment.iter().rposition(|line| *line == "///").ok_or("its block `# /// script` does not end with `# ///`")?;
+    if lines.any(|line| line == "# /// script") {
+        return Err("it has two blocks `# /// script`".to_owned());
+    }
+    toml::from_str(&comment[..end].join("\n")).map_err(|error| format!("its block `# /// script`: {}", error.message()))
+}
+
+impl Interpreter {
+    /// `None`: the drill has no script.
+    ///
+    /// # Errors
+    /// `Kind::Usage` if the script cannot be read, or its metadata is malformed.
+    pub(super) fn of(drill: &Drill) -> Result<Option<Interpreter>, OpError> {
+        let Some(script) = drill.client_script() else { return Ok(None) };
+        let unusable = |why: String| OpError::usage(format!("client.script: {}: {why}", script.display()));
+        let text =
+            input_file::read_text(&script, 16 << 20).map_err(|error| unusable(error.to_string()).reason(Reason::NotFound))?;
+        Interpreter::below(&ktcw_image::cache_dir(), requirements(&text).map_err(unusable)?).map(Some)
+    }
+
+    fn below(cache: &Path, requirements: Requirements) -> Result<Interpreter, OpError> {
+        let directory = std::path::absolute(cache).map_err(OpError::failed)?.join("python").join(digest(&requirements)?);
+        Ok(Interpreter { environment: (requirements != Requirements::default()).then_some(directory), requirements })
+    }
+
+    /// It exists after `prepare`.
+    pub(super) fn program(&self) -> PathBuf {
+        self.environment.as_ref().map_or_else(|| "python3".into(), |directory| directory.join("bin/python"))
+    }
+
+    /// Installs the packages, unless an earlier command has. Runs pip as the user, with the user's settings.
+    ///
+    /// # Errors
+    /// `Kind::Failed` if Python or pip fails. No incomplete environment stays.
+    pub(super) async fn prepare(&self, env: &Env) -> Result<(), OpError> {
+        let Some(directory) = &self.environment else { return Ok(()) };
+        if self.run("check", directory).await?.status.success() {
+            return Ok(());
+        }
+        let packages = self.requirements.dependencies.join(", ");
+        env.status(&format!("installing the client's packages, which happens only once: {packages}"));
+        let output = self.run("install", directory).await?;
+        if output.status.success() {
+            return Ok(());
+        }
+        env.status(&format!(
+            "its last output:{}",
+            Failure::user("").with_output(&[output.stdout, output.stderr].concat()).output
+        ));
+        Err(OpError::failed(format!("could not install the client's packages: {packages}")).left("The cluster is unchanged.").hint(
+            "this needs python3 with venv (Debian: python3-venv), and the package index. Without a network, run `pip download` for these \
+             packages elsewhere, and set PIP_NO_INDEX=1 and PIP_FIND_LINKS to their directory",
+        ))
+    }
+
+    async fn run(&self, verb: &str, directory: &Path) -> Result<Output, OpError> {
+        let mut command = Command::new("env");
+        if let Some(network) = ktcw_image::outer_network() {
+            command.args(["nsenter", &format!("--net={network}"), "--"]);
+        }
+        command.arg("setpriv");
+        if let Some(caller) = Caller::find() {
+            caller.add_setpriv_options(&mut command);
+        }
+        command.args(["--pdeathsig", "KILL", "--", "sh", "-ec", include_str!("python.sh"), "sh", verb]).arg(directory);
+        command.arg(&self.requirements.requires_python).args(&self.requirements.dependencies);
+        command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(OpError::failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metadata_is_read_as_pep_723_says() {
+        let script = "#!/usr/bin/python3\r\n# /// script\r\n# dependencies = [\r\n#\r\n#   'redis==8',\r\n# ]\r\n# [tool.uv]\r\n# ///\r\n# More.\r\nx";
+        assert_eq!(requirements(script).expect("valid").dependencies, ["redis==8"]);
+        assert_eq!(requirements("import json\n# /// other\n# ///"), Ok(Requirements::default()));
+        for malformed in
+            ["# /// script\nx\n# ///", "# /// script\n# dependencies = 'a'\n# ///", "# /// script\n# ///\n\n# /// script\n# ///"]
+        {
+            assert!(requirements(malformed).is_err(), "{malformed}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_successful_installation_leaves_an_environment() {
+        let cache = tempfile::tempdir().expect("a directory");
+        for (versions, succeeds) in [(">=3", true), ("<3", false)] {
+            let requirements = Requirements { dependencies: Vec::new(), requires_python: versions.to_owned() };
+            let interpreter = Interpreter::below(cache.path(), requirements).expect("a path");
+            let directory = interpreter.environment.as_ref().expect("an environment");
+            let passes = async |verb| interpreter.run(verb, directory).await.expect("it starts").status.success();
+            assert_eq!([passes("check").await, passes("install").await, passes("check").await], [false, succeeds, succeeds]);
+            assert_eq!(interpreter.program().exists(), succeeds);
+        }
+    }
+}
