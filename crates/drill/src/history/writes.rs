@@ -99,6 +99,9 @@ pub struct Writes {
     /// The replicas that the first read has named.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub first_replicas: BTreeSet<String>,
+    /// What the client has waited for before each `ok`, in its own words, such as "the commit has returned".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledgement: Option<String>,
     /// They add consecutive values, which start above the existing ones.
     pub adds: Vec<Add>,
     /// The reads during the run that succeeded.

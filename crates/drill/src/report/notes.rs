@@ -12,8 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let mut notes: Vec<String> =
-        back_off_note(&report.record).into_iter().chain(outside_note(&report.record)).chain(of_steps).collect();
+    let of_run = [acknowledgement_note, back_off_note, outside_note].map(|note| note(&report.record));
+    let mut notes: Vec<String> = of_run.into_iter().flatten().chain(of_steps).collect();
+    if report.judgement.data.as_ref().is_some_and(|findings| !findings.duplicated.is_empty()) {
+        notes.push("the retries of a driver can cause duplicates; the client must send each write only once".to_owned());
+    }
     notes.extend(losses_in_stalls(report).into_iter().chain(losses_by_round(report)));
     let mut seen = BTreeSet::new();
     notes.retain(|note| seen.insert(note.clone()));
@@ -87,6 +90,10 @@ fn losses_by_round(report: &Report) -> Option<String> {
     let rounds: Vec<String> = counts.iter().map(describe).collect();
     (record.has_rounds() && !rounds.is_empty())
         .then(|| format!("lost writes, by the round that made them: {}", rounds.join(", ")))
+}
+
+fn acknowledgement_note(record: &Record) -> Option<String> {
+    Some(format!("\"acknowledged\" means: {}", record.application.as_ref()?.writes.acknowledgement.as_ref()?))
 }
 
 fn outside_note(record: &Record) -> Option<String> {

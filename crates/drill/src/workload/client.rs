@@ -42,6 +42,7 @@ struct Reply {
     values: Option<Vec<u64>>,
     replicas: Option<ReplicaValues>,
     error: Option<String>,
+    acknowledged: Option<String>,
 }
 
 impl Reply {
@@ -313,6 +314,9 @@ impl<'a> Conversation<'a> {
             Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
                 .with_output(printed.as_bytes())
         })?;
+        if let Some(meaning) = &reply.acknowledged {
+            self.watch.history().writes.acknowledgement.get_or_insert_with(|| one_line(&self.watch.application.mask(meaning)));
+        }
         match self.requests.get_mut(reply.id).map(|request| std::mem::replace(request, Request::Answered)) {
             None | Some(Request::Answered) => return Err(Failure::user(format!("no request with the id {} is open", reply.id))),
             Some(Request::InterimRead(sent)) if reply.result == Outcome::Ok => {

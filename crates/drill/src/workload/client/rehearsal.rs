@@ -58,7 +58,8 @@ pub async fn rehearse(
 
     watch.history().writes.adds.push(Add { sent: watch.clock.now(), answered: None, outcome: Outcome::Unknown });
     let added = copy.ask_once(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), client.timeout.of(timing)).await;
-    on_answer(&format!("client: add {value}"), added.as_ref().map(|_| "acknowledged".to_owned()).map_err(Failure::clone));
+    let meaning = watch.history().writes.acknowledgement.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
+    on_answer(&format!("client: add {value}"), added.as_ref().map(|_| format!("acknowledged{meaning}")).map_err(Failure::clone));
     if added.is_ok() {
         values.push(value);
         on_answer("client: read", copy.await_value(value, on_wait).await);

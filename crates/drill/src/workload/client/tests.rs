@@ -76,3 +76,10 @@ async fn a_client_that_misbehaves_is_the_users_problem() {
         assert!(failure.blame == Blame::User && failure.with_its_output().contains(reason), "{failure:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_history_keeps_what_the_client_says_about_its_acknowledgements() {
+    const FINAL_READ: &str = "{\"id\": 2, \"result\": \"ok\", \"replicas\": {\"a\": [1]}, \"acknowledged\": \"the PubAck\"}\n";
+    let writes = talk_to(&[ADDED, FINAL_READ]).await.expect("a complete conversation");
+    assert_eq!(writes.acknowledgement.as_deref(), Some("the PubAck"));
+}
