@@ -4,4 +4,5 @@ pub mod addon_warnings;
 pub mod health;
 pub mod node_memory;
 pub mod observer;
+pub mod pending;
 pub mod quorum;

@@ -1,6 +1,5 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
-mod pending;
 
 use futures::future::join_all;
 pub use ktcw_clients::hosts::route::RouteConflict;
@@ -9,7 +8,7 @@ use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork}
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::addon_warnings;
+use ktcw_engine::observe::{addon_warnings, pending};
 use ktcw_engine::observe::node_memory::{self, Memory};
 use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::observe::observer::{Observer, System};

@@ -1,15 +1,15 @@
 //! Explains pods that stay Pending because the controllers are not Nodes, or because they are the only ones.
 
-use ktcw_engine::observe::addon_warnings::{Warning, elements};
+use super::addon_warnings::{Warning, elements};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{CONTROL_PLANE_ROLE, ClusterSpec};
 use serde_json::Value;
 
 /// API path of the pods that have no node.
-pub(super) const UNSCHEDULED_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D&limit=200";
+pub const UNSCHEDULED_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D&limit=200";
 
 /// A warning about the first such pod in the list.
-pub(super) fn explain(spec: &ClusterSpec, pods: &Value) -> Option<Warning> {
+pub fn explain(spec: &ClusterSpec, pods: &Value) -> Option<Warning> {
     let cluster = &spec.name;
     elements(&pods["items"]).find_map(|pod| {
         let needs_controller = spec.workers == 0 || selects_control_plane(&pod["spec"]);
