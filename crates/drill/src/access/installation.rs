@@ -8,7 +8,7 @@ use super::scope::Scope;
 use crate::history::failure::Failure;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::objects::has_ended;
+use ktcw_clients::kube::objects::{has_ended, is_serving};
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_model::sanitize::one_line;
 use serde_json::{Value, json};
@@ -92,6 +92,13 @@ impl Installation {
     /// How many replicas are ready. An installation that has more than ever before is making progress.
     pub fn ready_replicas(&self, scope: &Scope) -> usize {
         self.pods.iter().map(|pod| scope.state(pod, &self.unready)).filter(|pod| pod.ready && pod.owner.is_some()).count()
+    }
+
+    /// Whether a pod has a node, but is not ready yet. It may be an operator, which will create more.
+    pub fn has_starting_pods(&self) -> bool {
+        self.pods
+            .iter()
+            .any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) && !is_serving(pod) && !has_ended(pod))
     }
 
     /// The most specific problem comes first: a pod explains why its owner is not ready.

@@ -1,5 +1,6 @@
 //! The user's application on real VMs, as probes, clients and commands on this computer reach it.
 
+pub mod caveats;
 pub mod cluster_network;
 mod http_probe;
 pub mod installation;
@@ -11,7 +12,6 @@ pub mod scope;
 pub mod shell;
 mod variables;
 
-use crate::file::client_url;
 use crate::access::cluster_network::ClusterNetwork;
 use crate::access::logs::{Followers, LogBuffer};
 use crate::access::owners::Resources;
@@ -19,6 +19,7 @@ use crate::access::probes::Prober;
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
 use crate::file::application::Probe;
+use crate::file::client_url::{self, ClientUrl};
 use crate::file::drill::Drill;
 use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
@@ -60,8 +61,8 @@ pub struct Access {
     /// The client has a router of its own, so that other commands cannot vouch for it.
     client_shell: Shell,
     client_router: Arc<Router>,
-    /// With the values of its references. The error: one of them has none.
-    client_url: Option<Result<String, String>>,
+    /// With the values of its references. The error says why the client must not start.
+    client_url: Option<Result<String, Failure>>,
     probers: Vec<Prober>,
     /// Those of the probes, and the values of the application's Secrets.
     all_secrets: Mutex<Arc<Secrets>>,
@@ -95,10 +96,18 @@ impl Access {
             probers.push(Prober::new(probe, &network, &shell, &secrets).await?);
         }
         let client_router = network.new_router();
+        let client_url = drill.client_url().map(|url| {
+            // The first read may create a table, so it is too late to ask afterwards which server has answered.
+            if drill.client.as_ref().is_some_and(|client| !client.through_api) {
+                let host = ClientUrl::parse(url).map_err(Failure::user)?.host;
+                client_router.check_in_cluster(&host).map_err(|failure| failure.during("client.url"))?;
+            }
+            client_url::resolve(url, &|reference| reference.resolve(&secrets)).map_err(Failure::user)
+        });
         Ok(Access {
             client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
             client_router,
-            client_url: drill.client_url().map(|url| client_url::resolve(url, &|reference| reference.resolve(&secrets))),
+            client_url,
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
@@ -161,7 +170,7 @@ impl Application for Access {
         let mut shell = self.client_shell.clone();
         shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
         if let Some(url) = self.client_url.clone() {
-            shell.environment.push(("KTCW_URL".into(), url.map_err(Failure::user)?.into()));
+            shell.environment.push(("KTCW_URL".into(), url?.into()));
         }
         shell.start(command)
     }

@@ -75,6 +75,12 @@ pub struct Warning {
     pub hint: String,
 }
 
+impl std::fmt::Display for Warning {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}\n  → {}", self.summary, self.hint)
+    }
+}
+
 impl Need {
     fn warning(&self, list: &Value, cluster: &str) -> Option<Warning> {
         let Need { addon, kind, needs_addon, .. } = self;

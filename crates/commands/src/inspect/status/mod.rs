@@ -1,6 +1,5 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
-
 use futures::future::join_all;
 pub use ktcw_clients::hosts::route::RouteConflict;
 use ktcw_clients::kube::objects::vip_holder;
@@ -8,10 +7,10 @@ use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork}
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::{addon_warnings, pending};
 use ktcw_engine::observe::node_memory::{self, Memory};
 use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::observe::observer::{Observer, System};
+use ktcw_engine::observe::{addon_warnings, pending};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
@@ -158,14 +157,13 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         (addon.name.clone(), asker.ask_if(Power::runs, observer.is_addon_ready(addon)).await.flatten())
     }));
     let missing = asker.ask_if(Power::runs, addon_warnings::missing(&observer.api, plan));
-    let pods = asker.ask_if(Power::runs, observer.api.get_json(pending::UNSCHEDULED_PODS));
+    let pods = asker.ask_if(Power::runs, pending::find(&observer.api, &plan.spec));
     let (vms, mut nodes, leases, addons, missing, pods) = tokio::join!(observed, nodes, leases, addons, missing, pods);
-    let pending = pods.and_then(|pods| pending::explain(&plan.spec, &pods.ok()?));
+    let pending = pods.and_then(Result::ok).into_iter().flatten().take(5).map(|pod| pod.warning);
     let (power, seen) = vms?;
     let history = session.dir.history()?;
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
-    warnings
-        .extend(missing.into_iter().flatten().chain(pending).map(|warning| format!("{}\n  → {}", warning.summary, warning.hint)));
+    warnings.extend(missing.into_iter().flatten().chain(pending).map(|warning| warning.to_string()));
     warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(routes::disconnected(plan).filter(|_| power.runs()));
     if plan.spec.placement.is_some() && is_being_deleted(&history) {

@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
 use ktcw_clients::kube::retry_read;
+use ktcw_drill::access::caveats;
 use ktcw_drill::access::installation::{Installation, InstallationState, latest_warnings};
 use ktcw_drill::access::pods::last_logs;
 use ktcw_drill::access::scope::Scope;
@@ -49,7 +50,13 @@ pub(super) async fn install(connection: &Connection<'_>, setup: &Setup) -> Resul
     }
     if let Some(command) = &setup.command {
         context.env.status("setup: running the command");
-        installer.explain("the command failed", connection.access().await?.shell.run(command, timeout).await).await?;
+        let access = connection.access().await?;
+        // Helm waits for a chart's hooks, which often wait for its pods.
+        let ended = tokio::select! {
+            ended = access.shell.run(command, timeout) => ended,
+            failure = installer.await_final_obstacle() => Err(failure),
+        };
+        installer.explain("the command failed", ended).await?;
     }
     let started = installer.await_application().await;
     installer.explain("the application did not start", started).await
@@ -106,6 +113,7 @@ impl Installer<'_> {
     /// Each replica that becomes ready starts the timeout again, because an operator may create them one after the other.
     async fn await_application(&mut self) -> Result<(), Failure> {
         let (mut end, mut most_ready) = (Instant::now() + self.timeout, 0);
+        let (mut blocked_since, mut has_shown_caveats) = (None, false);
         let mut unchanged: Option<(Instant, BTreeSet<String>)> = None;
         loop {
             let missing = match self.read().await {
@@ -121,8 +129,18 @@ impl Installer<'_> {
                     }
                     match installation.progress(&self.scope) {
                         InstallationState::Failed(why) => return Err(Failure::application(why)),
-                        InstallationState::Waiting(missing) => Some(Failure::application(missing)),
-                        InstallationState::Complete => self.probe().await.err(),
+                        InstallationState::Waiting(missing) => match self.blocked(&installation, &mut blocked_since).await {
+                            Some((_, true)) => return Err(Failure::application("waiting would not help")),
+                            Some((cause, false)) => Some(Failure::application(cause)),
+                            None => Some(Failure::application(missing)),
+                        },
+                        InstallationState::Complete => {
+                            let failure = self.probe().await.err();
+                            if failure.is_some() && !std::mem::replace(&mut has_shown_caveats, true) {
+                                self.show_caveats().await;
+                            }
+                            failure
+                        }
                     }
                 }
             };
@@ -140,6 +158,36 @@ impl Installer<'_> {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Never returns unless a pod can never get a node. A command may still repair that, so it must last for a while.
+    async fn await_final_obstacle(&self) -> Failure {
+        let (context, mut sightings) = (self.connection.context, 0);
+        while sightings < 3 {
+            sleep(QUIET).await;
+            let pods = caveats::pending_pods(&context.kube.fresh, &context.plan, &self.scope).await;
+            sightings = if pods.iter().any(|pod| pod.is_final) { sightings + 1 } else { 0 };
+            pods.iter().take(1).for_each(|pod| context.env.status(&format!("setup: waiting: {}", pod.warning)));
+        }
+        Failure::application("it was stopped, because waiting would not help")
+    }
+
+    /// A NetworkPolicy may explain a probe that fails although all pods are ready.
+    async fn show_caveats(&self) {
+        let Connection { context, drill, .. } = self.connection;
+        caveats::find(&context.kube.fresh, &context.plan, drill)
+            .await
+            .iter()
+            .for_each(|it| context.env.status(&format!("warning: {it}")));
+    }
+
+    /// Why a pod gets no node, and whether that is certain to last. `since`: when it began to look so.
+    async fn blocked(&self, installation: &Installation, since: &mut Option<Instant>) -> Option<(String, bool)> {
+        let context = self.connection.context;
+        let pods = caveats::pending_pods(&context.kube.fresh, &context.plan, &self.scope).await;
+        let looks_final = pods.iter().any(|pod| pod.is_final || !installation.has_starting_pods());
+        *since = looks_final.then(|| since.unwrap_or_else(Instant::now));
+        Some((pods.into_iter().next()?.warning.summary, since.is_some_and(|since| since.elapsed() >= QUIET)))
     }
 
     async fn read(&self) -> Result<Installation, Failure> {
@@ -169,8 +217,10 @@ impl Installer<'_> {
         let values = self.scope.secrets(api).await;
         let secrets = Secrets::of(drill).and_data(values.as_ref().unwrap_or(&Default::default()));
         let logs = if drill.logs && values.is_ok() { quote_logs(&last_logs(api, pods, &secrets).await) } else { String::new() };
+        let caveats = caveats::find(api, &context.plan, drill).await;
+        let caveats: String = caveats.iter().map(|warning| format!("{warning}\n")).collect();
         // A container's termination message may be the end of its log.
-        let details = secrets.mask(&format!("{failure}\n{warnings}"));
+        let details = secrets.mask(&format!("{failure}\n{caveats}{warnings}"));
         Err(OpError::failed(format!("setup: {problem}: {details}{logs}").trim_end())
             .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
             .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))

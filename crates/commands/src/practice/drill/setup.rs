@@ -5,6 +5,7 @@
 //!                                      └─ another or a changed setup ─► drill-9a07…
 //! ```
 
+use ktcw_drill::access::caveats;
 use super::python::Interpreter;
 use super::connection::Connection;
 use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
@@ -91,7 +92,19 @@ fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Resul
 
 impl Runner<'_> {
     /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
+    /// Then shows what the user should know about the application before any run.
     pub(super) async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
+        let name = Box::pin(self.find_or_run_setup(drill)).await?;
+        if drill.watches_application() {
+            let context = self.context()?;
+            for warning in self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await? {
+                self.env.status(&format!("warning: {warning}"));
+            }
+        }
+        Ok(name)
+    }
+
+    async fn find_or_run_setup(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
         let (Some(setup), plan) = (&drill.setup, &self.cluster.session.plan) else { return Ok(None) };
         check_files(drill)?;
         drill
