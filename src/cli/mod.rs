@@ -79,7 +79,11 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
         Verb::Drill(args) => matches!(
             args.command,
-            DrillCommand::Run(_) | DrillCommand::Sweep(_) | DrillCommand::Search(_) | DrillCommand::Shrink(_)
+            DrillCommand::Run(_)
+                | DrillCommand::Try { .. }
+                | DrillCommand::Sweep(_)
+                | DrillCommand::Search(_)
+                | DrillCommand::Shrink(_)
         ),
         Verb::Fault(command) => !matches!(command, FaultCommand::List),
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),

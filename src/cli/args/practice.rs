@@ -102,10 +102,13 @@ pub(crate) enum DrillCommand {
         #[arg(default_value = "drill.toml")]
         file: PathBuf,
     },
-    /// Try the probes, the client and the check of a drill once, without a setup or a fault; writes one value
+    /// Run a drill's setup, and try its probes, client and check once, without a fault; writes one value
     Try {
         /// Drill file with a probe or a client
         file: String,
+        /// Run the setup again, even if nothing seems to have changed
+        #[arg(long)]
+        fresh_setup: bool,
     },
     /// Run a program on this computer, with the cluster's DNS names and addresses
     Exec(DrillExec),

@@ -17,7 +17,7 @@ pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, O
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
         DrillCommand::New { file } => new(file),
-        DrillCommand::Try { file } => Box::pin(rehearse::run(global, file)).await,
+        DrillCommand::Try { file, fresh_setup } => Box::pin(rehearse::run(global, file, *fresh_setup)).await,
         DrillCommand::Exec(args) => {
             let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
             Box::pin(exec::exec(&global.env()?, &args.namespace, if args.command.is_empty() { &shell } else { &args.command }))

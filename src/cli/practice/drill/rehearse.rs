@@ -8,7 +8,7 @@ use ktcw_drill::history::failure::Failure;
 use ktcw_engine::OpError;
 use serde_json::json;
 
-pub(crate) async fn run(global: &Global, file: &str) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, file: &str, fresh_setup: bool) -> Result<u8, OpError> {
     let (mut attempts, mut failures) = (0, 0);
     let mut print = |name: &str, answer: Result<String, Failure>| {
         let is_ok = answer.is_ok();
@@ -22,7 +22,7 @@ pub(crate) async fn run(global: &Global, file: &str) -> Result<u8, OpError> {
         });
     };
     for drill in drills(file)? {
-        rehearse(&global.env()?, &drill, &mut print).await?;
+        rehearse(&global.env()?, &drill, fresh_setup, &mut print).await?;
     }
     match failures {
         0 => Ok(exit::OK),

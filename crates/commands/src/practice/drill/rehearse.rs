@@ -1,41 +1,53 @@
-//! `drill try`: tries a drill's probes, client and check once against what is installed, without a setup, a fault or a restore.
+//! `drill try`: installs a drill's application, and tries its probes, client and check once, without a fault.
 
-use super::connection::{Connection, prepare_host};
+use super::connection::Connection;
+use super::runner::Runner;
 use super::series::check_watches_application;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
+use ktcw_drill::report::Report;
+use ktcw_drill::runs::RunObserver;
 use ktcw_drill::workload::rehearsal::{self, OnAnswer};
 use ktcw_drill::workload::world::Application as _;
-use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
-use ktcw_engine::cluster::preconditions::{self, Command};
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::DrillContext;
 use ktcw_model::sanitize::one_line;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Calls `on_answer` for each attempt, also after one has failed.
+/// No run happens, so there is nothing to observe.
+struct NoRuns;
+
+impl RunObserver for NoRuns {
+    fn judged(&mut self, _: &Report) {}
+    fn json(&mut self, _: &str) {}
+    fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<PathBuf>, _: Option<String>) {}
+    fn save_failed(&mut self, _: &OpError) {}
+}
+
+/// Runs the setup unless it is installed, or in any case with `fresh_setup`. Then calls `on_answer` for each attempt, also after one has
+/// failed.
 ///
 /// # Errors
-/// Nothing could be tried: the cluster is locked or does not answer, or this computer lacks something that the drill needs.
-pub async fn rehearse(env: &Env, drill: &Drill, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
+/// Nothing could be tried: the cluster is locked or does not answer, this computer lacks something that the drill needs, the user
+/// declines a restore, or the setup fails.
+pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     check_watches_application("try", drill)?;
-    // A drill that ran meanwhile would find a value that it has never written.
-    let cluster =
-        LockedCluster::on_reachable_hosts(env, "drill try", |session| preconditions::check(Command::RunDrill, &session.dir))?;
-    prepare_host(env, drill).await?;
-    let context = DrillContext::new(Session::open(env)?, &cluster.lock, cluster.host.clone(), "drill try")?;
-    context.ensure_not_stopped().await?;
-    let connection = Connection::open(&cluster.session, &context, drill)?;
-    or_interrupted(&cluster.stop, "No fault was injected.", Box::pin(try_each(&connection, on_answer))).await?
+    // The runner has the lock: a drill that ran meanwhile would find a value that it has never written.
+    let mut observer = NoRuns;
+    let mut runner = Runner::open(env, "drill try", [drill], &mut observer).await?;
+    (runner.snapshots.accepts_used_setup, runner.snapshots.wants_fresh_setup) = (true, fresh_setup);
+    runner.set_up(drill).await?;
+    let context = runner.context()?;
+    let connection = Connection::open(&runner.cluster.session, &context, drill)?;
+    runner.interruptible(try_each(&connection, on_answer)).await
 }
 
 async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     let Connection { context, drill, .. } = connection;
     let (env, timing) = (&context.env, &context.etcd_cluster.environment.timing);
-    if drill.client.is_some() {
+    if drill.client.is_some() && drill.setup.is_none() {
         env.status("the client will write one value to your application, and that value stays there");
     }
     if drill.after_restore.is_some() {

@@ -47,6 +47,8 @@ pub(super) struct Snapshots {
     pub may_discard: bool,
     /// Run each setup again, even if its snapshot looks current.
     pub wants_fresh_setup: bool,
+    /// A setup that is installed needs no restore, whatever has happened to it since. Not for runs, which must be repeatable.
+    pub accepts_used_setup: bool,
     /// Those that this runner has saved. They are newer than all of the user's work.
     pub saved: Vec<Name>,
     /// The one that has just been saved or restored, with no change since.

@@ -181,7 +181,10 @@ impl Runner<'_> {
         if self.snapshots.wants_fresh_setup || !self.has_snapshot(name)? {
             return Ok(false);
         }
-        self.restore(name).await?;
+        let is_installed = self.cluster.session.dir.current_snapshot()?.is_some_and(|current| current == name.as_str());
+        if !(self.snapshots.accepts_used_setup && is_installed) {
+            self.restore(name).await?;
+        }
         if !self.interruptible(self.changed_tags(setup, archives)).await?.is_empty() {
             return Ok(false);
         }
