@@ -1,0 +1,92 @@
+# /// script
+# dependencies = ["redis==8.2.1"]
+# ///
+"""Appends each value to a list in Redis or Valkey. Unlike a set, a list also shows duplicates.
+
+redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. In a Redis Cluster, HOST is any node.
+redis+sentinel://[USER:PASSWORD@]HOST[:PORT]/MASTER asks a Sentinel for the primary.
+"""
+import functools, json, os, sys
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
+
+import redis
+
+URL = urlsplit(os.environ["KTCW_URL"])
+DEFAULTS = {"wait": "0", "waitaof_local": "0", "waitaof_replicas": "0"}
+OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
+if unknown := OPTIONS.keys() - DEFAULTS:
+    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+KEY = "ktcw:values"
+LOGIN = {"username": unquote(URL.username or ""), "password": unquote_to_bytes(URL.password or "")}
+REPLICAS, ON_DISK = int(OPTIONS["wait"]), [int(OPTIONS["waitaof_local"]), int(OPTIONS["waitaof_replicas"])]
+ACKNOWLEDGED = "RPUSH has returned" + "".join([
+    f", and WAIT has counted {REPLICAS} of the replicas" if REPLICAS else "",
+    f", and WAITAOF has counted {ON_DISK[0]} local file and {ON_DISK[1]} of the replicas" if any(ON_DISK) else "",
+])
+
+
+def open_connection(host, port, **settings):
+    # A redis.Redis would resend a slow write, and could send WAIT on a new connection, where it confirms nothing.
+    settings.update(host=host, port=int(port), socket_timeout=TIMEOUT, socket_connect_timeout=TIMEOUT, protocol=2)
+    if URL.scheme.startswith(("rediss", "valkeys")):
+        return redis.SSLConnection(ssl_cert_reqs="none", ssl_check_hostname=False, **settings)
+    return redis.Connection(**settings)
+
+
+def call(connection, *command):
+    connection.send_command(*command)
+    return connection.read_response()
+
+
+def ask_sentinel():
+    sentinel, query = (URL.hostname, URL.port or 26379), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", URL.path[1:])
+    try:
+        address = call(open_connection(*sentinel), *query)
+    except redis.AuthenticationError:
+        address = call(open_connection(*sentinel, **LOGIN), *query)
+    if not address:
+        raise LookupError(f"the Sentinel knows no master with the name {URL.path[1:]!r}")
+    return address[0].decode(), address[1]
+
+
+def connect():
+    if URL.scheme.endswith("+sentinel"):
+        return open_connection(*ask_sentinel(), **LOGIN)
+    connection = open_connection(URL.hostname, URL.port or 6379, db=int(URL.path[1:] or 0), **LOGIN)
+    try:
+        call(connection, "LLEN", KEY)
+        return connection
+    except redis.exceptions.MovedError as owner:
+        return open_connection(owner.host, owner.port, **LOGIN)
+
+
+writer = functools.cache(connect)
+
+
+def add(value):
+    call(writer(), "RPUSH", KEY, value)
+    limit_ms = TIMEOUT * 750
+    if REPLICAS and (count := call(writer(), "WAIT", REPLICAS, limit_ms)) < REPLICAS:
+        raise TimeoutError(f"WAIT has counted {count} of {REPLICAS} replicas")
+    if any(ON_DISK):
+        local, replicas = call(writer(), "WAITAOF", *ON_DISK, limit_ms)
+        if local < ON_DISK[0] or replicas < ON_DISK[1]:
+            raise TimeoutError(f"WAITAOF has counted {[local, replicas]} of {ON_DISK}")
+    return {}
+
+
+def read():
+    # Each read has a new connection, so that the reads reach all replicas behind a Service.
+    return {"values": [int(value) for value in call(connect(), "LRANGE", KEY, 0, -1)], "acknowledged": ACKNOWLEDGED}
+
+
+for line in sys.stdin:
+    request = json.loads(line)
+    try:
+        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+    except Exception as error:
+        # The write may have arrived, so this is not "failed".
+        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
+        writer.cache_clear()
+    print(json.dumps({"id": request["id"], **reply}), flush=True)
