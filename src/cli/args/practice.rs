@@ -89,6 +89,34 @@ pub(crate) struct DrillArgs {
     pub command: DrillCommand,
 }
 
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DrillNew {
+    /// The file to create
+    #[arg(default_value = "drill.toml")]
+    pub file: PathBuf,
+    /// The server, as a pod would name it: postgresql://, mysql://, redis://, mongodb://, nats://, amqp://, kafka://, s3:// or http://
+    #[arg(long)]
+    pub url: Option<String>,
+    /// Helm chart to install: a directory or an archive
+    #[arg(long, value_name = "PATH", requires = "url")]
+    pub chart: Option<PathBuf>,
+    /// Values for the chart; can be repeated
+    #[arg(long, value_name = "FILE", requires = "chart")]
+    pub values: Vec<PathBuf>,
+    /// Name of the chart's release [default: that of the file]
+    #[arg(long, value_name = "NAME", requires = "chart")]
+    pub release: Option<String>,
+    /// Manifest, directory or kustomization to apply; can be repeated
+    #[arg(long = "manifest", alias = "manifests", value_name = "PATH", requires = "url")]
+    pub manifests: Vec<PathBuf>,
+    /// Image archive, or name of an image in Docker or Podman; can be repeated
+    #[arg(long = "image", value_name = "IMAGE", requires = "url")]
+    pub images: Vec<String>,
+    /// Namespace of the application [default: that in the URL, or else default]
+    #[arg(long, short = 'n', value_name = "NAME", requires = "url")]
+    pub namespace: Option<String>,
+}
+
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum DrillCommand {
     /// List drills with their faults, targets and expected results
@@ -96,12 +124,11 @@ pub(crate) enum DrillCommand {
     List(DrillList),
     /// Run one drill, or all
     Run(DrillRun),
-    /// Write a commented drill file for your own application
-    New {
-        /// The file to create
-        #[arg(default_value = "drill.toml")]
-        file: PathBuf,
-    },
+    /// Write a drill file for your own application; with --url, also its client
+    #[command(
+        after_help = "Example: ktcw-vm drill new db.toml --url 'mysql://app:${secret:db/password}@db/app' --chart ./mariadb"
+    )]
+    New(DrillNew),
     /// Run a drill's setup, and try its probes, client and check once, without a fault; writes one value
     Try {
         /// Drill file with a probe or a client

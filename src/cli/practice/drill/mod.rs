@@ -7,16 +7,16 @@ mod run;
 mod search;
 mod sweep;
 
-use crate::cli::args::{DrillCommand, Global};
+use crate::cli::args::{DrillCommand, DrillNew, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::{exec, setup, watchdog};
+use ktcw_commands::practice::drill::{create, exec, watchdog};
 use ktcw_engine::OpError;
 
 pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
     match command {
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
-        DrillCommand::New { file } => new(file),
+        DrillCommand::New(args) => new(args),
         DrillCommand::Try { file, fresh_setup } => Box::pin(rehearse::run(global, file, *fresh_setup)).await,
         DrillCommand::Exec(args) => {
             let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
@@ -37,8 +37,12 @@ pub(crate) fn send_sockets() -> Result<u8, OpError> {
     ktcw_drill::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
 }
 
-fn new(file: &std::path::Path) -> Result<u8, OpError> {
-    setup::create_file(file)?;
-    render::status(&format!("created {0}; edit it, then: ktcw-vm drill run {0}", file.display()));
+fn new(args: &DrillNew) -> Result<u8, OpError> {
+    let DrillNew { file, url, chart, values, release, manifests, images, namespace } = args.clone();
+    let application = url.map(|url| create::Application { url, chart, values, release, manifests, images, namespace });
+    let created: Vec<String> =
+        create::create(&file, application.as_ref())?.iter().map(|path| path.display().to_string()).collect();
+    let next = if application.is_some() { "next: ktcw-vm drill try" } else { "edit it, then: ktcw-vm drill run" };
+    render::status(&format!("created {}; {next} {}", created.join(" and "), file.display()));
     Ok(exit::OK)
 }

@@ -3,6 +3,7 @@
 pub mod choose;
 mod connection;
 mod control;
+pub mod create;
 pub mod exec;
 mod for_real;
 mod inputs;

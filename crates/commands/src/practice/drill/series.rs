@@ -172,7 +172,7 @@ pub(super) fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
 }
 
 /// The way between two canonical paths. It stays absolute if they only share the root.
-fn relative(from: &Path, to: &Path) -> PathBuf {
+pub(super) fn relative(from: &Path, to: &Path) -> PathBuf {
     let shared = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
     let up = from.components().skip(shared).map(|_| Component::ParentDir);
     if shared > 1 {

@@ -5,18 +5,17 @@
 //!                                      └─ another or a changed setup ─► drill-9a07…
 //! ```
 
-use ktcw_drill::access::caveats;
-use super::python::Interpreter;
 use super::connection::Connection;
 use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
 use super::install::install;
 use super::manifests::check_syntax;
+use super::python::Interpreter;
 use super::runner::Runner;
 use futures::future::try_join_all;
 use jiff::{Timestamp, Unit};
 use ktcw_clients::kube::{ImageSet, retry_read};
 use ktcw_clients::ssh::{Cmd, run_ok};
-use ktcw_drill::file::TEMPLATE;
+use ktcw_drill::access::caveats;
 use ktcw_drill::file::application::Setup;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::run::options::RunError;
@@ -37,8 +36,7 @@ use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use ktcw_fault::model::time_bounds::Timing;
 use std::collections::BTreeMap;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
@@ -46,20 +44,6 @@ const BASE: &str = "before-drills";
 
 pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
-}
-
-/// Writes a commented example. Never overwrites a file.
-///
-/// # Errors
-/// `Kind::Usage` if the name does not end with `.toml`, or the file exists or cannot be written.
-pub fn create_file(path: &Path) -> Result<(), OpError> {
-    if path.extension().is_none_or(|extension| extension != "toml") {
-        return Err(OpError::usage(format!("{}: the name of a drill file must end with .toml", path.display())));
-    }
-    let written = std::fs::create_dir_all(path.with_file_name(""))
-        .and_then(|()| std::fs::File::create_new(path))
-        .and_then(|mut file| file.write_all(TEMPLATE.as_bytes()));
-    written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
 }
 
 /// Checks the files that the drill's setup and client name. Needs no cluster.
@@ -97,7 +81,9 @@ impl Runner<'_> {
         let name = Box::pin(self.find_or_run_setup(drill)).await?;
         if drill.watches_application() {
             let context = self.context()?;
-            for warning in self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await? {
+            for warning in
+                self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await?
+            {
                 self.env.status(&format!("warning: {warning}"));
             }
         }
@@ -338,7 +324,7 @@ mod tests {
     #[test]
     fn a_missing_archive_is_found_without_a_cluster() {
         let check = |image: &str| {
-            let drill = ktcw_drill::file::catalogue::parse(TEMPLATE).expect("valid");
+            let drill = ktcw_drill::file::catalogue::parse(ktcw_drill::file::TEMPLATE).expect("valid");
             check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
         };
         assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));

@@ -1,0 +1,134 @@
+//! The ready-made clients in `clients/`, and what `drill new` must know about their servers.
+
+/// A script, and the URLs that it understands.
+pub(super) struct KnownClient {
+    pub schemes: &'static [&'static str],
+    pub script: &'static str,
+    /// For a probe, if the URL has none.
+    pub port: u16,
+    /// Those that decide what an acknowledgement means, with their defaults.
+    pub parameters: &'static [(&'static str, &'static str)],
+    /// The script's further parameters. `None`: it passes any other on.
+    pub other_parameters: Option<&'static [&'static str]>,
+    /// What the path of the URL names, if it must have one.
+    pub path: Option<&'static str>,
+    /// For `[client]`: how long a read of all values may take.
+    pub settle_s: u16,
+}
+
+macro_rules! script {
+    ($name:literal) => {
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/", $name, "_client.py"))
+    };
+}
+
+const HTTP: KnownClient = KnownClient {
+    schemes: &["http"],
+    script: script!("http"),
+    port: 80,
+    parameters: &[],
+    other_parameters: None,
+    path: None,
+    settle_s: 15,
+};
+
+const REDIS: KnownClient = KnownClient {
+    schemes: &["redis", "rediss", "valkey", "valkeys"],
+    script: script!("redis"),
+    port: 6379,
+    parameters: &[("wait", "0"), ("waitaof_local", "0"), ("waitaof_replicas", "0")],
+    other_parameters: Some(&[]),
+    ..HTTP
+};
+
+const RABBITMQ: KnownClient = KnownClient {
+    schemes: &["amqp"],
+    script: script!("rabbitmq"),
+    port: 5672,
+    parameters: &[("queue_type", "classic")],
+    other_parameters: Some(&[]),
+    settle_s: 30,
+    ..HTTP
+};
+
+pub(super) const ALL: [KnownClient; 12] = [
+    KnownClient {
+        schemes: &["postgresql", "postgres"],
+        script: script!("postgresql"),
+        port: 5432,
+        parameters: &[("synchronous_commit", "default")],
+        ..HTTP
+    },
+    KnownClient {
+        schemes: &["mysql", "mariadb"],
+        script: script!("mysql"),
+        port: 3306,
+        other_parameters: Some(&["tls"]),
+        path: Some("DATABASE"),
+        ..HTTP
+    },
+    REDIS,
+    KnownClient {
+        schemes: &["redis+sentinel", "rediss+sentinel", "valkey+sentinel", "valkeys+sentinel"],
+        port: 26379,
+        path: Some("MASTER"),
+        ..REDIS
+    },
+    KnownClient {
+        schemes: &["mongodb"],
+        script: script!("mongodb"),
+        port: 27017,
+        parameters: &[("w", "majority"), ("journal", "true")],
+        ..HTTP
+    },
+    KnownClient {
+        schemes: &["nats"],
+        script: script!("nats"),
+        port: 4222,
+        parameters: &[("replicas", "1")],
+        other_parameters: Some(&["tls"]),
+        settle_s: 30,
+        ..HTTP
+    },
+    RABBITMQ,
+    KnownClient { schemes: &["amqps"], port: 5671, ..RABBITMQ },
+    KnownClient {
+        schemes: &["kafka"],
+        script: script!("kafka"),
+        port: 9092,
+        parameters: &[("acks", "all"), ("replicas", "-1")],
+        other_parameters: Some(&["mechanism", "tls"]),
+        settle_s: 30,
+        ..HTTP
+    },
+    KnownClient {
+        schemes: &["s3"],
+        script: script!("s3"),
+        other_parameters: Some(&["region", "tls"]),
+        path: Some("BUCKET"),
+        settle_s: 60,
+        ..HTTP
+    },
+    HTTP,
+    KnownClient { schemes: &["https"], port: 443, ..HTTP },
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_defaults_are_those_of_the_scripts() {
+        // MongoDB's driver has its own, and gets every parameter.
+        for client in ALL.iter().filter(|client| client.schemes != ["mongodb"]) {
+            let defaults = client.script.lines().find(|line| line.starts_with("DEFAULTS = ")).unwrap_or_default();
+            if let Some(others) = client.other_parameters {
+                assert_eq!(defaults.matches(": ").count(), client.parameters.len() + others.len(), "{defaults}");
+                assert!(others.iter().all(|name| defaults.contains(name)), "{defaults}");
+            }
+            for (name, value) in client.parameters {
+                assert!(defaults.contains(&format!("{name:?}: {value:?}")), "{}: {name}", client.schemes[0]);
+            }
+        }
+    }
+}
