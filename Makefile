@@ -97,6 +97,10 @@ test: ## run the quick tests, which need no VM image
 	@tests/quick.sh
 	@setup/go.sh test
 
+.PHONY: test-clients
+test-clients: ## test the ready-made clients against their real servers (only one: ARGS="-k kafka")
+	@tests/clients/run.sh $(ARGS)
+
 .PHONY: e2e
 e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
