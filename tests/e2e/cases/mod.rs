@@ -17,6 +17,7 @@ pub(crate) mod edits;
 pub(crate) mod etcd_verdicts;
 pub(crate) mod faults;
 pub(crate) mod forks;
+pub(crate) mod generated;
 pub(crate) mod growth;
 pub(crate) mod hosts;
 pub(crate) mod images;

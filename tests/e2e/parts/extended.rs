@@ -6,8 +6,9 @@ use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     application, applications, backups, clients, conformance, crashes, creation, disks, docs, drills, etcd_verdicts, faults,
-    forks, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports, power, recovery,
-    repairs, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools, upgrades, verdicts, workloads,
+    forks, generated, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports, power,
+    recovery, repairs, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools, upgrades, verdicts,
+    workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -191,6 +192,10 @@ fn setups() -> Vec<Test> {
 
 fn databases() -> Vec<Test> {
     vec![
+        on(PAIR, 20.0, generated::mariadb_from_a_chart_loses_writes_only_if_it_flushes_once_a_second)
+            .needs(&["command -v helm", "setup/container-images.sh examples/mariadb"]),
+        on(PAIR, 20.0, generated::rabbitmq_loses_writes_only_from_a_classic_queue)
+            .needs(&["setup/container-images.sh examples/rabbitmq"]),
         on(PAIR, 20.0, crashes::mongodb_loses_writes_only_with_a_majority_and_the_report_names_its_journal).needs(&[MONGODB]),
         on(PAIR, 15.0, crashes::rounds_find_the_rare_loss_of_io_threads_in_one_run)
             .needs(&["setup/container-images.sh examples/valkey"]),

@@ -1,0 +1,1 @@
+flushLogAtCommit: 2
