@@ -79,7 +79,5 @@ if [ ! -d "$result" ]; then
   mv "$fresh" "$result"
 fi
 ln -sf "$result/images.tar" "$sources/image.tar"
-for extra in operator.yaml packages; do
-  if [ -e "$result/$extra" ]; then ln -sfn "$result/$extra" "$sources/$extra"; fi
-done
+if [ -e "$result/operator.yaml" ]; then ln -sf "$result/operator.yaml" "$sources/operator.yaml"; fi
 echo "$result"

@@ -20,7 +20,3 @@ spec:
             topologyKey: kubernetes.io/hostname
   postgresql:
     parameters: {shared_buffers: 32MB, jit: "off"}
-    pg_hba: ["host all all all trust"]
-  bootstrap:
-    initdb:
-      postInitApplicationSQL: ["CREATE TABLE numbers (value bigint)", "GRANT ALL ON numbers TO app"]

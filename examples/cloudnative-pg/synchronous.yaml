@@ -21,7 +21,3 @@ spec:
   postgresql:
     synchronous: {method: any, number: 1}
     parameters: {shared_buffers: 32MB, jit: "off"}
-    pg_hba: ["host all all all trust"]
-  bootstrap:
-    initdb:
-      postInitApplicationSQL: ["CREATE TABLE numbers (value bigint)", "GRANT ALL ON numbers TO app"]

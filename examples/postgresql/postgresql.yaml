@@ -13,7 +13,6 @@ data:
       if [ "$HOSTNAME" = primary-0 ]; then
         initdb --auth=trust --no-locale --wal-segsize=1 /data/new
         printf 'host %s all all trust\n' all replication >>/data/new/pg_hba.conf
-        echo 'CREATE TABLE numbers (value bigint)' | postgres --single -D /data/new postgres
       else
         until pg_basebackup --host=postgresql --checkpoint=fast --write-recovery-conf --pgdata=/data/new; do sleep 1; done
       fi

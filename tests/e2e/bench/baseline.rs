@@ -20,9 +20,9 @@ fn measure(program: &str, redis: &Path) -> [f64; 2] {
 pub(crate) fn up_and_the_first_verdict_beside_another_commit() {
     let commit = std::env::var("KTCW_BASELINE").expect("the need of this test has checked it");
     let directory = tempfile::tempdir().expect("a directory");
-    let extract = r#"cd "$1"; git -C "$0" archive "$2:examples/redis" | tar --extract; ln -s "$0/examples/redis/image.tar" ."#;
+    let extract = r#"cd "$1"; git -C "$0" archive "$2" | tar --extract; ln -s "$0/examples/redis/image.tar" examples/redis"#;
     command("sh", &["-ec", extract, ROOT, &directory.path().to_string_lossy(), &commit]).exits(0);
-    let other = measure(&built_by("setup/baseline.sh", &commit), directory.path());
+    let other = measure(&built_by("setup/baseline.sh", &commit), &directory.path().join("examples/redis"));
     let own = measure(PROGRAM, &Path::new(ROOT).join("examples/redis"));
     let row = |(index, what): (usize, &str)| {
         format!(

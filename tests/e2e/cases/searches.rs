@@ -34,7 +34,7 @@ pub(crate) fn the_lost_writes_of_valkey_are_found(rig: &Rig) {
 pub(crate) fn the_young_stream_that_nats_loses_is_found(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &[], "client", 20);
+    is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &[], "lost", 20);
 }
 
 pub(crate) fn the_loss_of_nats_that_needs_three_faults_is_found(rig: &Rig) {
