@@ -106,18 +106,25 @@ fn links_lead_to_files() {
 }
 
 #[test]
-fn the_tutorial_shows_the_files_of_its_example() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let tutorial = read(&root.join("docs/your-application.md"));
-    for name in ["redis.yaml", "client.py", "everysec.yaml", "everysec.toml", "always.yaml", "always.toml"] {
-        let file = read(&root.join("examples/redis").join(name));
-        assert!(tutorial.contains(&file), "docs/your-application.md differs from examples/redis/{name}");
+fn the_first_command_of_the_readme_writes_the_file_that_the_tutorial_shows() {
+    let (readme, tutorial) = (include_str!("../README.md"), include_str!("../docs/your-application.md"));
+    let command = readme.lines().find(|line| line.starts_with("ktcw-vm drill new")).expect("a command");
+    assert!(tutorial.contains(command) && readme.lines().count() <= 120);
+    let (example, place) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/redis"), tempfile::tempdir().expect("a directory"));
+    for name in ["redis.yaml", "everysec.yaml"] {
+        std::fs::copy(example.join(name), place.path().join(name)).expect("copied");
     }
-}
-
-#[test]
-fn the_readme_shows_the_whole_drill_file() {
-    assert!(include_str!("../README.md").contains(include_str!("../examples/redis/everysec.toml")));
+    std::fs::write(place.path().join("image.tar"), "").expect("written");
+    let mut program = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"));
+    let output = program.args(command.split(' ').skip(1)).current_dir(&place).output().expect("it starts");
+    assert!(output.status.success(), "{output:?}");
+    let written = read(&place.path().join("db.toml"));
+    assert!(
+        tutorial.contains(&written),
+        "docs/your-application.md must show:
+{written}"
+    );
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn by_name<'a>(all: &'a [Drill], name: &str) -> Option<&'a Drill> {
 }
 
 /// Refuses names in drill files that already mean a built-in drill to `drill run` and `drill report`.
-fn reserved(name: &str) -> Option<String> {
+pub fn reserved(name: &str) -> Option<String> {
     let built_in = name == "all" || by_name(&built_in().ok()?, name).is_some();
     built_in.then(|| format!("name: {name:?} is reserved for built-in drills; accepted: another name, for example \"my-{name}\""))
 }
