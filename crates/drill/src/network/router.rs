@@ -92,11 +92,10 @@ impl Router {
     }
 
     fn note_contact(&self, server: SocketAddr) {
-        let api_service = self.plan.service_cidr.hosts().next().map(IpAddr::V4);
         let contacts = &mut *lock(&self.contacts);
         if !self.is_in_cluster(server.ip()) {
             contacts.outside.insert(server.to_string());
-        } else if Some(server.ip()) == api_service || self.is_node(server.ip()) && server.port() == API_PORT {
+        } else if server.ip() == self.plan.kubernetes_service || self.is_node(server.ip()) && server.port() == API_PORT {
             contacts.api = true;
         } else {
             contacts.application = true;
