@@ -3,7 +3,7 @@
 use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, on_host, up};
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    addons, bad_input, certificates, crashes, creation, disks, drills, edits, faults, forks, growth, hosts, images,
+    addons, bad_input, certificates, crashes, creation, disks, drills, edits, faults, forks, generated, growth, hosts, images,
     killed_drills, kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services,
     settings, snapshots, software, tools, upgrades, verdicts,
 };
@@ -222,6 +222,8 @@ fn faults() -> Vec<Test> {
 
 fn crashes() -> Vec<Test> {
     vec![
+        on(PAIR, 7.0, generated::the_three_commands_of_the_tutorial_find_a_loss).needs(&[REDIS]),
+        on(PAIR, 2.0, generated::a_setup_ends_early_if_a_pod_can_never_start),
         on(PAIR, 4.0, crashes::pods_start_again_as_after_a_boot_and_keep_only_what_they_have_flushed),
         on(PAIR, 6.0, crashes::a_pod_that_holds_the_mounts_of_its_node_gets_a_real_power_cut),
         on(PAIR, 6.0, crashes::the_saved_log_has_the_last_second_before_a_power_cut_without_the_password),
