@@ -160,7 +160,15 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
             unknown("there are no samples from after the time limit".to_owned())
         }
         None => Check::new(CheckId::Takeover, title, Verdict::Fail, "never"),
-        Some(took) => limit.check(CheckId::Takeover, title, &[took]),
+        Some(took) => {
+            let check = limit.check(CheckId::Takeover, title, &[took]);
+            match last_seen_before_gap(samples, took.to, |sample| sample.leases.contains_key(lease)).map(|at| at.since(inject)) {
+                Some(last_seen) if check.verdict == Verdict::Fail && last_seen < limit.limit => {
+                    unknown(unseen(last_seen, took.length()))
+                }
+                _ => check,
+            }
+        }
     }
 }
 
@@ -186,19 +194,27 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
     if lost.is_none() && !samples.iter().any(|sample| is_conclusive(record, sample.at, to) && sample.nodes.contains_key(&node)) {
         return Check::new(CheckId::NotReady, title, Verdict::Unknown, "there are no samples from after the time limit");
     }
-    if let Some(lost) = lost {
-        // If the API did not answer just before, the node may have changed at any time since it was last seen Ready.
-        let mut earlier = samples.iter().rev().filter(|sample| sample.at.since(inject) < lost).peekable();
-        let has_gap = earlier.peek().is_some_and(|sample| !sample.nodes.contains_key(&node));
-        let last_ready =
-            earlier.find(|sample| sample.nodes.contains_key(&node)).map_or(Duration::ZERO, |sample| sample.at.since(inject));
-        if has_gap && ((last_ready < from && from <= lost) || (last_ready < to && to < lost)) {
-            let seen = format!("between {} and {}; the API did not answer in that time", human(last_ready), human(lost));
-            return Check::new(CheckId::NotReady, title, Verdict::Unknown, seen);
+    if let Some(lost) = lost
+        && let Some(last_ready) = last_seen_before_gap(samples, inject.plus(lost), |sample| sample.nodes.contains_key(&node))
+    {
+        let last_ready = last_ready.since(inject);
+        if (last_ready < from && from <= lost) || (last_ready < to && to < lost) {
+            return Check::new(CheckId::NotReady, title, Verdict::Unknown, unseen(last_ready, lost));
         }
     }
     let verdict = if lost.is_some_and(|lost| lost >= from && lost <= to) { Verdict::Pass } else { Verdict::Fail };
     Check::new(CheckId::NotReady, title, verdict, lost.map_or("never".to_owned(), human))
+}
+
+/// The time of the last answer before `noticed`, if the polls in between have failed. A change may have happened at any time in that gap.
+fn last_seen_before_gap(samples: &[KubeSample], noticed: At, has_answer: impl Fn(&KubeSample) -> bool) -> Option<At> {
+    let mut earlier = samples.iter().rev().filter(|sample| sample.at < noticed);
+    earlier.next().filter(|sample| !has_answer(sample))?;
+    Some(earlier.find(|sample| has_answer(sample)).map_or(At::ZERO, |sample| sample.at))
+}
+
+fn unseen(from: Duration, to: Duration) -> String {
+    format!("between {} and {}; the API did not answer in that time", human(from), human(to))
 }
 
 fn pods(record: &Record, fate: PodExpectation) -> Check {

@@ -343,3 +343,25 @@ fn a_gap_in_the_samples_cannot_decide_when_a_node_was_noticed() {
     assert_eq!([verdict(4200, 4800), verdict(4500, 0), verdict(1700, 2300)], [Verdict::Fail; 3]);
     assert_eq!(verdict(3200, 3800), Verdict::Pass);
 }
+
+#[test]
+fn a_gap_in_the_samples_cannot_make_a_takeover_late() {
+    // The fault begins at 2 s, and the limit is 2 s after it.
+    let verdict = |old_until_ms: u64, unseen_until_ms: u64| {
+        let judgement = judged(|r| {
+            let samples = &mut with_api(r).samples;
+            let [old, new] = [0, samples.len() - 1].map(|index| samples[index].leases.clone());
+            for sample in samples {
+                sample.leases = match sample.at {
+                    at if at <= At(old_until_ms * 1000) => old.clone(),
+                    at if at < At(unseen_until_ms * 1000) => [].into(),
+                    _ => new.clone(),
+                };
+            }
+        });
+        judgement.checks.iter().find(|check| check.id.as_str() == "takeover").map(|check| check.verdict).expect("judged")
+    };
+    assert_eq!(verdict(3000, 5000), Verdict::Unknown, "the gap includes the limit");
+    assert_eq!([verdict(4500, 5500), verdict(4500, 0)], [Verdict::Fail; 2]);
+    assert_eq!(verdict(2500, 3500), Verdict::Pass);
+}
