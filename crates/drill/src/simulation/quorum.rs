@@ -2,6 +2,7 @@
 
 use crate::access::pods::view_among;
 use crate::file::application::Probe;
+use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::pods::{Exit, Frame, Workload};
 use crate::workload::world::{Application, ClientPipes};
@@ -281,6 +282,12 @@ impl Application for Quorum {
     }
     fn fail_over(&self) -> BoxFuture<'_, ()> {
         async {}.boxed()
+    }
+    fn mask(&self, text: &str) -> String {
+        text.to_owned()
+    }
+    fn client_contacts(&self) -> Contacts {
+        Contacts { application: true, ..Contacts::default() }
     }
     fn hidden_endpoints(&self) -> usize {
         0

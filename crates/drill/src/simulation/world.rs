@@ -559,6 +559,9 @@ impl Application for World {
         }
         async {}.boxed()
     }
+    fn mask(&self, text: &str) -> String {
+        text.to_owned()
+    }
     fn client_contacts(&self) -> Contacts {
         let (api, is_misled) = (self.has(Trait::ClientUsesTheApi), self.has(Trait::ClientUsesLocalhost));
         let outside = (is_misled || self.has(Trait::ClientAlsoUsesLocalhost)).then(|| "127.0.0.1:6379".to_owned());

@@ -39,10 +39,8 @@ pub trait Application: Send + Sync {
     /// Any failure may be the application's, unless the shell could not start a program.
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// The servers that the copies of the client have reached so far. A simulated client can reach only its application.
-    fn client_contacts(&self) -> Contacts {
-        Contacts { application: true, ..Contacts::default() }
-    }
+    /// The servers that the copies of the client have reached so far.
+    fn client_contacts(&self) -> Contacts;
     /// The most ready endpoints of any sticky or headless Service that the client has used. It may have seen only one of them.
     fn hidden_endpoints(&self) -> usize;
     /// Leads the client's new connections through such Services to this endpoint, counted from 0. `None`: as for a pod.
@@ -61,9 +59,7 @@ pub trait Application: Send + Sync {
     /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
     /// Replaces the values of the application's Secrets with `***`.
-    fn mask(&self, text: &str) -> String {
-        text.to_owned()
-    }
+    fn mask(&self, text: &str) -> String;
     /// Collects the lines that the application's containers print, because a cut destroys the end of their logs. Never returns.
     fn follow_logs(&self, _clock: Clock) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
