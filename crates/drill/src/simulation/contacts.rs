@@ -1,9 +1,9 @@
-//! Clients that talk to something other than the application.
+//! Clients that talk to something other than the application, or send a write twice.
 
 use super::world::Trait::*;
 use super::{CLIENT, KILL, POWER, Scenario, assert_right_verdicts, simulate};
 use crate::report::text;
-use crate::verdict::DrillOutcome::{Invalid, Pass};
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
 const THROUGH_API: &str = "hold = '1 s'\nclient = { command = 'client', through_api = true }";
 
@@ -28,4 +28,13 @@ fn nothing_is_written_to_another_server_alone_and_a_second_one_gets_a_note() {
     assert_eq!(run(&[ClientUsesLocalhost]).record.application.expect("a history").writes.adds, []);
     let both = run(&[ClientAlsoUsesLocalhost]);
     assert!(both.judgement.result == Pass && text(&both, false).contains("also connected to 127.0.0.1:6379"));
+}
+
+#[test]
+fn a_finding_of_duplicates_names_the_retries_of_a_driver() {
+    let run = |traits| {
+        let report = simulate(&Scenario(traits, &[KILL], CLIENT, Pass, ""), 0);
+        (report.judgement.result, text(&report, false).contains("retries of a driver"))
+    };
+    assert_eq!([run(&[DriverRetries]), run(&[])], [(Fail, true), (Pass, false)]);
 }

@@ -17,6 +17,8 @@ pub(crate) enum Trait {
     ReplicaLags,
     /// The Service leads all of the client's connections to db-0.
     StickyService,
+    /// The client's driver sends every tenth write again.
+    DriverRetries,
     /// The client keeps its first connection.
     ConnectionPool,
     UserScalesDown,

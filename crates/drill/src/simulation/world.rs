@@ -360,7 +360,8 @@ impl World {
             Disk::Full if self.has(Trait::IgnoresDiskErrors) => return Ok(String::new()),
             _ => {}
         }
-        state.values.push((value, now));
+        let is_sent_twice = self.suffers(state, Trait::DriverRetries) && value % 10 == 0;
+        state.values.extend(std::iter::repeat_n((value, now), 1 + usize::from(is_sent_twice)));
         Ok(String::new())
     }
 
