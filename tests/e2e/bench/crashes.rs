@@ -1,7 +1,7 @@
 //! How many more cuts an hour rounds of `crash` give than repeated runs of `power-off`.
 
 use super::judged;
-use crate::support::examples::{copy_example, example};
+use crate::support::examples::{copy_with_crashes, example};
 use crate::support::rig::{Rig, step};
 use serde_json::json;
 
@@ -11,10 +11,7 @@ const RUNS: u16 = 3;
 /// Each time counts from the end of its control run, so it has the restores between runs, and the final observations. Redis must pass every cut.
 pub(crate) fn rounds_of_crashes_give_six_times_as_many_cuts_as_power_off(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
-    let (power_off, crash) = (example("redis/always"), place.path().join("crash.toml").display().to_string());
-    copy_example("redis/always", crash.as_ref(), |drill| {
-        format!("rounds = {ROUNDS}\n{}", drill.replace(r#""power-off""#, r#""crash""#))
-    });
+    let (power_off, crash) = (example("redis/always"), copy_with_crashes("redis/always", place.path(), ROUNDS));
     let seconds_for_each = |file: &str, runs: u16, cuts: u16| {
         let run = rig.run(&["drill", "run", file, "--yes", "--repeat", &runs.to_string()]);
         step(&run.out);

@@ -2,7 +2,7 @@
 
 use crate::support::application::Application;
 use crate::support::deployments::{Deployed, busybox};
-use crate::support::examples::{copy_example, example, has_lost_writes, run_expecting};
+use crate::support::examples::{copy_with_crashes, example, has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, eventually, step};
 use crate::support::running_drill::{RunningDrill, residue};
 use ktcw_drill::report::{Report, text};
@@ -124,12 +124,9 @@ pub(crate) fn a_killed_run_with_rounds_leaves_a_working_node_with_its_usual_back
     eventually("the pod has its volume", PATIENCE, || rig.run(&read).code == 0);
 }
 
-/// Runs an example with `crash` in place of its `power-off`.
-pub(crate) fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> Report {
+fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> Report {
     let place = tempfile::tempdir().expect("a directory");
-    let file = place.path().join("crash.toml");
-    copy_example(name, &file, |drill| format!("rounds = {rounds}\n{}", drill.replace(r#""power-off""#, r#""crash""#)));
-    let report = run_expecting(verdict, rig, &file.to_string_lossy(), &[]);
+    let report = run_expecting(verdict, rig, &copy_with_crashes(name, place.path(), rounds), &[]);
     assert!(!text(&report, false).contains("real power cut"));
     report
 }

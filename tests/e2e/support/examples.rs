@@ -18,6 +18,13 @@ pub(crate) fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> S
     std::fs::write(copy, format!("directory = {home:?}\n{}", edit(&drill))).expect("written");
 }
 
+/// Copies an example into `directory`, with rounds of `crash` in place of its `power-off`. Returns the path of the copy.
+pub(crate) fn copy_with_crashes(name: &str, directory: &Path, rounds: u16) -> String {
+    let copy = directory.join("crash.toml");
+    copy_example(name, &copy, |drill| format!("rounds = {rounds}\n{}", drill.replace(r#""power-off""#, r#""crash""#)));
+    copy.display().to_string()
+}
+
 /// The report of a run that must have this verdict, after a control run that has passed.
 #[track_caller]
 pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
