@@ -124,6 +124,22 @@ pub(crate) fn a_killed_run_with_rounds_leaves_a_working_node_with_its_usual_back
     eventually("the pod has its volume", PATIENCE, || rig.run(&read).code == 0);
 }
 
+pub(crate) fn a_hundred_thousand_files_do_not_delay_the_cut(rig: &Rig) {
+    let application = Application::with_claims(rig, "files", 1, "serve");
+    let create = "cd /data; for d in $(busybox seq 100); do mkdir $d; (cd $d; busybox touch $(busybox seq 1000)); done";
+    rig.run(&["kubectl", "-n", &application.namespace, "exec", "db-0", "--", "sh", "-ec", create]).exits(0);
+    // Only a drill with a client takes a sample.
+    let file = application.file(&format!("{CRASH}\nclient.command = 'python3 client.py'"));
+    let report = rig.run_json(&["drill", "run", &file]).json();
+    let crash = &report["record"]["steps"][0];
+    let (stall, sample) = (&crash["stall"], &crash["stall"]["samples"][0]);
+    step(&format!("the cut began at {}, after {stall}", crash["inject"]));
+    let at = |time: &Value| At(time.as_u64().expect("a time"));
+    let planned = Duration::from_millis(stall["plan"]["ms"].as_u64().expect("a length"));
+    assert!(at(&crash["inject"]).since(at(&stall["began"])) < planned + Duration::from_secs(1));
+    assert!(sample["seen"].to_string().contains("/data/values") || sample["seen"]["is_complete"] == false);
+}
+
 fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> Report {
     let place = tempfile::tempdir().expect("a directory");
     let report = run_expecting(verdict, rig, &copy_with_crashes(name, place.path(), rounds), &[]);
