@@ -26,7 +26,7 @@ pub use units::{ELECTIONS, lease_holder};
 
 use crate::dilation::Dilation;
 use crate::spec::versions::VersionSpec;
-use crate::spec::{ClusterName, ClusterSpec, Component, HostName, Leaving, NodeName, Role};
+use crate::spec::{ClusterName, ClusterSpec, Component, EMULATED_WORKER_CPUS, HostName, Leaving, NodeName, Role};
 use crate::version::Releases;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -534,8 +534,11 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             name: format!("{cluster}-{name}"),
             uuid,
             memory_mib: spec.vms.memory_mib(role),
-            // An emulated CPU is one thread of the host, and a worker that boots after a power cut has work for two.
-            cpus: spec.vms.cpus.unwrap_or(if role == Role::Worker && resolved.accel == Accel::Tcg { 2 } else { 1 }),
+            cpus: spec.vms.cpus.unwrap_or(if role == Role::Worker && resolved.accel == Accel::Tcg {
+                EMULATED_WORKER_CPUS
+            } else {
+                1
+            }),
             accel: resolved.accel.clone(),
             dilation: resolved.dilation,
             translations_mib: translations_mib(&resolved.accel, control_plane),

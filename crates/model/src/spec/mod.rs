@@ -22,6 +22,7 @@ pub use nodes::{CONTROL_PLANE_ROLE, NodeSettings, Taint};
 pub use placement::{EvacuationError, HostState, MAX_HOSTS, Move, PlacedHost, Placement, Strategy, Unallocated, UnsafeZone};
 pub use problem::Problem;
 pub use quorum::{failure_tolerance, quorum};
+pub(crate) use ranges::EMULATED_WORKER_CPUS;
 pub use ranges::accepted;
 pub use raw::{ConfigError, RawSpec, line_of, parse_config};
 pub use schema::schema;

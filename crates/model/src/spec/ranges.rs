@@ -27,6 +27,8 @@ pub(super) const WORKERS: NumericSetting = numeric("workers", 2, 0, MAX_WORKERS 
 pub(super) const CONTROLLER_MEMORY: NumericSetting = numeric("controller-mem", 2048, 768, 65536, " MiB");
 pub(super) const WORKER_MEMORY: NumericSetting = numeric("worker-mem", 1024, 512, 65536, " MiB");
 pub(super) const CPUS: NumericSetting = numeric("cpus", 1, 1, 16, "");
+/// The default of `cpus` for an emulated worker. An emulated CPU is one thread of the host, and a boot after a power cut has work for two.
+pub(crate) const EMULATED_WORKER_CPUS: u8 = 2;
 pub(super) const ETCD_DISK: NumericSetting = numeric("etcd-disk", 2, 1, 64, " GiB");
 pub(super) const ROOT_DISK: NumericSetting = numeric("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
 pub(super) const VOLUME_DISK: NumericSetting = numeric("volume-disk", 10, 1, 512, " GiB");
