@@ -277,6 +277,9 @@ impl Vms {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kinds::{self, PRESETS};
+    use crate::model::time_bounds::Timing;
+    use std::mem::discriminant;
 
     fn leftovers(text: &str) -> Vec<Leftover> {
         parse_leftovers(&NodeName::controller(1), &format!("{text}\nend\n"), Some("abc")).expect("complete")
@@ -284,6 +287,46 @@ mod tests {
 
     fn undos(text: &str) -> Vec<Act> {
         leftovers(text).into_iter().map(|left| left.undo).collect()
+    }
+
+    /// A line of the script's output for each kind of leftover, and the act that undoes it.
+    fn samples() -> Vec<(&'static str, Act)> {
+        let node = || NodeName::controller(1);
+        vec![
+            ("unit etcd inactive 0 -", Act::Start { node: node(), process: Process::Etcd }),
+            ("unit kube-scheduler failed -", Act::Start { node: node(), process: Process::KubeScheduler }),
+            ("states etcd T", Act::Continue { node: node(), process: Process::Etcd }),
+            ("rules", Act::Uncut { node: node() }),
+            ("netem", Act::Unslow { node: node() }),
+            ("suspended etcd 1", Act::ReleaseDisk { node: node(), disk: DataDisk::Etcd }),
+            ("volumes: 0 8 delay 254:32 0 0 254:32 0 200", Act::ReleaseDisk { node: node(), disk: DataDisk::Volumes }),
+            ("etcd: 0 8 flakey 254:32 0 0 1 1 error_writes", Act::RecoverDisk { node: node(), disk: DataDisk::Etcd }),
+            ("unit kubelet failed -\ncrashed", Act::RemountVolumes { node: node() }),
+            ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
+            ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
+            ("setting writeback", Act::ResetWriteback { node: node() }),
+            ("setting short-back-off", Act::RestoreBackOff { node: node() }),
+            ("quota", Act::Quota { node: node(), mib: None }),
+            ("joining", Act::Start { node: node(), process: Process::Etcd }),
+            ("cert def -", Act::RenewCert { node: node() }),
+            ("skew", Act::SetClock { node: node() }),
+            ("timesync_stopped", Act::SetClock { node: node() }),
+        ]
+    }
+
+    /// Otherwise nothing would notice a new kind of fault that a killed drill has left on a node.
+    #[test]
+    fn what_a_preset_repairs_is_found_as_a_leftover() {
+        let nodes = [NodeName::worker(0)];
+        let of_vms = [None, Some(DomainState::Paused)].map(|state| vm_leftover(&nodes[0], state).expect("it does not run").undo);
+        let found: Vec<_> = samples().into_iter().map(|(_, undo)| undo).chain(of_vms).map(|undo| discriminant(&undo)).collect();
+        for (name, fault) in PRESETS {
+            for repair in kinds::script(&fault, &nodes, &[], &Timing::native(), "").repair {
+                // A user may have cordoned a node too, and `Uncut` also ends a partition.
+                let is_exempt = matches!(repair, Act::Uncordon { .. } | Act::Reconnect { .. });
+                assert!(is_exempt || found.contains(&discriminant(&repair)), "{name}: no leftover leads to `{repair}`");
+            }
+        }
     }
 
     /// On a busy host an imprecise measurement could hide a wrong clock, which would then be found after the repair.
@@ -305,28 +348,8 @@ mod tests {
         let quiet = "unit etcd active 0 -\nstates etcd S\nunit kube-apiserver activating 0 -\nstates kube-apiserver \ncert abc -";
         assert_eq!(leftovers(quiet), []);
         assert_eq!(leftovers("etcd: 0 8 linear 254:32 0\nsuspended etcd 0\nsuspended of-the-user 1\nsetting *"), []);
-        let node = || NodeName::controller(1);
         let mut descriptions = Vec::new();
-        for (line, undo) in [
-            ("unit etcd inactive 0 -", Act::Start { node: node(), process: Process::Etcd }),
-            ("unit kube-scheduler failed -", Act::Start { node: node(), process: Process::KubeScheduler }),
-            ("states etcd T", Act::Continue { node: node(), process: Process::Etcd }),
-            ("rules", Act::Uncut { node: node() }),
-            ("netem", Act::Unslow { node: node() }),
-            ("suspended etcd 1", Act::ReleaseDisk { node: node(), disk: DataDisk::Etcd }),
-            ("volumes: 0 8 delay 254:32 0 0 254:32 0 200", Act::ReleaseDisk { node: node(), disk: DataDisk::Volumes }),
-            ("etcd: 0 8 flakey 254:32 0 0 1 1 error_writes", Act::RecoverDisk { node: node(), disk: DataDisk::Etcd }),
-            ("unit kubelet failed -\ncrashed", Act::RemountVolumes { node: node() }),
-            ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
-            ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
-            ("setting writeback", Act::ResetWriteback { node: node() }),
-            ("setting short-back-off", Act::RestoreBackOff { node: node() }),
-            ("quota", Act::Quota { node: node(), mib: None }),
-            ("joining", Act::Start { node: node(), process: Process::Etcd }),
-            ("cert def -", Act::RenewCert { node: node() }),
-            ("skew", Act::SetClock { node: node() }),
-            ("timesync_stopped", Act::SetClock { node: node() }),
-        ] {
+        for (line, undo) in samples() {
             assert_eq!(undos(line), [undo], "{line}");
             descriptions.extend(leftovers(line).iter().map(|left| format!("{line}: {} → {}", left.what, left.undo)));
         }
