@@ -5,6 +5,7 @@ use crate::support::deployments::{busybox, workload};
 use crate::support::examples::{example, has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, command_with};
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_engine::Reason;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -85,4 +86,21 @@ pub(crate) fn commands_run_as_the_user_for_whom_we_became_root(rig: &Rig) {
 pub(crate) fn cloudnative_pg_loses_writes_only_with_its_default_replication(rig: &Rig) {
     assert!(has_lost_writes(&run_expecting(Fail, rig, &example("cloudnative-pg/asynchronous"), &[])));
     run_expecting(Pass, rig, &example("cloudnative-pg/synchronous"), &[]);
+}
+
+pub(crate) fn a_base_snapshot_from_before_a_new_worker_is_replaced_without_the_application(rig: &Rig) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let web = workload("Deployment", "web", 1, json!({ "containers": [busybox("exec sleep 9999")] }));
+    let manifest = write(directory.path(), "web.json", web);
+    let drill = "name = 'grown'\nfault.type = 'kill-pod'\ntarget.pods = 'app=web'\nhold = '1 s'\nsetup.manifests = ['web.json']
+        probe = [{ condition = 'Available deployment/web' }]";
+    let file = write(directory.path(), "drill.toml", drill);
+    rig.run(&["drill", "try", &file]).exits(0);
+    rig.run(&["node", "add"]).exits(0);
+    rig.refuses(&["drill", "try", &file, "--yes"], Reason::Incompatible).mentions("uninstall");
+    rig.run(&["kubectl", "delete", "--cascade=foreground", "--filename", &manifest]).exits(0);
+    rig.run(&["drill", "try", &file]).exits(2).mentions("--yes");
+    rig.run(&["drill", "try", &file, "--yes"]).exits(0);
+    rig.run(&["snapshot", "restore", "before-drills", "--yes"]).exits(0);
+    assert_eq!((rig.workers().len(), rig.kubectl("get deployments -o name").trim()), (2, ""));
 }

@@ -187,6 +187,7 @@ fn setups() -> Vec<Test> {
         on(PAIR, 12.0, applications::an_image_that_the_base_snapshot_lacks_is_reloaded_only_once),
         on(PAIR, 20.0, applications::a_sweep_is_continued_and_writes_a_file_for_its_failure).needs(&[REDIS]),
         on(PAIR, 12.0, applications::a_tag_that_is_pushed_again_repeats_the_setup).spoils_snapshot(),
+        on(PAIR, 8.0, setups::a_base_snapshot_from_before_a_new_worker_is_replaced_without_the_application).spoils_snapshot(),
     ]
 }
 

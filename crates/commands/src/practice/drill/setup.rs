@@ -108,10 +108,7 @@ impl Runner<'_> {
         let images: Vec<LoadedArchive> =
             setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
         let base = snapshot_name(BASE)?;
-        if !self.has_snapshot(&base)? {
-            self.save(&base, "the setups of drills start here", Checks::MustPass).await?;
-        }
-        let base_taken = may_restore(&self.cluster, &base).await?.taken;
+        let base_taken = Box::pin(self.ensure_base(drill, &base)).await?;
         let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
         let command = command_digest(setup, drill.directory(), tools::var)?;
         let name = snapshot_name(&format!(
@@ -141,6 +138,35 @@ impl Runner<'_> {
         }
         self.snapshots.in_use.push(name.clone());
         Ok(name)
+    }
+
+    /// Returns when the base was taken. Saves it if there is none, or none that still fits the cluster.
+    async fn ensure_base(&mut self, drill: &Drill, base: &Name) -> Result<Timestamp, OpError> {
+        if self.has_snapshot(base)? {
+            match may_restore(&self.cluster, base).await {
+                Err(misfit) if misfit.reason == Some(Reason::Incompatible) => self.offer_new_base(drill, misfit).await?,
+                record => return Ok(record?.taken),
+            }
+            self.delete(base).await?;
+        }
+        self.save(base, "the setups of drills start here", Checks::MustPass).await?;
+        Ok(may_restore(&self.cluster, base).await?.taken)
+    }
+
+    /// A pod of an earlier setup would survive the next one with its old configuration, and the drill would judge that.
+    async fn offer_new_base(&self, drill: &Drill, misfit: OpError) -> Result<(), OpError> {
+        let (DrillContext { kube, .. }, namespaces) = (&self.context()?, drill.namespaces());
+        let pods = retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?;
+        let mut earlier = pods.iter().map(|pod| &pod.metadata).filter(|pod| pod.deletion_timestamp.is_none());
+        if let Some(namespace) = earlier.find_map(|pod| pod.namespace.as_ref().filter(|name| namespaces.contains(name))) {
+            return Err(misfit.hint(format!(
+                "uninstall what runs in namespace {namespace}, and repeat this command, which then offers to replace the snapshot; \
+                 to have those pods in every setup instead: ktcw-vm snapshot delete {BASE} -c {}",
+                self.env.cluster
+            )));
+        }
+        let question = format!("{}; replace it with a snapshot of the cluster as it is now?", misfit.message);
+        if self.env.frontend.approves(&question)? { Ok(()) } else { Err(misfit) }
     }
 
     /// The base, or a child of it with the images that the user has loaded since. Otherwise each setup would load them again.
