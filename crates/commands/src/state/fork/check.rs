@@ -7,6 +7,7 @@ use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::preflight::memory::{Measured, QEMU_OVERHEAD_MIB};
+use ktcw_engine::preflight::resolve::dilation;
 use ktcw_engine::preflight::{self, Refusal, Subject};
 use ktcw_engine::records::etcd_snapshot;
 use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
@@ -79,6 +80,10 @@ pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -
             .left(UNCHANGED));
     }
     snapshot::complete(&origin.vms, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
+    let original = origin.session.plan.clone();
+    if let Some(warning) = blocking(move || Ok(dilation::review_fork(&original, &facts))).await?? {
+        origin.session.env.status(&warning);
+    }
     await_capacity(origin, &record.name).await
 }
 

@@ -100,7 +100,7 @@ pub fn estimate_start(plan: &Plan, events: &Events) {
 pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<(), OpError> {
     let dilation = plan.resolved.dilation;
     if plan.resolved.accel == Accel::Tcg
-        && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation)
+        && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation, "this many nodes")
     {
         events.note(text);
     }
@@ -108,11 +108,30 @@ pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> 
     Ok(())
 }
 
-fn growth_warning(host: LoadedHost, dilation: Dilation) -> Option<String> {
+/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for a fork beside it. Takes some seconds.
+///
+/// # Errors
+/// If the host cannot be measured.
+pub fn review_fork(plan: &Plan, facts: &HostFacts) -> Result<Option<String>, OpError> {
+    if plan.resolved.accel != Accel::Tcg {
+        return Ok(None);
+    }
+    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation))
+}
+
+fn fork_warning(host: LoadedHost, dilation: Dilation) -> Option<String> {
+    growth_warning(
+        LoadedHost { load: host.load * 2.0, ..host },
+        dilation,
+        "this cluster and its fork, unless you pause one of them",
+    )
+}
+
+fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
     let needed = host.needed_factor();
     (needed > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
         format!(
-            "warning: time dilation {dilation} may be too small for this many nodes; to change it: ktcw-vm snapshot export, then \
+            "warning: time dilation {dilation} may be too small for {load}; to change it: ktcw-vm snapshot export, then \
              ktcw-vm snapshot import --time-dilation {}",
             Dilation::at_least(needed)
         )
@@ -211,7 +230,17 @@ mod tests {
     fn a_cluster_that_outgrows_its_factor_gets_a_warning() {
         let host = |etcd, workers| LoadedHost::new(&spec(etcd, workers), None, Cpus::REFERENCE);
         let dilation = decide(&spec(1, 0), host(1, 0));
-        assert_eq!(growth_warning(host(1, 3), dilation), None);
-        assert!(growth_warning(host(3, 2), dilation).is_some_and(|text| text.ends_with("--time-dilation 8")));
+        assert_eq!(growth_warning(host(1, 3), dilation, ""), None);
+        assert!(growth_warning(host(3, 2), dilation, "").is_some_and(|text| text.ends_with("--time-dilation 8")));
+    }
+
+    #[test]
+    fn a_fork_gets_a_warning_unless_the_host_has_room_for_both_clusters() {
+        let warning = |cores, factor: u64| {
+            let host = LoadedHost::new(&spec(3, 2), None, Cpus { cores, speed: 1.0 });
+            fork_warning(host, factor.try_into().expect("a factor"))
+        };
+        assert!(warning(2, 8).is_some_and(|text| text.ends_with("--time-dilation 16")));
+        assert_eq!([warning(2, 16), warning(8, 4)], [None, None]);
     }
 }
