@@ -3,7 +3,7 @@
 //! The observation follows in any case, and is never repeated. So waiting longer cannot turn a failure into a success.
 
 use crate::history::application::{ApplicationHistory, Wait};
-use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady};
+use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady, is_worse};
 use crate::history::host::overlap;
 use crate::history::record::Record;
 use crate::run::phases::Phases;
@@ -90,39 +90,62 @@ impl Phases<'_> {
     /// Waits until the application works after a round, and lets the client write. `record`: with the steps so far.
     /// Returns false if no further round may follow. The history then says how the waits have ended.
     pub(super) async fn await_next_round(&self, load: &ApplicationLoad, record: &Record, writing: Duration) -> bool {
-        let (timing, ended) = (&record.environment.timing, record.faults_ended());
-        let works = |from: At, history: &ApplicationHistory| {
-            let since = Gap { from, to: At(u64::MAX) };
-            let has_passed = |series| history.usable(series, since).last().is_some_and(|attempt| attempt.is_ok());
-            // A client that has exited makes no more attempts.
-            history.writes.failure.is_some() || (0..history.attempts.len()).all(has_passed)
+        let (ended, repaired) = (record.faults_ended(), record.steps.last().and_then(|step| step.repaired));
+        let since = |from: At| Gap { from, to: At(u64::MAX) };
+        let has_passed = |history: &ApplicationHistory, series, from| {
+            history.usable(series, since(from)).last().is_some_and(|attempt| attempt.is_ok())
         };
-        let repaired = record.steps.last().and_then(|step| step.repaired);
         let has_its_pods = |history: &ApplicationHistory| {
-            let now = Gap { from: self.clock.now(), to: At(u64::MAX) };
-            history.last_frame_at >= repaired && record.pod_history(&history.frames).problems(now).is_empty()
+            history.last_frame_at >= repaired && record.pod_history(&history.frames).problems(since(self.clock.now())).is_empty()
         };
-        let (limit, pods_limit) = (self.drill.recovery_limit(timing) + STEADY, self.drill.recovery.pods.of(timing));
-
-        let mut since = ended;
-        // It must still work after the writing, because the next cut would hide that it has died again, or hangs.
-        for pause in [writing, Duration::ZERO] {
-            let probes_wait = self.wait_in(record, ROUND_POLL, load, since, limit, |history| works(since, history)).await;
-            let pods_wait = match probes_wait {
-                Wait::Recovered | Wait::RecoveredLate => {
-                    self.wait_in(record, ROUND_POLL, load, self.clock.now(), pods_limit, has_its_pods).await
-                }
-                Wait::Skipped | Wait::TimedOut | Wait::Starved => Wait::Skipped,
-            };
-            if pods_wait != Wait::Recovered {
-                let history = &mut *load.history();
-                (history.probes_wait, history.pods_wait) = (probes_wait, pods_wait);
-                return false;
-            }
-            sleep(pause).await;
-            since = self.clock.now();
+        if !self.await_round(load, record, ended, |history, series| has_passed(history, series, ended), has_its_pods).await {
+            return false;
         }
-        load.history().writes.failure.is_none()
+
+        // It must work throughout the writing, or settle afterwards. The next cut would hide that it hangs, fails often or crashes.
+        let began = self.clock.now();
+        sleep(writing).await;
+        let (written, recently) = (self.clock.now(), |length| since(began.max(self.clock.now().minus(length))));
+        let keeps_working = |history: &ApplicationHistory, series| {
+            let (attempts, usual) = (history.usable(series, since(began)), history.usual(series, record.first_fault()));
+            // It takes some time to tell failures from chance.
+            let is_chance = || self.clock.now().since(began) >= STEADY && !is_worse(&attempts, usual);
+            let has_settled = || is_steady(&history.usable(series, recently(STEADY * 5)), usual);
+            has_passed(history, series, written) && (attempts.iter().all(|one| one.is_ok()) || is_chance() || has_settled())
+        };
+        let keeps_its_pods = |history: &ApplicationHistory| {
+            has_its_pods(history) && record.pod_history(&history.frames).restarted(recently(STEADY)).is_empty()
+        };
+        self.await_round(load, record, written, keeps_working, keeps_its_pods).await && load.history().writes.failure.is_none()
+    }
+
+    /// Waits until each series of attempts works, and then for the pods. If that fails, the history says how the waits have ended.
+    async fn await_round(
+        &self,
+        load: &ApplicationLoad,
+        record: &Record,
+        from: At,
+        works: impl Fn(&ApplicationHistory, usize) -> bool,
+        has_its_pods: impl Fn(&ApplicationHistory) -> bool,
+    ) -> bool {
+        let timing = &record.environment.timing;
+        let (limit, pods_limit) = (self.drill.recovery_limit(timing) + STEADY, self.drill.recovery.pods.of(timing));
+        // A client that has exited makes no more attempts.
+        let all_work = |history: &ApplicationHistory| {
+            history.writes.failure.is_some() || (0..history.attempts.len()).all(|series| works(history, series))
+        };
+        let probes_wait = self.wait_in(record, ROUND_POLL, load, from, limit, all_work).await;
+        let pods_wait = match probes_wait {
+            Wait::Recovered | Wait::RecoveredLate => {
+                self.wait_in(record, ROUND_POLL, load, self.clock.now(), pods_limit, has_its_pods).await
+            }
+            Wait::Skipped | Wait::TimedOut | Wait::Starved => Wait::Skipped,
+        };
+        if pods_wait != Wait::Recovered {
+            let history = &mut *load.history();
+            (history.probes_wait, history.pods_wait) = (probes_wait, pods_wait);
+        }
+        pods_wait == Wait::Recovered
     }
 
     async fn wait(&self, load: &ApplicationLoad, from: At, limit: Duration, holds: impl Fn(&ApplicationHistory) -> bool) -> Wait {

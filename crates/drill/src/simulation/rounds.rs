@@ -29,6 +29,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario(&[DiesTheThirdTime], RESTARTS, SERVICE, Fail, THIRD),
     Scenario(&[DiesTheThirdTime, NoFailover], RESTARTS, CLIENT, Fail, THIRD),
     Scenario(&[HangsTheSecondTime], &[CRASH, KILL], WITHIN_7_S, Fail, "did not come back in round 2 of 4"),
+    // The next round would cure these.
+    Scenario(&[FlakyTheSecondTime], &[CRASH, KILL], SERVICE, Fail, "did not come back in round 2 of 4"),
+    Scenario(&[CrashesTheSecondTime], &[CRASH, KILL], SERVICE, Fail, "did not come back in round 2 of 4"),
     // Limits apply to each round, and the kubelet's back-off does not grow.
     Scenario(&[Noisy], &[CRASH, KILL], WITHIN_7_S, Pass, ""),
     Scenario(&[SlowTheSecondTime], &[CRASH, KILL], WITHIN_7_S, Fail, "in round 2"),

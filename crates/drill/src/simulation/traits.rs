@@ -51,6 +51,10 @@ pub(crate) enum Trait {
     DiesTheThirdTime,
     /// After its second stop, it works for a moment. Then it stays ready, but no longer answers.
     HangsTheSecondTime,
+    /// Half of all attempts fail between its second stop and its third.
+    FlakyTheSecondTime,
+    /// Like `CrashesUnseen`, but faster, and only between its second stop and its third.
+    CrashesTheSecondTime,
     /// While db-1 runs, a write succeeds only if its disk does.
     WaitsForItsDisk,
     /// It flushes right after its answer, so only a disk that lags shows the difference.

@@ -172,15 +172,17 @@ impl World {
             state.random.random_range(1.0..2.0)
         };
         let from = self.clock.now().plus(delay + Duration::from_secs_f64(startup));
-        let crashing = |pause: u64| {
-            let start = move |nth| from.plus(Duration::from_secs((5 + pause) * nth));
-            (0..20).map(move |nth| Gap { from: start(nth), to: start(nth).plus(Duration::from_secs(5)) })
+        let crashing = |life_ms: u64, pause_ms: u64| {
+            let start = move |nth| from.plus(Duration::from_millis((life_ms + pause_ms) * nth));
+            (0..300_000 / (life_ms + pause_ms))
+                .map(move |nth| Gap { from: start(nth), to: start(nth).plus(Duration::from_millis(life_ms)) })
         };
         match self.traits {
             _ if self.has(Trait::NeverStarts) || self.has(Trait::NeverReplaced) => {}
             _ if self.has(Trait::DiesTheThirdTime) && state.stops == 3 => {}
-            _ if self.has(Trait::CrashLoop) => state.lives.extend(crashing(10)),
-            _ if self.has(Trait::CrashesUnseen) => state.lives.extend(crashing(0)),
+            _ if self.has(Trait::CrashLoop) => state.lives.extend(crashing(5000, 10_000)),
+            _ if self.has(Trait::CrashesUnseen) => state.lives.extend(crashing(5000, 0)),
+            _ if self.has(Trait::CrashesTheSecondTime) && state.stops == 2 => state.lives.extend(crashing(600, 0)),
             _ => state.lives.push(Gap { from, to: NEVER }),
         }
     }
@@ -204,7 +206,11 @@ impl World {
 
     /// Whether an attempt fails although the replicas that it needs are up.
     fn fails_by_chance(&self, state: &mut State) -> bool {
-        let rate = if self.suffers(state, Trait::FailsOneInFive) { 0.2 } else { state.noise };
+        let rate = match () {
+            () if self.suffers(state, Trait::FailsOneInFive) => 0.2,
+            () if self.has(Trait::FlakyTheSecondTime) && state.stops == 2 => 0.5,
+            () => state.noise,
+        };
         let is_hiccup = self.clock.now() >= state.hiccup;
         state.hiccup = if is_hiccup { NEVER } else { state.hiccup };
         is_hiccup || state.random.random_bool(rate)
