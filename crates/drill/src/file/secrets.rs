@@ -12,8 +12,12 @@ use std::sync::OnceLock;
 
 /// Shorter secrets are not masked, because they would match all over a text.
 const MIN_LEN: usize = 4;
-/// Of a longer line, or of a longer value in an encoding, only this much is looked for. That covers a private key, but not the archive of a Helm release.
+/// Of a longer line, or of a longer value in an encoding, only this much is looked for. The rest of such a line is masked too.
 const MAX_LEN: usize = 4096;
+/// The same for base64 in several lines. That covers a kubeconfig, but not the archive of a Helm release.
+const MAX_WRAPPED_LEN: usize = 4 * MAX_LEN;
+/// The line lengths of base64: that of PEM and openssl (RFC 7468), and that of MIME and coreutils (RFC 2045).
+const BASE64_COLUMNS: [usize; 2] = [64, 76];
 /// What most encoders of URLs escape (RFC 3986).
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -56,7 +60,7 @@ impl Secrets {
         // Logs are masked line by line.
         let lines = values.iter().flat_map(|value| value.split(|byte| *byte == b'\n')).map(|line| start(line.trim_ascii()));
         let lines = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
-        self.and(variants.flat_map(|value| encodings(&start(value))).chain(lines))
+        self.and(variants.flat_map(|value| [encodings(&start(value)), wrapped_lines(value)].concat()).chain(lines))
     }
 
     fn and(mut self, texts: impl Iterator<Item = String>) -> Secrets {
@@ -81,10 +85,19 @@ impl Secrets {
                 masked += &text[done..range.start];
                 masked += "***";
             }
-            done = done.max(range.end);
+            let end_of_line = || text[range.end..].find('\n').map_or(text.len(), |rest| range.end + rest);
+            done = done.max(if range.len() >= MAX_LEN { end_of_line() } else { range.end });
         }
         masked + &text[done..]
     }
+}
+
+/// The lines of a value in base64, without the last character if what follows the value can change it, such as the line break of `echo`.
+fn wrapped_lines(value: &[u8]) -> Vec<String> {
+    let value = &value[..value.len().min(MAX_WRAPPED_LEN)];
+    let encoded = STANDARD.encode(value);
+    let lines = BASE64_COLUMNS.into_iter().flat_map(|columns| encoded.as_bytes()[..value.len() * 8 / 6].chunks(columns));
+    lines.map(|line| String::from_utf8_lossy(line).into_owned()).collect()
 }
 
 fn encodings(value: &[u8]) -> Vec<String> {
@@ -128,6 +141,22 @@ mod tests {
         for user in ["a", "ab", "abc"] {
             let login = STANDARD.encode(format!("{user}:{password}!"));
             assert!(secrets.mask(&login).len() <= login.len() - 15, "{}", secrets.mask(&login));
+        }
+    }
+
+    #[test]
+    fn a_long_value_is_masked_to_its_end_also_in_several_lines() {
+        for length in [64, 2 * MAX_LEN] {
+            let value: String =
+                (1000..).flat_map(|number: u32| number.to_string().into_bytes()).take(length).map(char::from).collect();
+            let secrets = Secrets::default().and_values(&[value.clone().into_bytes()]);
+            assert_eq!(secrets.mask(&format!("key={value}\nnext")), "key=***\nnext");
+            let encoded = STANDARD.encode(format!("{value}\n"));
+            for columns in [64, 76, encoded.len()] {
+                let lines = encoded.as_bytes().chunks(columns).map(|line| secrets.mask(&String::from_utf8_lossy(line)));
+                let left = lines.collect::<String>().replace("***", "");
+                assert!(left.len() <= 4, "{length} bytes in {columns} columns: {left}");
+            }
         }
     }
 
