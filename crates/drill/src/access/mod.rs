@@ -136,12 +136,13 @@ impl Access {
         lock(&self.all_secrets).clone()
     }
 
-    /// Adds the Secrets that the run has created, and keeps those that it has deleted. Returns whether the API has answered.
-    async fn refresh_secrets(&self) -> bool {
-        let Ok(values) = self.scope.secrets(&self.api).await else { return false };
+    /// Adds the Secrets that the run has created, and keeps those that it has deleted. `None`: the API has not answered, so no log
+    /// line is safe to keep.
+    async fn current_secrets(&self) -> Option<Arc<Secrets>> {
+        let values = self.scope.secrets(&self.api).await.ok()?;
         let known = &mut *lock(&self.all_secrets);
         *known = Arc::new(Secrets::clone(known).and_data(&values));
-        true
+        Some(known.clone())
     }
 
     /// One frame is read at a time, so that an old answer never replaces a newer one.
@@ -210,7 +211,11 @@ impl Application for Access {
     fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
         let (name, namespace) = self.scope.split(pod);
         let log = self.api.log_tail(namespace, name, &exit.container, pods::LOG_LINES, true);
-        async { Some(self.all_secrets().mask(&log.await.ok()?).lines().map(one_line).collect()) }.boxed()
+        async {
+            let log = log.await.ok()?;
+            Some(self.current_secrets().await?.mask(&log).lines().map(one_line).collect())
+        }
+        .boxed()
     }
 
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
@@ -222,8 +227,11 @@ impl Application for Access {
     }
 
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
-        async { pods::last_logs(&self.api, self.scope.pods(&self.api, "").await.unwrap_or_default(), &self.all_secrets()).await }
-            .boxed()
+        async {
+            let Some(secrets) = self.current_secrets().await else { return BTreeMap::new() };
+            pods::last_logs(&self.api, self.scope.pods(&self.api, "").await.unwrap_or_default(), &secrets).await
+        }
+        .boxed()
     }
 
     fn mask(&self, text: &str) -> String {
@@ -233,20 +241,18 @@ impl Application for Access {
     fn follow_logs(&self, clock: Clock) -> BoxFuture<'_, ()> {
         let mut followers = Followers::new(self.api.clone(), clock, self.log.clone());
         async move {
+            let mut may_have_new_secrets = false;
             loop {
-                let has_new_containers = followers.update(&lock(&self.last_pods));
-                if has_new_containers {
-                    self.refresh_secrets().await;
-                }
+                may_have_new_secrets |= followers.update(&lock(&self.last_pods));
+                may_have_new_secrets = may_have_new_secrets && self.current_secrets().await.is_none();
                 cluster_time::sleep(LOG_POLL).await;
             }
         }
         .boxed()
     }
 
-    /// Without the current Secrets, no line is safe to keep.
     fn followed_logs(&self) -> BoxFuture<'_, Vec<LogLine>> {
-        async { if self.refresh_secrets().await { lock(&self.log).masked(&self.all_secrets()) } else { Vec::new() } }.boxed()
+        async { self.current_secrets().await.map_or_else(Vec::new, |secrets| lock(&self.log).masked(&secrets)) }.boxed()
     }
 
     fn is_connected(&self) -> BoxFuture<'_, bool> {
