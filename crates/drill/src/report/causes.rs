@@ -34,7 +34,8 @@ pub(super) fn files(report: &Report) -> Vec<String> {
     let of_step = |step: &StepRecord| {
         let samples = step.stall.iter().filter(|_| step.stalled().is_some()).flat_map(|stall| &stall.samples);
         let has_answered_since = |at: At| answers.iter().any(|answer| (at..=step.injection().to).contains(answer));
-        samples.flat_map(|sample| describe(sample, sample.at.is_some_and(has_answered_since))).collect::<Vec<_>>()
+        let has_one_pod = samples.clone().flat_map(|sample| &sample.pods).count() == 1;
+        samples.flat_map(|sample| describe(sample, sample.at.is_some_and(has_answered_since), has_one_pod)).collect::<Vec<_>>()
     };
     let mut seen = BTreeSet::new();
     let mut sentences: Vec<String> = suspects(report)
@@ -49,12 +50,17 @@ pub(super) fn files(report: &Report) -> Vec<String> {
     sentences
 }
 
-/// `has_answered`: a write that was lost has been acknowledged between the sample and the cut.
-fn describe(StallSample { node, seen, .. }: &StallSample, has_answered: bool) -> Vec<String> {
+/// `has_answered`: a write that was lost has been acknowledged between the sample and the cut. `has_one_pod`: only one pod was
+/// sampled. Among several, we cannot tell which has answered.
+fn describe(StallSample { node, seen, .. }: &StallSample, has_answered: bool, has_one_pod: bool) -> Vec<String> {
     let DiskSample { unflushed, flushing, is_complete } = seen;
     let of_flush = |PodFile { pod, path }: &PodFile| {
-        let flush = if path.is_empty() { "its flush".to_owned() } else { format!("its flush of {path}") };
-        if has_answered { format!("{pod} answered while {flush} hung") } else { format!("{pod} was waiting for {flush}") }
+        let flush = if path.is_empty() { "flush".to_owned() } else { format!("flush of {path}") };
+        match (has_answered, has_one_pod) {
+            (true, true) => format!("{pod} answered while its {flush} hung"),
+            (true, false) => format!("the application answered while a {flush} hung in {pod}"),
+            (false, _) => format!("{pod} was waiting for its {flush}"),
+        }
     };
     let of_file = |PodFile { pod, path }: &PodFile| {
         let waiting: Vec<&PodFile> = flushing.iter().filter(|flush| flush.pod == *pod).collect();
