@@ -5,8 +5,10 @@ use crate::history::record::{Record, StepRecord};
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::fault::Fault;
 use ktcw_model::plural::examples;
+use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
@@ -49,7 +51,11 @@ fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> 
             may_be_luck.then(|| format!("{cut} of {} had no disk stall, which can miss a loss", step.chosen.names())),
         );
     };
-    let disks: Vec<String> = stall.plan.disks.iter().map(|(node, disk)| format!("the {disk} of {node}")).collect();
+    let describe = |same: &[(NodeName, DataDisk)]| {
+        let nodes: Vec<String> = same.iter().map(|(node, _)| node.to_string()).collect();
+        format!("the {}{} of {}", same[0].1, if nodes.len() > 1 { "s" } else { "" }, nodes.join(", "))
+    };
+    let disks: Vec<String> = stall.plan.disks.chunk_by(|a, b| a.1 == b.1).map(describe).collect();
     let mut notes = vec![format!("{} stalled for {} s before {cut}", disks.join(" and "), stall.plan.length().as_secs_f64())];
     if !stall.missed.is_empty() && step.crash.is_none() {
         notes.push(format!("the stall does not cover {}, so the cut can miss a loss there", stall.missed.join(", ")));
