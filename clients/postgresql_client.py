@@ -15,7 +15,8 @@ URL = urlsplit(os.environ["KTCW_URL"])
 # `standbys` lists further hosts to read from, such as db-0,db-1. Those that are not standbys at that moment are left out.
 DEFAULTS = {"synchronous_commit": "default", "standbys": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-LIBPQ = {name: value for name, value in OPTIONS.items() if name not in DEFAULTS}
+# From a database in the encoding SQL_ASCII, psycopg would return text as bytes.
+LIBPQ = {"client_encoding": "utf8"} | {name: value for name, value in OPTIONS.items() if name not in DEFAULTS}
 TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
 
 
