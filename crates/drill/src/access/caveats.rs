@@ -1,7 +1,9 @@
 //! What keeps an application from working in this cluster, or a drill from testing it as it is shipped.
 
+use super::pods::containers;
 use super::scope::Scope;
 use crate::file::drill::Drill;
+use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::Api;
 use ktcw_engine::observe::addon_warnings::{Warning, elements};
 use ktcw_engine::observe::pending::{self, PendingPod};
@@ -41,6 +43,19 @@ fn target_warning(pods: &[PodView]) -> Option<Warning> {
             nodes.len()
         ),
         hint: format!("to hit them in turn, set rounds = {}; to hit all at once, set target = \"all-workers\"", nodes.len()),
+    })
+}
+
+/// Names all images that these pods cannot pull. The next attempt may succeed, so this is no reason to stop waiting.
+pub fn image_warning(pods: &[Pod]) -> Option<Warning> {
+    let failing = pods.iter().flat_map(containers).filter(|container| {
+        let reason = container.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
+        matches!(reason, Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull"))
+    });
+    let images: BTreeSet<String> = failing.map(|container| one_line(&container.image)).collect();
+    (!images.is_empty()).then(|| Warning {
+        summary: format!("the nodes cannot pull {}", Vec::from_iter(images).join(", ")),
+        hint: "add an archive of each image to setup.images, or turn off the parts of the chart that need it".to_owned(),
     })
 }
 
@@ -138,6 +153,16 @@ mod tests {
         for_metrics["spec"]["ingress"][0]["ports"] = json!([{ "port": 9121 }]);
         assert!(says(&plan, &[&for_metrics]).is_none() && says(&plan, &[&for_metrics, &for_pods]).is_some());
         assert_eq!([says(&plan, &[&for_pods, &for_nodes]), says(&plan, &[&policy(Value::Null)])], [None, None]);
+    }
+
+    #[test]
+    fn only_images_that_cannot_be_pulled_are_named() {
+        let says = |reason: &str| {
+            let container = json!({ "image": "reloader:1", "state": { "waiting": { "reason": reason } } });
+            let pod = serde_json::from_value(json!({ "status": { "initContainerStatuses": [container] } })).expect("a pod");
+            image_warning(&[pod]).map(|warning| warning.summary)
+        };
+        assert!(says("ImagePullBackOff").is_some_and(|text| text.contains("reloader:1")) && says("ContainerCreating").is_none());
     }
 
     fn running(node: &str, volumes: &Value) -> PodView {

@@ -114,6 +114,7 @@ impl Installer<'_> {
     async fn await_application(&mut self) -> Result<(), Failure> {
         let (mut end, mut most_ready) = (Instant::now() + self.timeout, 0);
         let (mut blocked_since, mut has_shown_caveats) = (None, false);
+        let mut shown_warnings = BTreeSet::new();
         let mut unchanged: Option<(Instant, BTreeSet<String>)> = None;
         loop {
             let missing = match self.read().await {
@@ -126,6 +127,11 @@ impl Installer<'_> {
                     }
                     if unchanged.as_ref().is_none_or(|(_, uids)| *uids != installation.uids()) {
                         unchanged = Some((Instant::now(), installation.uids()));
+                    }
+                    if let Some(warning) = caveats::image_warning(&installation.pods)
+                        && shown_warnings.insert(warning.summary.clone())
+                    {
+                        self.connection.context.env.status(&format!("warning: {warning}"));
                     }
                     match installation.progress(&self.scope) {
                         InstallationState::Failed(why) => return Err(Failure::application(why)),
@@ -214,11 +220,11 @@ impl Installer<'_> {
         let warnings: String =
             latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
         let drill = self.connection.drill;
-        let values = self.scope.secrets(api).await;
+        let (values, of_images) = (self.scope.secrets(api).await, caveats::image_warning(&pods));
         let secrets = Secrets::of(drill).and_data(values.as_ref().unwrap_or(&Default::default()));
         let logs = if drill.logs && values.is_ok() { quote_logs(&last_logs(api, pods, &secrets).await) } else { String::new() };
         let caveats = caveats::find(api, &context.plan, drill).await;
-        let caveats: String = caveats.iter().map(|warning| format!("{warning}\n")).collect();
+        let caveats: String = caveats.iter().chain(&of_images).map(|warning| format!("{warning}\n")).collect();
         // A container's termination message may be the end of its log.
         let details = secrets.mask(&format!("{failure}\n{caveats}{warnings}"));
         Err(OpError::failed(format!("setup: {problem}: {details}{logs}").trim_end())
