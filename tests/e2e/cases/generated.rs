@@ -1,11 +1,13 @@
 //! Drills that `drill new` has written run unedited. Each that must lose writes has a twin that must not.
 
+use crate::support::deployments::busybox;
 use crate::support::examples::{has_lost_writes, run_expecting};
-use crate::support::rig::{ROOT, Rig, step};
+use crate::support::rig::{ROOT, Rig, host_time, step};
 use ktcw_drill::report::text;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::json;
 use std::path::Path;
+use std::time::Duration;
 
 /// Writes `NAME.toml` for the image of an example, and returns its path. `inputs`: options, each with a file of that example.
 fn generate(rig: &Rig, place: &Path, name: &str, example: &str, url: &str, inputs: &[(&str, &str)]) -> String {
@@ -37,6 +39,12 @@ pub(crate) fn a_setup_ends_early_if_a_pod_can_never_start(rig: &Rig) {
     std::fs::write(&manifest, pod.to_string()).expect("written");
     rig.run(&["drill", "new", &file, "--url", "http://db", "--manifest", &manifest]).exits(0);
     step(&rig.run(&["drill", "try", &file]).exits(1).mentions("waiting would not help").mentions("--worker-mem").err);
+
+    step("a probe that names no Service");
+    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "web" }, "spec": { "containers": [busybox("exec sleep 9999")] } });
+    std::fs::write(&manifest, pod.to_string()).expect("written");
+    let tried = rig.run(&["drill", "try", &file, "--yes"]).exits(1).mentions("there is no Service db");
+    assert!(tried.took < host_time(Duration::from_secs(300)), "it has waited for the timeout of the setup");
 }
 
 pub(crate) fn mariadb_from_a_chart_loses_writes_only_if_it_flushes_once_a_second(rig: &Rig) {

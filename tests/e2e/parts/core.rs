@@ -223,7 +223,7 @@ fn faults() -> Vec<Test> {
 fn crashes() -> Vec<Test> {
     vec![
         on(PAIR, 7.0, generated::the_three_commands_of_the_tutorial_find_a_loss).needs(&[REDIS]),
-        on(PAIR, 2.0, generated::a_setup_ends_early_if_a_pod_can_never_start),
+        on(PAIR, 3.0, generated::a_setup_ends_early_if_a_pod_can_never_start),
         on(PAIR, 4.0, crashes::pods_start_again_as_after_a_boot_and_keep_only_what_they_have_flushed),
         on(PAIR, 6.0, crashes::a_pod_that_holds_the_mounts_of_its_node_gets_a_real_power_cut),
         on(PAIR, 6.0, crashes::the_saved_log_has_the_last_second_before_a_power_cut_without_the_password),

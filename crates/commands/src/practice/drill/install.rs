@@ -114,7 +114,7 @@ impl Installer<'_> {
     async fn await_application(&mut self) -> Result<(), Failure> {
         let (mut end, mut most_ready) = (Instant::now() + self.timeout, 0);
         let (mut blocked_since, mut has_shown_caveats) = (None, false);
-        let mut shown_warnings = BTreeSet::new();
+        let (mut shown_warnings, mut mistaken_since) = (BTreeSet::new(), None);
         let mut unchanged: Option<(Instant, BTreeSet<String>)> = None;
         loop {
             let missing = match self.read().await {
@@ -150,8 +150,11 @@ impl Installer<'_> {
                     }
                 }
             };
+            let is_mistaken = missing.as_ref().is_some_and(|failure| failure.blame == Blame::User);
+            mistaken_since = is_mistaken.then(|| mistaken_since.unwrap_or_else(Instant::now));
+            let is_final = mistaken_since.is_some_and(|since| since.elapsed() >= QUIET) && !self.may_have_operators().await;
             match missing {
-                Some(failure) if Instant::now() >= end => return Err(failure),
+                Some(failure) if is_final || Instant::now() >= end => return Err(failure),
                 Some(failure) => {
                     self.show(&failure.message);
                     unchanged = None;
@@ -194,6 +197,12 @@ impl Installer<'_> {
         let looks_final = pods.iter().any(|pod| pod.is_final || !installation.has_starting_pods());
         *since = looks_final.then(|| since.unwrap_or_else(Instant::now));
         Some((pods.into_iter().next()?.warning.summary, since.is_some_and(|since| since.elapsed() >= QUIET)))
+    }
+
+    /// Once all pods are ready and all Jobs complete, only an operator will still create a Service or a Secret that a probe names.
+    async fn may_have_operators(&self) -> bool {
+        let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions?limit=1";
+        !self.connection.context.kube.fresh.list(definitions).await.is_ok_and(|list| list.is_empty())
     }
 
     async fn read(&self) -> Result<Installation, Failure> {
