@@ -218,6 +218,12 @@ recover = "200 s"
 }
 
 fn write_new(files: &[(&Path, &str)]) -> Result<Vec<PathBuf>, OpError> {
+    let existing: Vec<String> =
+        files.iter().filter(|(path, _)| path.exists()).map(|(path, _)| path.display().to_string()).collect();
+    if let Some(first) = existing.first() {
+        return Err(OpError::usage(format!("{first} already exists"))
+            .hint(format!("choose another name, or delete {} to start over", existing.join(" and "))));
+    }
     let mut created: Vec<PathBuf> = Vec::new();
     let mut write = |path: &Path, text: &str| {
         let directory = path.with_file_name("");
