@@ -173,6 +173,10 @@ impl Phases<'_> {
     /// Ends the workloads, does the final reads unless `discard_record`, and cleans up. The second value is the error of the cleanup.
     pub(super) async fn finish(mut self, discard_record: bool) -> (Record, Result<(), String>) {
         let (mut application, cancel) = (self.application.take(), &self.options.cancel);
+        if let Some(client) = self.drill.client.as_ref().filter(|_| !discard_record) {
+            let settle = self.in_real_time(client.settle.of(&self.record.environment.timing));
+            self.report_progress(&format!("reading the data; missing writes may take up to {settle} to appear (client.settle)"));
+        }
         let concluding = async {
             if let Some(load) = application.as_mut().filter(|_| !discard_record) {
                 cancel.run_until_cancelled(load.conclude()).await;
