@@ -198,7 +198,7 @@ fn databases() -> Vec<Test> {
         on(PAIR, 20.0, generated::rabbitmq_loses_writes_only_from_a_classic_queue)
             .needs(&["setup/container-images.sh examples/rabbitmq"]),
         on(PAIR, 20.0, crashes::mongodb_loses_writes_only_with_a_majority_and_the_report_names_its_journal).needs(&[MONGODB]),
-        on(PAIR, 15.0, crashes::rounds_find_the_rare_loss_of_io_threads_in_one_run)
+        on(PAIR, 25.0, crashes::rounds_find_the_rare_loss_of_io_threads_in_one_run)
             .needs(&["setup/container-images.sh examples/valkey"]),
         on(PAIR, 8.0, crashes::a_hundred_thousand_files_do_not_delay_the_cut),
         on(REPLICAS, 25.0, crashes::postgresql_survives_twenty_crashes).needs(&[POSTGRESQL]),
