@@ -39,6 +39,9 @@ impl fmt::Display for Group {
     }
 }
 
+/// How the summary ends if a unit has not run for long enough since its restart.
+pub(super) const TOO_EARLY: &str = "too early to tell whether it is stable";
+
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
@@ -83,6 +86,10 @@ impl Report {
     /// Checks that did not pass, in display order.
     pub fn problems(&self) -> impl Iterator<Item = &Check> {
         self.checks.iter().filter(|check| check.verdict != Verdict::Pass)
+    }
+    /// Whether the only problem is that some units have not run for long enough since a restart. A later run can then decide.
+    pub fn is_too_early(&self) -> bool {
+        self.problems().next().is_some() && self.problems().all(|check| check.summary.ends_with(TOO_EARLY))
     }
 }
 
@@ -201,6 +208,20 @@ mod tests {
             (&[Unknown], Unknown),
         ] {
             assert_eq!(verdict_of(verdicts.iter().copied()), all, "{verdicts:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_is_too_early_only_if_it_has_no_other_problem() {
+        let is_too_early = |findings: &[Finding]| {
+            let checks = findings.iter().map(|finding| finding.clone().into_check(Group::Vms, "unit.etcd", None)).collect();
+            Report { cluster: "ktcw".to_owned(), checks, elapsed: Duration::ZERO }.is_too_early()
+        };
+        let restarted = Finding::unknown(format!("restarted 6 s ago; {TOO_EARLY}"));
+        assert!(is_too_early(&[restarted.clone(), Finding::pass("active")]));
+        assert!(!is_too_early(&[Finding::pass("active")]));
+        for other in [Finding::fail("keeps restarting"), Finding::unknown("no answer")] {
+            assert!(!is_too_early(&[restarted.clone(), other]));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Checks each node on its own: SSH host key, boot, systemd units, clock, and file permissions.
 
 use super::hint;
-use super::report::{Check, Finding, Group, Report, count, list};
+use super::report::{Check, Finding, Group, Report, TOO_EARLY, count, list};
 use super::sections::Sections;
 use crate::observed::{BOOTED, Observed, ObservedNode, SshLink, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
@@ -291,9 +291,7 @@ fn judge_unit(unit: &Unit, uptime_s: f64, steady: MinUptime) -> Finding {
         CRASH_LOOP_RESTARTS.. if up_s < steady.after_many => {
             Finding::fail(format!("keeps restarting: {restarts} restarts, the last {up_s:.0} s ago"))
         }
-        1.. if up_s < steady.after_one => {
-            Finding::unknown(format!("restarted {up_s:.0} s ago; too early to tell whether it is stable"))
-        }
+        1.. if up_s < steady.after_one => Finding::unknown(format!("restarted {up_s:.0} s ago; {TOO_EARLY}")),
         _ => Finding::pass(format!("{active} ({sub}) for {up_s:.0} s{after}")),
     };
     let finding = match may_be_crash_looping(restarts, up_s, uptime_s) {

@@ -20,24 +20,46 @@ use ktcw_health::vms::explain_unreachable;
 use ktcw_health::{Check, Group, Report};
 use ktcw_model::event::Verdict;
 use ktcw_model::host::DomainState;
-use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterName, NodeName};
+use ktcw_model::{cluster_time, host_time};
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::time::Duration;
 
-/// Checks the cluster from inside every node.
+/// Between two runs while a restarted unit has to prove that it stays up.
+const RECHECK: Duration = Duration::from_secs(2);
+
+/// Checks the cluster from inside every node. If a unit has just restarted, as the controller manager does after some drills, this waits
+/// for up to one lease duration to see whether it stays up.
 ///
 /// # Errors
 /// Only if the cluster [cannot be opened](crate#errors), or its journal or lab records cannot be read. `Ok` does not mean healthy: the
 /// report has the verdict.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
-    let observer = Observer::open(env)?;
+    let (observer, begin) = (Observer::open(env)?, host_time::now());
+    let mut report = check_once(&observer).await?;
+    let (limit, first) =
+        (Duration::from_secs(observer.session.plan.timers.lease_duration_s.into()), cluster_time::Instant::now());
+    if report.is_too_early() {
+        env.status(&format!(
+            "a unit has just restarted; waiting up to {} to see whether it stays up",
+            cluster_time::describe(limit)
+        ));
+    }
+    while report.is_too_early() && first.elapsed() < limit {
+        cluster_time::sleep(RECHECK).await;
+        report = check_once(&observer).await?;
+    }
+    Ok(Report { elapsed: begin.elapsed(), ..report })
+}
+
+async fn check_once(observer: &Observer) -> Result<Report, OpError> {
     let session = &observer.session;
     let begin = host_time::now();
     let cluster = &session.plan.cluster;
     let mut checks = interrupted_operations(session)?;
-    match collect_answers(&observer).await? {
+    match collect_answers(observer).await? {
         Answers::Vms(mut report, power) => {
             if let Some(power) = power {
                 checks.extend(unreachable_host_checks(&session.plan, &power));
