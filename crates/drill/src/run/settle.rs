@@ -5,10 +5,13 @@
 use crate::file::drill::PodExpectation;
 use crate::run::phases::Phases;
 use ktcw_fault::etcd::{EtcdCluster, await_healthy, recovery_timeout};
-use ktcw_fault::kube::ObservedPod;
+use ktcw_fault::kube::{Lease, ObservedPod};
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::plan::ELECTIONS;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the load continues after the cluster has recovered.
@@ -19,6 +22,11 @@ const MIN_KUBE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long Kubernetes may take to recover.
 pub(super) fn kube_timeout(etcd_cluster: &EtcdCluster) -> Duration {
     recovery_timeout(etcd_cluster).max(MIN_KUBE_TIMEOUT)
+}
+
+/// The first election whose lease is unchanged. A lease keeps the name of a dead holder, so only a renewal proves that there is a leader.
+fn unrenewed(before: &BTreeMap<String, Lease>, now: &BTreeMap<String, Lease>) -> Option<&'static str> {
+    ELECTIONS.into_iter().find(|name| now.get(*name).is_none_or(|lease| before.get(*name) == Some(lease)))
 }
 
 impl Phases<'_> {
@@ -90,8 +98,8 @@ impl Phases<'_> {
         ended.map_err(|error| error.to_string())
     }
 
-    /// Waits until every API endpoint responds, all nodes are Ready, and the pods that the drill is expected to restart have
-    /// restarted. Returns `None` if the drill does not probe the API.
+    /// Waits until every API endpoint responds, all nodes are Ready, both elections have a live leader, and the pods that the drill is
+    /// expected to restart have restarted. Returns `None` if the drill does not probe the API.
     async fn await_kube(&self, deadline: Duration) -> Option<Result<(), String>> {
         let probing = self.running.as_ref().and_then(|running| running.kube.as_ref()).filter(|_| self.record.drill.load.api);
         let (Some(load), Some(kube)) = (probing, &self.options.kube) else { return None };
@@ -101,6 +109,7 @@ impl Phases<'_> {
             Some(PodExpectation::Restart) => load.pods_before().into_iter().filter(|pod| hit.contains(&pod.node)).collect(),
             _ => vec![],
         };
+        let first_leases = OnceCell::new();
         let probe = || async {
             let silent: Vec<String> = load.silent(repair).iter().map(|endpoint| endpoint.to_string()).collect();
             if !silent.is_empty() {
@@ -111,6 +120,13 @@ impl Phases<'_> {
                 Ok(unready) => return Readiness::NotYet(unready.join("; ")),
                 Err(error) => return Readiness::NotYet(error.message),
             }
+            let leases = match kube.sample().await {
+                Ok(sample) => sample.leases,
+                Err(error) => return Readiness::NotYet(error.message),
+            };
+            if let Some(name) = unrenewed(first_leases.get_or_init(|| leases.clone()), &leases) {
+                return Readiness::NotYet(format!("nobody renews the lease {name}"));
+            }
             let now = if killed_pods.is_empty() { vec![] } else { kube.pods().await.unwrap_or_default() };
             let restarted = |pod: &&ObservedPod| now.iter().any(|n| n.uid == pod.uid && n.restarts > pod.restarts);
             match killed_pods.iter().find(|pod| !restarted(pod)) {
@@ -120,5 +136,22 @@ impl Phases<'_> {
         };
         let ended = wait::until("Kubernetes to recover", deadline, Duration::from_millis(500), |_| (), probe).await;
         Some(ended.map_err(|error| error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_election_has_a_leader_only_if_its_lease_is_renewed() {
+        let leases = |times: [&str; 2]| {
+            let lease = |time: &str| Lease { holder: "controller-0".to_owned(), transitions: 0, renewed: time.to_owned() };
+            ELECTIONS.map(str::to_owned).into_iter().zip(times.map(lease)).collect()
+        };
+        let before = leases(["10:00:00", "10:00:01"]);
+        assert_eq!(unrenewed(&before, &leases(["10:00:02", "10:00:03"])), None);
+        assert_eq!(unrenewed(&before, &leases(["10:00:02", "10:00:01"])), Some("kube-scheduler"));
+        assert_eq!(unrenewed(&before, &BTreeMap::new()), Some("kube-controller-manager"));
     }
 }

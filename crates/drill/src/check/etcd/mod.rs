@@ -281,9 +281,12 @@ fn kube_recovered(record: &Record) -> Option<Check> {
     }
     let title = "Kubernetes must be healthy again after the repair";
     Some(match &record.kube_back {
-        Some(Ok(())) => {
-            Check::new(CheckId::Kubernetes, title, Verdict::Pass, "every API server responds and every node is Ready")
-        }
+        Some(Ok(())) => Check::new(
+            CheckId::Kubernetes,
+            title,
+            Verdict::Pass,
+            "every API server responds, every node is Ready, and both elections have a leader",
+        ),
         Some(Err(why)) => Check::new(CheckId::Kubernetes, title, Verdict::Fail, why),
         None => Check::new(CheckId::Kubernetes, title, Verdict::Unknown, "this was not checked"),
     })
