@@ -8,6 +8,7 @@ use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::result::Control;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::target::NoTarget;
@@ -64,7 +65,11 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
             None => {}
         }
     }
-    Ok(())
+    // Only a run that has watched etcd has figures. After a FAIL, the cluster may never become healthy.
+    match runner.runs.iter().rfind(|run| matches!(run, RunSummary::Judged { .. })) {
+        Some(RunSummary::Judged { result: DrillOutcome::Pass, figures: Some(_), .. }) => runner.await_health().await,
+        _ => Ok(()),
+    }
 }
 
 /// Returns what the cluster lacks for the drill, if anything.

@@ -16,8 +16,11 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
+use ktcw_engine::observe::health::{await_healthy, run_checks};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
+use ktcw_health::Since;
+use ktcw_model::event::{Events, Verdict};
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
@@ -187,6 +190,24 @@ impl<'a> Runner<'a> {
             context.forget_probes(false).await;
         }
         ended
+    }
+
+    /// Lets the user's next command find a working cluster. A drill of etcd or the control plane ends before everything has followed:
+    /// an API server reconnects to its member after a delay, and Services need the controller manager. This never changes a verdict.
+    pub(crate) async fn await_health(&self) -> Result<(), OpError> {
+        let (vms, no_events) = (self.context()?.vms, Events::discard());
+        let waiting = async {
+            if run_checks(&vms.plan, &vms.keyring, &*vms.guest, &no_events).await.verdict() == Verdict::Pass {
+                return;
+            }
+            self.env.status("waiting until the cluster passes its health checks; Ctrl-C skips this");
+            let report = await_healthy(&vms.plan, &vms.keyring, &*vms.guest, Since::default(), &no_events).await;
+            if !report.is_ok_and(|report| report.verdict() == Verdict::Pass) {
+                self.env.status(&format!("warning: the cluster is not healthy; run: ktcw-vm verify -c {}", vms.plan.cluster));
+            }
+        };
+        self.cancel.run_until_cancelled(Box::pin(waiting)).await;
+        Ok(())
     }
 
     /// Shows, saves and counts a report.
