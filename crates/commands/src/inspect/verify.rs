@@ -38,7 +38,7 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// report has the verdict.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
     let (observer, begin) = (Observer::open(env)?, host_time::now());
-    let mut report = check_once(&observer).await?;
+    let mut report = check_once(&observer, begin).await?;
     let (limit, first) =
         (Duration::from_secs(observer.session.plan.timers.lease_duration_s.into()), cluster_time::Instant::now());
     if report.is_too_early() {
@@ -49,14 +49,14 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
     }
     while report.is_too_early() && first.elapsed() < limit {
         cluster_time::sleep(RECHECK).await;
-        report = check_once(&observer).await?;
+        report = check_once(&observer, begin).await?;
     }
-    Ok(Report { elapsed: begin.elapsed(), ..report })
+    Ok(report)
 }
 
-async fn check_once(observer: &Observer) -> Result<Report, OpError> {
+/// `begin`: when the first run began, so that the report's duration includes the wait.
+async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Report, OpError> {
     let session = &observer.session;
-    let begin = host_time::now();
     let cluster = &session.plan.cluster;
     let mut checks = interrupted_operations(session)?;
     match collect_answers(observer).await? {
