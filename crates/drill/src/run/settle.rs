@@ -125,7 +125,7 @@ impl Phases<'_> {
                 Err(error) => return Readiness::NotYet(error.message),
             };
             if let Some(name) = unrenewed(first_leases.get_or_init(|| leases.clone()), &leases) {
-                return Readiness::NotYet(format!("nobody renews the lease {name}"));
+                return Readiness::NotYet(format!("the lease {name} has not been renewed"));
             }
             let now = if killed_pods.is_empty() { vec![] } else { kube.pods().await.unwrap_or_default() };
             let restarted = |pod: &&ObservedPod| now.iter().any(|n| n.uid == pod.uid && n.restarts > pod.restarts);
