@@ -47,8 +47,8 @@ pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     named(dir, name).map(drop)
 }
 
-/// Checks that this host can run `plan` from the snapshot.
-pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Result<(), OpError> {
+/// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many running forks.
+pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan, running_forks: usize) -> Result<(), OpError> {
     let mut missing = netns::missing_requirements();
     if !ktcw_image::installed("qemu-img") {
         missing.push("the program qemu-img (package qemu-utils)".to_owned());
@@ -81,7 +81,9 @@ pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -
     }
     snapshot::complete(&origin.vms, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
     let original = origin.session.plan.clone();
-    if let Some(warning) = blocking(move || Ok(dilation::review_fork(&original, &facts))).await?? {
+    if running_forks > 0
+        && let Some(warning) = blocking(move || Ok(dilation::review_forks(&original, &facts, running_forks))).await??
+    {
         origin.session.env.status(&warning);
     }
     await_capacity(origin, &record.name).await

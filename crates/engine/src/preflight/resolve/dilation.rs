@@ -108,33 +108,34 @@ pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> 
     Ok(())
 }
 
-/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for a fork beside it. Takes some seconds.
+/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for this many running forks beside it.
+/// Takes some seconds.
 ///
 /// # Errors
 /// If the host cannot be measured.
-pub fn review_fork(plan: &Plan, facts: &HostFacts) -> Result<Option<String>, OpError> {
+pub fn review_forks(plan: &Plan, facts: &HostFacts, forks: usize) -> Result<Option<String>, OpError> {
     if plan.resolved.accel != Accel::Tcg {
         return Ok(None);
     }
-    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation))
+    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, forks))
 }
 
-fn fork_warning(host: LoadedHost, dilation: Dilation) -> Option<String> {
-    growth_warning(
-        LoadedHost { load: host.load * 2.0, ..host },
-        dilation,
-        "this cluster and its fork, unless you pause one of them",
-    )
+fn fork_warning(host: LoadedHost, dilation: Dilation, forks: usize) -> Option<String> {
+    let load = format!("this cluster and {} running at once", counted(forks, "fork"));
+    growth_warning(LoadedHost { load: host.load * (1 + forks) as f64, ..host }, dilation, &load)
 }
 
 fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
     let needed = host.needed_factor();
     (needed > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
-        format!(
-            "warning: time dilation {dilation} may be too small for {load}; to change it: ktcw-vm snapshot export, then \
-             ktcw-vm snapshot import --time-dilation {}",
-            Dilation::at_least(needed)
-        )
+        let remedy = match needed > f64::from(Dilation::MAX.factor()) {
+            true => "no factor is large enough, so run fewer VMs".to_owned(),
+            false => format!(
+                "to change it: ktcw-vm snapshot export, then ktcw-vm snapshot import --time-dilation {}",
+                Dilation::at_least(needed)
+            ),
+        };
+        format!("warning: time dilation {dilation} may be too small for {load}; {remedy}")
     })
 }
 
@@ -235,12 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_gets_a_warning_unless_the_host_has_room_for_both_clusters() {
-        let warning = |cores, factor: u64| {
+    fn forks_get_a_warning_unless_the_host_has_room_for_all_of_them() {
+        let warning = |cores, factor: u64, forks| {
             let host = LoadedHost::new(&spec(3, 2), None, Cpus { cores, speed: 1.0 });
-            fork_warning(host, factor.try_into().expect("a factor"))
+            fork_warning(host, factor.try_into().expect("a factor"), forks)
         };
-        assert!(warning(2, 8).is_some_and(|text| text.ends_with("--time-dilation 16")));
-        assert_eq!([warning(2, 16), warning(8, 4)], [None, None]);
+        assert!(warning(2, 8, 1).is_some_and(|text| text.ends_with("--time-dilation 16")));
+        assert_eq!([warning(2, 16, 1), warning(8, 4, 1)], [None, None]);
+        assert!(warning(8, 4, 3).is_some_and(|text| text.ends_with("--time-dilation 8")));
+        assert!(warning(2, 8, 10).is_some_and(|text| !text.contains("--time-dilation")), "even the largest factor is too small");
     }
 }
