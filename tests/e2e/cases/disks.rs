@@ -2,7 +2,7 @@
 
 use crate::cases::upgrades::upgrade;
 use crate::support::examples::{has_lost_writes, run_expecting};
-use crate::support::rig::{Rig, eventually, step, timeout_flag, virsh, with_room_to_grow};
+use crate::support::rig::{Rig, eventually, step, timeout_flag, virsh};
 use ktcw_drill::run::options::HOLDING;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use std::path::Path;
@@ -127,7 +127,7 @@ pub(crate) fn a_backup_brings_a_volume_into_a_new_cluster(rig: &Rig) {
 pub(crate) fn a_volume_survives_a_restore_a_fork_a_larger_disk_and_a_backup() {
     let [rig, fork] = ["volumes", "volumes-fork"].map(Rig::native);
     let directory = tempfile::tempdir().expect("a directory");
-    start_server(&rig, &with_room_to_grow(&[]));
+    start_server(&rig, &[]);
     write(&rig, "saved");
     rig.run(&["snapshot", "save", "data"]).exits(0);
     write(&rig, "later");

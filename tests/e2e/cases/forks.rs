@@ -4,7 +4,7 @@ use crate::support::clocks::clocks_are_right;
 use crate::support::identities::{all_differ, lease_holders, of_vms};
 use crate::support::kernel_crashes::healthy;
 use crate::support::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::support::rig::{Rig, command, eventually, libvirt_names, program, step, virsh, with_room_to_grow};
+use crate::support::rig::{Rig, command, eventually, libvirt_names, program, step, virsh};
 use crate::support::running_drill::CONTROLLERS;
 use crate::support::writer::{get, put};
 use ktcw_engine::Reason;
@@ -63,7 +63,7 @@ fn doctor_examines_the_right_cluster(rig: &Rig, fork: &Rig) {
 pub(crate) fn two_forks_draw_different_random_numbers() {
     let clusters = ["dice", "dice-1", "dice-2"].map(Rig::native);
     let [original, forks @ ..] = &clusters;
-    original.up(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
+    original.up(&["--etcd", "1", "--workers", "0"]).exits(0);
     start_drawing(original, &["controller-0"]);
     original.run(&["snapshot", "save", "one"]).exits(0);
     let [first, second] = forks.each_ref().map(|fork| {
@@ -78,7 +78,7 @@ pub(crate) fn up_installs_certificates_that_were_renewed_after_the_snapshot() {
     let [original, fork] = &clusters;
     let served =
         |rig: &Rig| rig.on("controller-0", "openssl s_client -connect 127.0.0.1:6443 </dev/null | openssl x509 -noout -serial");
-    original.up_with_golden(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
+    original.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
     let old = served(original);
     original.run(&["certs", "renew"]).exits(0);
     let new = served(original);
@@ -94,7 +94,7 @@ pub(crate) fn up_installs_certificates_that_were_renewed_after_the_snapshot() {
 pub(crate) fn many_forks_are_independent_and_leave_nothing() {
     let clusters = ["class", "student-1", "student-2", "booted"].map(Rig::native);
     let [class, first, second, booted] = &clusters;
-    class.up_with_golden(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
+    class.up_with_room(2, &["--etcd", "1", "--workers", "0"]).exits(0);
     let before = libvirt_names();
 
     step("two runs at once, and one that is killed");

@@ -1,6 +1,6 @@
 //! Adds and removes workers and etcd members in a running cluster, and renews its certificates while a client writes.
 
-use crate::support::rig::{Rig, eventually, host_time, libvirt_names, step, with_room_to_grow};
+use crate::support::rig::{Rig, eventually, host_time, libvirt_names, step};
 use crate::support::writer::{all_kept, all_there, api_written_while, there_in, written_while};
 use ktcw_engine::Reason;
 use ktcw_engine::records::unfinished::certificates_pending;
@@ -216,7 +216,7 @@ pub(crate) fn etcd_grows_to_five_and_shrinks_again() {
 /// A cluster with one etcd member grows into one that tolerates a failure.
 pub(crate) fn one_member_becomes_three() {
     let rig = Rig::native("single");
-    rig.up(&with_room_to_grow(&["--etcd", "1", "--workers", "0", "--controller-mem", "1152"])).exits(0);
+    rig.up_with_room(3, &["--etcd", "1", "--workers", "0", "--controller-mem", "1152", "--no-golden"]).exits(0);
     while_writing_to_etcd(&rig, "single-", || {
         let three = rig.up(&["--etcd", "3"]).exits(0);
         step(&format!("grew from one member to three and verified in {:.1} s", three.took.as_secs_f64()));

@@ -1,7 +1,7 @@
 //! Probes and clients in the cluster's network: the Services of operators, sticky Services, logins, forks, and a user without root.
 
 use crate::support::application::{Application, reasons, report_of};
-use crate::support::rig::{Finished, PROGRAM, Rig, command_with, eventually, step, timeout_flag, with_room_to_grow};
+use crate::support::rig::{Finished, PROGRAM, Rig, command_with, eventually, step, timeout_flag};
 use ktcw_drill::report::html;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
@@ -144,7 +144,7 @@ pub(crate) fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica
 
 pub(crate) fn a_fork_and_its_original_are_drilled_at_once() {
     let (rig, fork) = (&Rig::native("apps"), &Rig::native("apps-fork"));
-    rig.up(&with_room_to_grow(&["--etcd", "1", "--workers", "2"])).exits(0);
+    rig.up_with_room(2, &["--etcd", "1", "--workers", "2", "--no-golden"]).exits(0);
     let application = Application::new(rig, "forked", 1, "serve");
     rig.run(&["snapshot", "save", "network"]).exits(0);
     rig.run(&["fork", "network", "--as", fork.cluster]).exits(0);

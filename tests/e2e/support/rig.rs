@@ -87,11 +87,6 @@ pub(crate) fn mode() -> Mode {
     Mode::parse(&std::env::var(Mode::VARIABLE).expect("set by the runner")).expect("a mode")
 }
 
-/// Adds a time dilation to the options of a cluster with one controller, so that it can be forked or get more controllers.
-pub(crate) fn with_room_to_grow<'a>(flags: &[&'a str]) -> Vec<&'a str> {
-    [flags, if mode() == Mode::Tcg { &["--time-dilation", "8"] } else { &[] }].concat()
-}
-
 /// A directory for the test's reports and other files. It is kept if the test fails.
 pub(crate) fn artefacts() -> PathBuf {
     PathBuf::from(std::env::var_os(LOGS_VARIABLE).expect("set by the runner"))
@@ -214,6 +209,20 @@ impl Rig {
         words.extend(flags);
         words.extend(self.accel.iter().map(String::as_str));
         self.run(&words)
+    }
+
+    /// An `up` with a multiple of the automatic time dilation. Use it only where `fork` or `up` would otherwise warn, and with the
+    /// multiple that docs/without-kvm.md advises. `flags` decide about the golden snapshot.
+    #[track_caller]
+    pub(crate) fn up_with_room(&self, multiple: u64, flags: &[&str]) -> Finished {
+        if mode() != Mode::Tcg {
+            return self.up_with_golden(flags);
+        }
+        // Only a real `up` measures the host.
+        self.up_with_golden(flags).exits(0);
+        let factor = multiple * self.dilation();
+        self.run(&["down", "--yes"]).exits(0);
+        self.up_with_golden(&[flags, &["--time-dilation", &factor.to_string()]].concat())
     }
 
     /// An `up` that must find nothing to do.
