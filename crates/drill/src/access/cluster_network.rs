@@ -34,7 +34,7 @@ pub struct ClusterNetwork {
 }
 
 impl ClusterNetwork {
-    /// Needs neither root nor namespaces.
+    /// Needs neither root nor namespaces. Waits for a controller that has just started, and tells `status` about that.
     ///
     /// # Errors
     /// The API does not answer, or `files` cannot be written.
@@ -44,9 +44,11 @@ impl ClusterNetwork {
         api: &Api,
         scope: Scope,
         files: Arc<UserFiles>,
+        status: impl FnMut(&str),
     ) -> Result<ClusterNetwork, Failure> {
         let (gateway, mut tasks) = (Arc::new(Gateway::new(guest, plan)), JoinSet::new());
         let mut names = watches::start(api, &scope.namespaces[0], &mut tasks).await.map_err(Failure::ours)?;
+        gateway.await_proxy(status).await;
         let router = Arc::new(Router::new(gateway.clone(), names.clone(), plan.network.clone()));
         let resolver_files = write_resolver_files(&router, &files).map_err(Failure::ours)?;
         // The task must not keep the credentials on disk: this process may exit before an aborted task is dropped.

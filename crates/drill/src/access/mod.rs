@@ -83,13 +83,20 @@ struct Cache {
 }
 
 impl Access {
-    /// `shell`: outside the cluster's network.
+    /// `shell`: outside the cluster's network. `status`: as for [`ClusterNetwork::open`].
     ///
     /// # Errors
     /// Ours if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the command of a
     /// setup may still create it.
-    pub async fn open(drill: &Drill, vms: &Vms, api: &Api, shell: Shell, files: Arc<UserFiles>) -> Result<Access, Failure> {
-        let network = ClusterNetwork::open(&vms.plan, vms.guest.clone(), api, Scope::of(drill), files).await?;
+    pub async fn open(
+        drill: &Drill,
+        vms: &Vms,
+        api: &Api,
+        shell: Shell,
+        files: Arc<UserFiles>,
+        status: impl FnMut(&str),
+    ) -> Result<Access, Failure> {
+        let network = ClusterNetwork::open(&vms.plan, vms.guest.clone(), api, Scope::of(drill), files, status).await?;
         let secrets = Scope::of(drill).secrets(api).await.map_err(Failure::ours)?;
         let mut probers = Vec::new();
         for probe in &drill.probes {

@@ -12,6 +12,7 @@ use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
+use ktcw_model::wait::{Readiness, until};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -21,6 +22,9 @@ use tokio_util::sync::CancellationToken;
 /// kube-proxy's port for health checks. Any answer shows that the node is alive, but an open port keeps sshd from logging errors.
 const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// After its start, kube-proxy waits 30 s for its Node, which a controller without a kubelet never gets (`pkg/proxy/node.go`).
+const PROXY_START: Duration = Duration::from_secs(45);
+const PROXY_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Gateway {
     guest: Arc<dyn Guest>,
@@ -49,6 +53,24 @@ impl Gateway {
         let workers = plan.workers().map(|node| node.name.clone()).collect();
         let services = [(plan.network.kubernetes_service, 443).into(), (plan.network.dns_service, 53).into()];
         Gateway { guest, controllers, workers, services, state: Mutex::new(state) }
+    }
+
+    /// Waits while the controller's kube-proxy is starting, because its rules are missing or out of date until then. If the controller
+    /// does not answer, or the wait times out, [`Gateway::is_settled`] and [`Gateway::fail_over`] find another node.
+    pub(crate) async fn await_proxy(&self, status: impl FnMut(&str)) {
+        let node = self.node();
+        let is_starting = || Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start"));
+        let waited = until("kube-proxy", PROXY_START, PROXY_POLL, status, || async {
+            match self.heartbeat(&node).await {
+                None => Readiness::Ready(()),
+                // It opens its port shortly before it writes its first rules.
+                Some(true) if self.reaches_services(&node).await => Readiness::Ready(()),
+                Some(_) => is_starting(),
+            }
+        });
+        if waited.await.is_err() {
+            lock(&self.state).proven = None;
+        }
     }
 
     fn node(&self) -> NodeName {
@@ -117,9 +139,13 @@ impl Gateway {
         match self.heartbeat(node).await {
             // A worker stands in when the API is down, and the cluster may have no other Service.
             Some(true) if self.workers.contains(node) => true,
-            Some(_) => select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok(),
+            Some(_) => self.reaches_services(node).await,
             None => false,
         }
+    }
+
+    async fn reaches_services(&self, node: &NodeName) -> bool {
+        select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok()
     }
 
     /// Whether the node's kube-proxy runs. `None`: the node does not answer.
@@ -156,6 +182,47 @@ mod tests {
         nodes.serve(&SocketAddr::from(HEARTBEAT).to_string(), |_| String::new());
         let controller = gateway.node();
         (nodes, gateway, controller)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_waits_for_the_port_and_the_rules_of_a_kube_proxy_that_is_starting() {
+        for rules_are_first in [false, true] {
+            let nodes = Arc::new(Nodes::default());
+            let gateway = Gateway::new(nodes.clone(), &plan());
+            let mut addresses = [HEARTBEAT.into(), gateway.services[0]];
+            addresses.rotate_left(usize::from(rules_are_first));
+            let start = async {
+                for address in addresses {
+                    cluster_time::sleep(Duration::from_secs(15)).await;
+                    nodes.serve(&address.to_string(), |_| String::new());
+                }
+            };
+            let (began, mut lines) = (cluster_time::Instant::now(), 0);
+            let wait = async {
+                gateway.await_proxy(|_| lines += 1).await;
+                began.elapsed().as_secs()
+            };
+            assert_eq!(tokio::join!(start, wait).1, 30);
+            assert!(lines == 1 && gateway.is_settled().await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_controller_that_never_reaches_services_is_replaced() {
+        let (_, gateway, _) = gateway();
+        gateway.await_proxy(|_| ()).await;
+        assert!(!gateway.is_settled().await);
+        gateway.fail_over().await;
+        assert_eq!(gateway.node(), NodeName::worker(0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_does_not_wait_for_a_controller_that_works_or_is_down() {
+        let (nodes, gateway, controller) = gateway();
+        nodes.serve(&gateway.services[0].to_string(), |_| String::new());
+        gateway.await_proxy(|line| panic!("{line}")).await;
+        lock(&nodes.silent).insert(controller);
+        gateway.await_proxy(|line| panic!("{line}")).await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -38,7 +38,8 @@ impl<'a> Connection<'a> {
     }
 
     pub(crate) async fn try_access(&self) -> Result<Access, Failure> {
-        Access::open(self.drill, &self.context.vms, &self.context.kube.fresh, self.shell.clone(), self.files.clone()).await
+        let DrillContext { vms, kube, env, .. } = self.context;
+        Access::open(self.drill, vms, &kube.fresh, self.shell.clone(), self.files.clone(), |line| env.status(line)).await
     }
 
     pub(crate) async fn access(&self) -> Result<Access, OpError> {

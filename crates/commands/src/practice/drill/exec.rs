@@ -31,7 +31,7 @@ pub async fn exec(env: &Env, namespace: &str, words: &[OsString]) -> Result<Exit
     }
     let (shell, files) = user_shell(&session, namespace, Path::new("."))?;
     let scope = Scope { namespaces: vec![namespace.to_owned()], unready: None };
-    let network = ClusterNetwork::open(&session.plan, session.guests()?, &api, scope, files)
+    let network = ClusterNetwork::open(&session.plan, session.guests()?, &api, scope, files, |line| env.status(line))
         .await
         .map_err(|why| unreachable(why.message))?;
     let shell = network.attach(&shell).await.map_err(OpError::failed)?;
