@@ -90,6 +90,17 @@ pub fn optional() -> impl Iterator<Item = &'static Addon> {
     ADDONS.iter().filter(|addon| addon.optional)
 }
 
+impl Addon {
+    /// At most how many pods it adds to this many Nodes, compared with a cluster that has the default add-ons.
+    pub fn extra_pods(&self, nodes: usize) -> usize {
+        let pods = self.workloads.iter().map(|(kind, ..)| match kind {
+            WorkloadKind::Deployment => nodes.min(1),
+            WorkloadKind::DaemonSet => nodes,
+        });
+        if self.default { 0 } else { pods.sum() }
+    }
+}
+
 /// The Kubernetes kind of an add-on's workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkloadKind {

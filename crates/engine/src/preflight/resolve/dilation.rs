@@ -4,6 +4,7 @@
 use crate::error::OpError;
 use ktcw_clients::hosts::{Cpus, Shell};
 use ktcw_clients::libvirt::HostFacts;
+use ktcw_model::addons;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{Accel, Plan};
@@ -19,6 +20,8 @@ const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 const START_PER_NODE: Duration = Duration::from_secs(130);
 /// The load of a worker, or of a controller with only etcd, relative to that of a control plane node.
 const SMALL_NODE: f64 = 0.5;
+/// The same for a pod of an add-on that is not a default one. With KVM, each takes less than a twentieth of its worker's CPU time.
+const ADDON_POD: f64 = 0.05;
 /// The cluster time in which `up` only waits for timers, such as elections and readiness probes.
 const WAITING: Duration = Duration::from_secs(10);
 /// The real time from the power-on of a node until it is verified, if it has a reference core to itself.
@@ -37,10 +40,12 @@ struct LoadedHost {
 
 impl LoadedHost {
     fn new(spec: &ClusterSpec, host: Option<&HostName>, cpus: Cpus) -> LoadedHost {
-        let nodes = nodes_on(spec, host).into_iter();
-        let control_planes = spec.control_plane_nodes();
-        let load = nodes.map(|node| if control_planes.contains(&node) { 1.0 } else { SMALL_NODE }).sum();
-        LoadedHost { cpus, load, factor_per_node: factor_per_node(spec) }
+        let (nodes, control_planes) = (nodes_on(spec, host), spec.control_plane_nodes());
+        let of_nodes: f64 = nodes.iter().map(|node| if control_planes.contains(node) { 1.0 } else { SMALL_NODE }).sum();
+        let kubelets = spec.kubelet_nodes().iter().filter(|node| nodes.contains(node)).count();
+        let installed = addons::optional().filter(|addon| spec.settings.has_addon(addon.name));
+        let pods: usize = installed.map(|addon| addon.extra_pods(kubelets)).sum();
+        LoadedHost { cpus, load: of_nodes + ADDON_POD * pods as f64, factor_per_node: factor_per_node(spec) }
     }
 
     /// How many times slower a node runs than on a reference core of its own. Spare cores do not make a node faster.
@@ -183,7 +188,12 @@ mod tests {
     use ktcw_model::plan::samples;
 
     fn spec(etcd: u64, workers: u64) -> ClusterSpec {
-        samples::plan("ktcw", etcd, workers, Accel::Tcg).spec
+        without_addons(samples::plan("ktcw", etcd, workers, Accel::Tcg).spec)
+    }
+
+    fn without_addons(mut spec: ClusterSpec) -> ClusterSpec {
+        spec.settings.addons.clear();
+        spec
     }
 
     #[test]
@@ -207,8 +217,20 @@ mod tests {
     }
 
     #[test]
+    fn add_ons_raise_the_factor_if_a_node_can_run_them() {
+        let factor = |workers, addons: &[&str]| {
+            let mut spec = spec(1, workers);
+            spec.settings.addons = addons.iter().map(ToString::to_string).collect();
+            assume(&spec, &Accel::Tcg).factor()
+        };
+        let many = ["storage", "metrics", "network-policies", "load-balancer"];
+        assert_eq!([factor(2, &[]), factor(2, &["storage"]), factor(2, &many), factor(0, &many)], [2, 2, 3, 2]);
+    }
+
+    #[test]
     fn a_host_carries_only_its_own_nodes() {
-        let host = LoadedHost::new(&samples::spread(3, 3, &["a", "b", "c"]), Some(&samples::host("a")), Cpus::REFERENCE);
+        let host =
+            LoadedHost::new(&without_addons(samples::spread(3, 3, &["a", "b", "c"])), Some(&samples::host("a")), Cpus::REFERENCE);
         assert_eq!(host.load, 1.5);
     }
 
