@@ -55,22 +55,38 @@ impl Gateway {
         Gateway { guest, controllers, workers, services, state: Mutex::new(state) }
     }
 
-    /// Waits while the controller's kube-proxy is starting, because its rules are missing or out of date until then. If the controller
-    /// does not answer, or the wait times out, [`Gateway::is_settled`] and [`Gateway::fail_over`] find another node.
-    pub(crate) async fn await_proxy(&self, status: impl FnMut(&str)) {
+    /// Waits while the controller's kube-proxy is starting, because its rules are missing or out of date until then. Moves to another
+    /// controller if this one does not answer, and to any node that works if the wait times out.
+    pub(crate) async fn await_proxy(&self, mut status: impl FnMut(&str)) {
         let node = self.node();
-        let is_starting = || Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start"));
-        let waited = until("kube-proxy", PROXY_START, PROXY_POLL, status, || async {
-            match self.heartbeat(&node).await {
-                None => Readiness::Ready(()),
-                // It opens its port shortly before it writes its first rules.
-                Some(true) if self.reaches_services(&node).await => Readiness::Ready(()),
-                Some(_) => is_starting(),
+        let waited = until("a controller to reach Services", PROXY_START, PROXY_POLL, &mut status, || async {
+            match self.proxy_is_ready(&node).await {
+                Some(true) => Readiness::Ready(&node),
+                Some(false) => Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start")),
+                None => match self.ready_controller().await {
+                    Some(ready) => Readiness::Ready(ready),
+                    None => Readiness::NotYet(format!("waiting for {node} to answer")),
+                },
             }
         });
-        if waited.await.is_err() {
-            lock(&self.state).proven = None;
+        match waited.await {
+            Ok(ready) => self.move_to(ready),
+            Err(timeout) => {
+                status(&format!("warning: {timeout}"));
+                lock(&self.state).proven = None;
+                self.fail_over().await;
+            }
         }
+    }
+
+    async fn ready_controller(&self) -> Option<&NodeName> {
+        let answers = join_all(self.controllers.iter().map(|controller| self.proxy_is_ready(controller))).await;
+        self.controllers.iter().zip(answers).find_map(|(controller, answer)| (answer == Some(true)).then_some(controller))
+    }
+
+    /// kube-proxy opens its port shortly before it writes its first rules. `None`: the node does not answer.
+    async fn proxy_is_ready(&self, node: &NodeName) -> Option<bool> {
+        Some(self.heartbeat(node).await? && self.reaches_services(node).await)
     }
 
     fn node(&self) -> NodeName {
@@ -174,6 +190,7 @@ impl Gateway {
 mod tests {
     use super::*;
     use crate::network::samples::{Nodes, plan};
+    use ktcw_model::plan::{Accel, samples};
 
     /// For one controller and two workers.
     fn gateway() -> (Arc<Nodes>, Gateway, NodeName) {
@@ -209,20 +226,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_controller_that_never_reaches_services_is_replaced() {
-        let (_, gateway, _) = gateway();
-        gateway.await_proxy(|_| ()).await;
-        assert!(!gateway.is_settled().await);
-        gateway.fail_over().await;
-        assert_eq!(gateway.node(), NodeName::worker(0));
+        for is_silent in [false, true] {
+            let (nodes, gateway, controller) = gateway();
+            lock(&nodes.silent).extend(is_silent.then_some(controller));
+            gateway.await_proxy(|_| ()).await;
+            assert_eq!(gateway.node(), NodeName::worker(0));
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_does_not_wait_for_a_controller_that_works_or_is_down() {
-        let (nodes, gateway, controller) = gateway();
-        nodes.serve(&gateway.services[0].to_string(), |_| String::new());
-        gateway.await_proxy(|line| panic!("{line}")).await;
-        lock(&nodes.silent).insert(controller);
-        gateway.await_proxy(|line| panic!("{line}")).await;
+    async fn it_does_not_wait_if_the_first_controller_works_or_is_down_and_another_works() {
+        let nodes = Arc::new(Nodes::default());
+        let gateway = Gateway::new(nodes.clone(), &samples::plan("lab", 3, 1, Accel::Tcg));
+        for address in [HEARTBEAT.into(), gateway.services[0]] {
+            nodes.serve(&address.to_string(), |_| String::new());
+        }
+        for expected in &gateway.controllers {
+            gateway.await_proxy(|line| panic!("{line}")).await;
+            assert_eq!(gateway.node(), *expected);
+            lock(&nodes.silent).insert(expected.clone());
+        }
     }
 
     #[tokio::test(start_paused = true)]
