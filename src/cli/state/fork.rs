@@ -23,7 +23,7 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
         .iter()
         .for_each(|name| render::status(&format!("keeping the existing fork {name}; to check it: ktcw-vm verify -c {name}")));
     // Each fork of a paused series runs only until the next one starts.
-    let running_forks = if args.paused { 1 } else { existing.len() + names.len() };
+    let new_forks = if args.paused { 1 } else { names.len() };
     for (done, name) in names.iter().enumerate() {
         let options = Options {
             boot: args.boot,
@@ -31,7 +31,7 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
             pause: args.paused,
             share_memory: !args.no_ksm,
             // The first fork has checked the whole series.
-            running_forks: if done == 0 { running_forks } else { 0 },
+            new_forks: if done == 0 { new_forks } else { 0 },
         };
         let began = host_time::now();
         let Forked { from_memory, report } = create::fork(&env, snapshot, name, options).await.map_err(|error| match done {
@@ -64,7 +64,7 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
 pub(crate) async fn run(global: &Global, args: &RunArgs) -> Result<u8, OpError> {
     let mut words = args.command.iter().cloned();
     let program = words.next().unwrap_or_default();
-    let options = Options { verify: !args.no_verify, share_memory: !args.no_ksm, running_forks: 1, ..Options::default() };
+    let options = Options { verify: !args.no_verify, share_memory: !args.no_ksm, new_forks: 1, ..Options::default() };
     let request = RunRequest { snapshot: args.from.clone(), program, args: words.collect(), options };
     let status = run::run(&global.env()?, request).await?;
     Ok(exit::of_program(status))

@@ -47,8 +47,8 @@ pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     named(dir, name).map(drop)
 }
 
-/// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many running forks.
-pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan, running_forks: usize) -> Result<(), OpError> {
+/// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many new forks.
+pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan, new_forks: usize) -> Result<(), OpError> {
     let mut missing = netns::missing_requirements();
     if !ktcw_image::installed("qemu-img") {
         missing.push("the program qemu-img (package qemu-utils)".to_owned());
@@ -81,8 +81,8 @@ pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan, r
     }
     snapshot::complete(&origin.vms, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
     let original = origin.session.plan.clone();
-    if running_forks > 0
-        && let Some(warning) = blocking(move || Ok(dilation::review_forks(&original, &facts, running_forks))).await??
+    if new_forks > 0
+        && let Some(warning) = blocking(move || Ok(dilation::review_forks(&original, &facts, &seen, new_forks))).await??
     {
         origin.session.env.status(&warning);
     }

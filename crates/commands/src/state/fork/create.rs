@@ -36,9 +36,9 @@ pub struct Options {
     pub pause: bool,
     /// Switch on KSM, with which the host's kernel merges equal memory pages of VMs.
     pub share_memory: bool,
-    /// How many forks will run at once, including this one. An emulated cluster gets a warning if its time dilation is too small for
+    /// How many forks the caller will start and leave running, including this one. An emulated cluster gets a warning if its time dilation is too small for
     /// them. 0 skips that check, which takes some seconds.
-    pub running_forks: usize,
+    pub new_forks: usize,
 }
 
 /// A complete fork. It is kept even if its health checks have failed.
@@ -102,7 +102,7 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Optio
     remove_leftover(env).await?;
     let record = named(&origin.session.dir, snapshot)?;
     let plan = copy::forked(&record.restored_plan(&origin.session.plan), name);
-    or_interrupted(&origin.stop, "No changes were made.", check::host(&origin, &record, &plan, options.running_forks)).await??;
+    or_interrupted(&origin.stop, "No changes were made.", check::host(&origin, &record, &plan, options.new_forks)).await??;
 
     env.status(&format!("{name}: copying snapshot {snapshot}"));
     let creating = async move {

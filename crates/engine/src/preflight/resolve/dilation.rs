@@ -7,6 +7,7 @@ use ktcw_clients::libvirt::HostFacts;
 use ktcw_model::addons;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::{Event, Events};
+use ktcw_model::host::{DomainState, ObservedHost};
 use ktcw_model::plan::{Accel, Plan};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{ClusterSpec, HostName, NodeName, Role};
@@ -113,28 +114,30 @@ pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> 
     Ok(())
 }
 
-/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for this many running forks beside it.
-/// Takes some seconds.
+/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for this many new forks beside the
+/// VMs that are running. Takes some seconds.
 ///
 /// # Errors
 /// If the host cannot be measured.
-pub fn review_forks(plan: &Plan, facts: &HostFacts, forks: usize) -> Result<Option<String>, OpError> {
+pub fn review_forks(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, forks: usize) -> Result<Option<String>, OpError> {
     if plan.resolved.accel != Accel::Tcg {
         return Ok(None);
     }
-    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, forks))
+    let running = seen.domains.iter().filter(|domain| domain.owner.is_some() && domain.state == DomainState::Running).count();
+    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, running.div_ceil(plan.nodes.len()) + forks))
 }
 
-fn fork_warning(host: LoadedHost, dilation: Dilation, forks: usize) -> Option<String> {
-    let load = format!("this cluster and {} running at once", counted(forks, "fork"));
-    growth_warning(LoadedHost { load: host.load * (1 + forks) as f64, ..host }, dilation, &load)
+/// `clusters`: how many of this size will run at once.
+fn fork_warning(host: LoadedHost, dilation: Dilation, clusters: usize) -> Option<String> {
+    let load = format!("{} of this size, unless you pause some with ktcw-vm pause", counted(clusters, "cluster"));
+    growth_warning(LoadedHost { load: host.load * clusters as f64, ..host }, dilation, &load).filter(|_| clusters > 1)
 }
 
 fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
     let needed = host.needed_factor();
     (needed > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
         let remedy = match needed > f64::from(Dilation::MAX.factor()) {
-            true => "no factor is large enough, so run fewer VMs".to_owned(),
+            true => "no factor is large enough for that".to_owned(),
             false => format!(
                 "to change it: ktcw-vm snapshot export, then ktcw-vm snapshot import --time-dilation {}",
                 Dilation::at_least(needed)
@@ -259,13 +262,13 @@ mod tests {
 
     #[test]
     fn forks_get_a_warning_unless_the_host_has_room_for_all_of_them() {
-        let warning = |cores, factor: u64, forks| {
+        let warning = |cores, factor: u64, clusters| {
             let host = LoadedHost::new(&spec(3, 2), None, Cpus { cores, speed: 1.0 });
-            fork_warning(host, factor.try_into().expect("a factor"), forks)
+            fork_warning(host, factor.try_into().expect("a factor"), clusters)
         };
-        assert!(warning(2, 8, 1).is_some_and(|text| text.ends_with("--time-dilation 16")));
-        assert_eq!([warning(2, 16, 1), warning(8, 4, 1)], [None, None]);
-        assert!(warning(8, 4, 3).is_some_and(|text| text.ends_with("--time-dilation 8")));
+        assert!(warning(2, 8, 2).is_some_and(|text| text.ends_with("--time-dilation 16")));
+        assert_eq!([warning(2, 16, 2), warning(8, 4, 2), warning(2, 2, 1)], [None, None, None]);
+        assert!(warning(8, 4, 4).is_some_and(|text| text.ends_with("--time-dilation 8")));
         assert!(warning(2, 8, 10).is_some_and(|text| !text.contains("--time-dilation")), "even the largest factor is too small");
     }
 }
