@@ -8,7 +8,8 @@ const INTRODUCTION: &str = "\
 The [runner of the VM tests](testing.md#the-record) generates this page from `tests/e2e/runs.txt`. It shows the newest result of each test.
 A pass with KVM does not replace a failure under emulation, nor the reverse.
 
-The estimates are for two cores without KVM. The hours taken are those of the tests that have passed.
+The estimates are for two cores without KVM. The hours taken are those of the tests that have passed, with or without KVM.
+The *test kernel* is a small guest kernel for hosts whose KVM cannot boot the image's own. Emulated tests use the image's kernel, as users do.
 ";
 const PARTS_HEADER: &str = "\
 | Part | Passed | Of these, with uncommitted changes | Failed | No record | Estimated hours | Hours taken |
