@@ -1,7 +1,7 @@
 //! Ways to a wrong verdict that only real pods can show, each beside its healthy twin. `ktcw_drill::simulation` has many more.
 
 use crate::support::application::Application;
-use crate::support::rig::{Rig, command, timeout_flag};
+use crate::support::rig::{PROGRAM, Rig, command, timeout_flag};
 use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use serde_json::json;
 
@@ -69,6 +69,18 @@ pub(crate) fn the_port_of_the_api_a_finished_job_and_a_set_in_a_selector_do_no_h
         hold = '7 s'
         probe = [{ http = 'http://db-0:6443/', max_gap = '4 s' }, { condition = "Ready pods -l 'app in (db, web)'", timeout = '4 s' }]"#;
     application.gets(Pass, drill);
+}
+
+/// For 30 s after its restart, the controller's kube-proxy keeps its old rules, which lead to the address of the deleted pod.
+pub(crate) fn stale_rules_on_the_controller_do_not_fail_an_application(rig: &Rig) {
+    let drill = format!(
+        "fault = {{ type = 'delete-pod' }}\ntarget.pod = 'db-0'\nhold = '1 s'\nprobe = [{{ http = 'http://db/', recover = '20 s' }}]
+        then = [{{ at = '0 s', command = '{PROGRAM} -c {} ssh controller-0 -- systemctl restart kube-proxy' }}]",
+        rig.cluster
+    );
+    let report = Application::with_claims(rig, "stale-rules", 1, "serve").gets(Pass, &drill);
+    assert!(report.record.application.is_some_and(|seen| !seen.disconnected.is_empty()));
+    Application::with_claims(rig, "stale-and-broken", 1, "again && rm index.html; serve").gets(Fail, &drill);
 }
 
 pub(crate) fn a_sweep_without_a_setup_tests_what_is_installed_now(rig: &Rig) {

@@ -213,6 +213,7 @@ fn faults() -> Vec<Test> {
         on(REPLICAS, 4.0, faults::several_faults_are_active_and_each_ends_by_itself_or_on_request),
         on(REPLICAS, 9.0, verdicts::a_replica_that_returns_empty_fails),
         on(PAIR, 3.0, faults::a_full_system_disk_is_freed_again),
+        on(PAIR, 4.0, verdicts::stale_rules_on_the_controller_do_not_fail_an_application),
         on(PAIR, 8.0, verdicts::a_sweep_without_a_setup_tests_what_is_installed_now).proves(&["drill sweep"]),
         on(PAIR, 6.0, verdicts::shrink_drops_the_step_that_a_failure_does_not_need).proves(&["drill shrink"]),
     ];

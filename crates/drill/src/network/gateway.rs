@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// kube-proxy's port for health checks. Any answer shows that the node is alive, but an open port keeps sshd from logging errors.
+/// kube-proxy's port for health checks. While it is closed, the node's rules for Services are missing or out of date.
 const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After its start, kube-proxy waits 30 s for its Node, which a controller without a kubelet never gets (`pkg/proxy/node.go`).
@@ -38,7 +38,7 @@ pub(crate) struct Gateway {
 
 struct State {
     current: NodeName,
-    /// This node has worked, and has answered ever since.
+    /// This node has worked, and its kube-proxy has answered ever since.
     proven: Option<NodeName>,
     /// The nodes whose connections an active fault would disturb.
     avoided: BTreeSet<NodeName>,
@@ -60,7 +60,7 @@ impl Gateway {
     pub(crate) async fn await_proxy(&self, mut status: impl FnMut(&str)) {
         let node = self.node();
         let waited = until("a controller to reach Services", PROXY_START, PROXY_POLL, &mut status, || async {
-            match self.proxy_is_ready(&node).await {
+            match self.check(&node).await {
                 Some(true) => Readiness::Ready(&node),
                 Some(false) => Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start")),
                 None => match self.ready_controller().await {
@@ -80,13 +80,8 @@ impl Gateway {
     }
 
     async fn ready_controller(&self) -> Option<&NodeName> {
-        let answers = join_all(self.controllers.iter().map(|controller| self.proxy_is_ready(controller))).await;
-        self.controllers.iter().zip(answers).find_map(|(controller, answer)| (answer == Some(true)).then_some(controller))
-    }
-
-    /// kube-proxy opens its port shortly before it writes its first rules. `None`: the node does not answer.
-    async fn proxy_is_ready(&self, node: &NodeName) -> Option<bool> {
-        Some(self.heartbeat(node).await? && self.reaches_services(node).await)
+        let answers = join_all(self.controllers.iter().map(|controller| self.works(controller))).await;
+        self.controllers.iter().zip(answers).find_map(|(controller, works)| works.then_some(controller))
     }
 
     fn node(&self) -> NodeName {
@@ -143,21 +138,21 @@ impl Gateway {
     pub(crate) async fn is_settled(&self) -> bool {
         let node = self.node();
         let is_proven = lock(&self.state).proven.as_ref() == Some(&node);
-        let works = async { if is_proven { self.heartbeat(&node).await.is_some() } else { self.works(&node).await } };
+        let works = async { if is_proven { self.heartbeat(&node).await == Some(true) } else { self.works(&node).await } };
         let better = self.controllers.iter().filter(|controller| self.workers.contains(&node) && !self.is_avoided(controller));
         let (works, better) = tokio::join!(works, join_all(better.map(|controller| self.works(controller))));
         lock(&self.state).proven = works.then_some(node);
         works && !better.contains(&true)
     }
 
-    /// A node that boots answers long before its kube-proxy knows any Service.
     async fn works(&self, node: &NodeName) -> bool {
-        match self.heartbeat(node).await {
-            // A worker stands in when the API is down, and the cluster may have no other Service.
-            Some(true) if self.workers.contains(node) => true,
-            Some(_) => self.reaches_services(node).await,
-            None => false,
-        }
+        self.check(node).await == Some(true)
+    }
+
+    /// Whether the node's kube-proxy runs and has written its rules. `None`: the node does not answer.
+    async fn check(&self, node: &NodeName) -> Option<bool> {
+        // A worker stands in when the API is down, and the cluster may have no other Service.
+        Some(self.heartbeat(node).await? && (self.workers.contains(node) || self.reaches_services(node).await))
     }
 
     async fn reaches_services(&self, node: &NodeName) -> bool {
@@ -256,6 +251,21 @@ mod tests {
         lock(&nodes.silent).insert(controller.clone());
         assert!(!gateway.is_settled().await);
         lock(&nodes.silent).clear();
+        gateway.fail_over().await;
+        assert_eq!(gateway.node(), controller);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_stands_in_while_the_controller_has_rules_but_no_kube_proxy() {
+        let (nodes, gateway, controller) = gateway();
+        nodes.serve(&gateway.services[0].to_string(), |_| String::new());
+        assert!(gateway.is_settled().await);
+        lock(&nodes.closed).insert((controller.clone(), HEARTBEAT.into()));
+        assert!(!gateway.is_settled().await);
+        gateway.fail_over().await;
+        assert!(gateway.node() == NodeName::worker(0) && gateway.is_settled().await);
+        lock(&nodes.closed).clear();
+        assert!(!gateway.is_settled().await);
         gateway.fail_over().await;
         assert_eq!(gateway.node(), controller);
     }

@@ -82,6 +82,8 @@ type Server = Arc<dyn Fn(&str) -> String + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct Nodes {
     pub silent: Mutex<BTreeSet<NodeName>>,
+    /// Addresses that one node refuses, although the others reach them.
+    pub closed: Mutex<BTreeSet<(NodeName, SocketAddr)>>,
     servers: Mutex<BTreeMap<String, Server>>,
 }
 
@@ -98,7 +100,8 @@ impl Guest for Nodes {
             return pending().boxed();
         }
         let refused = GuestError::TunnelFailed { node: node.clone(), to: to.to_string(), reason: "refused".to_owned() };
-        let tunnel = lock(&self.servers).get(&to.to_string()).cloned().map(|answer| {
+        let is_open = !lock(&self.closed).contains(&(node.clone(), to));
+        let tunnel = lock(&self.servers).get(&to.to_string()).filter(|_| is_open).cloned().map(|answer| {
             let (ours, mut theirs) = tokio::io::duplex(4096);
             tokio::spawn(async move {
                 let mut request = Vec::with_capacity(4096);
