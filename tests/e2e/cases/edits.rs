@@ -70,7 +70,9 @@ pub(crate) fn a_new_key_is_adopted_and_earlier_snapshots_are_readable_or_refused
     reset_controller(rig);
     secret_is_readable(rig);
     rig.kubectl("delete secret early");
-    rig.run(&["snapshot", "restore", "data"]).exits(0);
+    step("such a boot may leave a wrong clock, which the restore must correct");
+    rig.on("controller-0", "date --set '-20 seconds'");
+    rig.run(&["snapshot", "restore", "data"]).exits(0).mentions("clock corrected");
     secret_is_readable(rig);
 }
 

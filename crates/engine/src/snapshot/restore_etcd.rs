@@ -11,6 +11,7 @@ use crate::faults::DrillContext;
 use crate::images::addons;
 use crate::observe::health::await_healthy;
 use crate::power::Vms;
+use crate::power::clocks::Memory;
 use crate::records::adoptions::ensure_not_adopted;
 use crate::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum};
 use crate::records::lab::LabRecords;
@@ -111,6 +112,7 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
         let vms = &context.vms;
         async move { vms.perform(&act).await.map_err(|error| failed(error.to_string())) }
     };
+    correct_clocks(env, &context).await;
     stage("stopping the API servers");
     for node in &planes {
         perform(Act::Down { node: node.clone(), process: Process::KubeApiserver, graceful: true }).await?;
@@ -145,6 +147,14 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
         }
     };
     Ok(report)
+}
+
+/// A node that has rebooted by itself may be off by seconds. A clock that cannot be set does not stop the restore; the checks report it.
+async fn correct_clocks(env: &Env, context: &DrillContext) {
+    let (plan, guest) = (&context.plan, &*context.vms.guest);
+    let mut clocks = power::sync_clocks(plan, guest, Timestamp::now, &names(plan.nodes.iter()), Memory::Kept).await;
+    clocks.retain(|(_, shift)| !shift.as_ref().is_ok_and(|shift| shift.by_ms == 0));
+    power::clocks_lines(&clocks).iter().for_each(|line| env.status(line.trim_start()));
 }
 
 /// Restarts every kubelet and kube-proxy, because a watch from before the restore may stay silent.
