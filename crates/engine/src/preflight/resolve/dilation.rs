@@ -57,6 +57,11 @@ impl LoadedHost {
     fn needed_factor(self) -> f64 {
         self.factor_per_node * self.slowdown()
     }
+
+    /// The smallest factor that is enough; `None` if even the largest is not.
+    fn sufficient_dilation(self) -> Option<Dilation> {
+        (self.needed_factor() <= f64::from(Dilation::MAX.factor())).then(|| Dilation::at_least(self.needed_factor()))
+    }
 }
 
 fn factor_per_node(spec: &ClusterSpec) -> f64 {
@@ -134,14 +139,12 @@ fn fork_warning(host: LoadedHost, dilation: Dilation, clusters: usize) -> Option
 }
 
 fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
-    let needed = host.needed_factor();
-    (needed > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
-        let remedy = match needed > f64::from(Dilation::MAX.factor()) {
-            true => "no factor is large enough for that".to_owned(),
-            false => format!(
-                "to change it: ktcw-vm snapshot export, then ktcw-vm snapshot import --time-dilation {}",
-                Dilation::at_least(needed)
-            ),
+    (host.needed_factor() > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
+        let remedy = match host.sufficient_dilation() {
+            Some(needed) => {
+                format!("to change it: ktcw-vm snapshot export, then ktcw-vm snapshot import --time-dilation {needed}")
+            }
+            None => "no factor is large enough for that".to_owned(),
         };
         format!("warning: time dilation {dilation} may be too small for {load}; {remedy}")
     })
@@ -174,11 +177,10 @@ fn explain(spec: &ClusterSpec, host: LoadedHost, dilation: Dilation) -> Vec<Stri
         Some(_) => format!("time dilation {dilation}, as requested: one second in the cluster takes {dilation} s"),
         None => format!("time dilation {dilation}: the cluster's clocks run {dilation} times slower, to fit {vms} on {cores}"),
     }];
-    let needed = host.needed_factor();
-    if needed > f64::from(dilation.factor()) {
-        let remedy = match needed > f64::from(Dilation::MAX.factor()) {
-            true => "fewer nodes".to_owned(),
-            false => format!("--time-dilation {}", Dilation::at_least(needed)),
+    if host.needed_factor() > f64::from(dilation.factor()) {
+        let remedy = match host.sufficient_dilation() {
+            Some(needed) => format!("--time-dilation {needed}"),
+            None => "fewer nodes".to_owned(),
         };
         notes.push(format!("warning: the host may be too slow for this factor ({cores}); use {remedy}"));
     }
