@@ -9,11 +9,11 @@ use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::FuturesOrdered;
 use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
-use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,6 +24,8 @@ const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After its start, kube-proxy waits 30 s for its Node, which a controller without a kubelet never gets (`pkg/proxy/node.go`).
 const PROXY_START: Duration = Duration::from_secs(45);
+/// kube-proxy opens its port before it reads the Services, and no endpoint reliably tells when it has replaced its old rules.
+const FIRST_SYNC: Duration = Duration::from_secs(3);
 const PROXY_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Gateway {
@@ -42,6 +44,8 @@ struct State {
     proven: Option<NodeName>,
     /// The nodes whose connections an active fault would disturb.
     avoided: BTreeSet<NodeName>,
+    /// When each node's kube-proxy was last seen with a closed port.
+    proxy_down: BTreeMap<NodeName, Instant>,
     moved: CancellationToken,
 }
 
@@ -49,7 +53,13 @@ impl Gateway {
     pub(crate) fn new(guest: Arc<dyn Guest>, plan: &Plan) -> Gateway {
         let controllers: Vec<NodeName> = plan.control_planes().map(|node| node.name.clone()).collect();
         let current = controllers[0].clone();
-        let state = State { proven: Some(current.clone()), current, avoided: BTreeSet::new(), moved: CancellationToken::new() };
+        let state = State {
+            proven: Some(current.clone()),
+            current,
+            avoided: BTreeSet::new(),
+            proxy_down: BTreeMap::new(),
+            moved: CancellationToken::new(),
+        };
         let workers = plan.workers().map(|node| node.name.clone()).collect();
         let services = [(plan.network.kubernetes_service, 443).into(), (plan.network.dns_service, 53).into()];
         Gateway { guest, controllers, workers, services, state: Mutex::new(state) }
@@ -159,12 +169,15 @@ impl Gateway {
         select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok()
     }
 
-    /// Whether the node's kube-proxy runs. `None`: the node does not answer.
+    /// Whether the node's kube-proxy runs, and has had time for its first sync. `None`: the node does not answer.
     async fn heartbeat(&self, node: &NodeName) -> Option<bool> {
         // With the longer inner timeout, a failed tunnel can only be the node's own answer.
         match cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await {
-            Ok(Ok(_)) => Some(true),
-            Ok(Err(GuestError::TunnelFailed { .. })) => Some(false),
+            Ok(Ok(_)) => Some(lock(&self.state).proxy_down.get(node).is_none_or(|seen| seen.elapsed() >= FIRST_SYNC)),
+            Ok(Err(GuestError::TunnelFailed { .. })) => {
+                lock(&self.state).proxy_down.insert(node.clone(), Instant::now());
+                Some(false)
+            }
             _ => {
                 // After a reboot, the old connection would never answer.
                 self.guest.forget(node).await;
@@ -209,12 +222,12 @@ mod tests {
                     nodes.serve(&address.to_string(), |_| String::new());
                 }
             };
-            let (began, mut lines) = (cluster_time::Instant::now(), 0);
+            let (began, mut lines) = (Instant::now(), 0);
             let wait = async {
                 gateway.await_proxy(|_| lines += 1).await;
                 began.elapsed().as_secs()
             };
-            assert_eq!(tokio::join!(start, wait).1, 30);
+            assert_eq!(tokio::join!(start, wait).1, if rules_are_first { 32 } else { 30 });
             assert!(lines == 1 && gateway.is_settled().await);
         }
     }
@@ -265,6 +278,8 @@ mod tests {
         gateway.fail_over().await;
         assert!(gateway.node() == NodeName::worker(0) && gateway.is_settled().await);
         lock(&nodes.closed).clear();
+        assert!(gateway.is_settled().await, "the controller still has its old rules");
+        cluster_time::sleep(FIRST_SYNC).await;
         assert!(!gateway.is_settled().await);
         gateway.fail_over().await;
         assert_eq!(gateway.node(), controller);
