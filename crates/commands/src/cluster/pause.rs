@@ -1,5 +1,6 @@
 //! Pauses all VMs at the same moment, and resumes them and corrects their clocks.
 
+use ktcw_clients::libvirt::blocking;
 use ktcw_engine::cluster::locked::{LockedCluster, known, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
@@ -10,10 +11,12 @@ use ktcw_engine::observe::quorum::{PowerAction, check_quorum};
 use ktcw_engine::power::clocks::Memory;
 use ktcw_engine::power::state::{ClusterPower, word};
 use ktcw_engine::power::{self, Shift};
+use ktcw_engine::preflight::resolve::dilation;
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
 use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
 use ktcw_model::host::DomainState;
+use ktcw_model::plan::Accel;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use std::time::Duration;
@@ -107,6 +110,9 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
             }
         }
     }
+    if node.is_none() && power.summary() == ClusterPower::Paused {
+        warn_if_crowded(&opened).await;
+    }
     journal.begin(ClusterStep::Resume, node)?;
     let (resumed, skew) =
         opened.vms.resume(nodes).await.map_err(|error| {
@@ -136,4 +142,17 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
         Some(or_interrupted(&opened.stop, "The VMs are running but were not verified.", verifying).await??)
     };
     Ok(Resumed { nodes: resumed, skew, clocks, report, vms: state })
+}
+
+/// Warns if the time dilation is too small for this cluster and the running ones together. Forks exist only on a single host.
+async fn warn_if_crowded(opened: &LockedCluster) {
+    let (plan, host) = (opened.session.plan.clone(), opened.host.clone());
+    if plan.resolved.accel != Accel::Tcg || plan.spec.placement.is_some() {
+        return;
+    }
+    let reviewed = blocking(move || Ok(dilation::review_forks(&plan, &host.facts()?, &host.observe()?, 1))).await;
+    // A failed measurement is no reason to leave the VMs paused.
+    if let Ok(Ok(Some(warning))) = reviewed {
+        opened.session.env.status(&warning);
+    }
 }

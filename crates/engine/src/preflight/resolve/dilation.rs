@@ -119,23 +119,24 @@ pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> 
     Ok(())
 }
 
-/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room for this many new forks beside the
-/// VMs that are running. Takes some seconds.
+/// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room to start this many clusters of its
+/// size beside the VMs that are running. Takes some seconds, unless only one cluster will run.
 ///
 /// # Errors
 /// If the host cannot be measured.
-pub fn review_forks(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, forks: usize) -> Result<Option<String>, OpError> {
-    if plan.resolved.accel != Accel::Tcg {
+pub fn review_forks(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, starting: usize) -> Result<Option<String>, OpError> {
+    let running = seen.domains.iter().filter(|domain| domain.owner.is_some() && domain.state == DomainState::Running).count();
+    let clusters = running.div_ceil(plan.nodes.len()) + starting;
+    if plan.resolved.accel != Accel::Tcg || clusters < 2 {
         return Ok(None);
     }
-    let running = seen.domains.iter().filter(|domain| domain.owner.is_some() && domain.state == DomainState::Running).count();
-    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, running.div_ceil(plan.nodes.len()) + forks))
+    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, clusters))
 }
 
 /// `clusters`: how many of this size will run at once.
 fn fork_warning(host: LoadedHost, dilation: Dilation, clusters: usize) -> Option<String> {
     let load = format!("{} of this size, unless you pause some with ktcw-vm pause", counted(clusters, "cluster"));
-    growth_warning(LoadedHost { load: host.load * clusters as f64, ..host }, dilation, &load).filter(|_| clusters > 1)
+    growth_warning(LoadedHost { load: host.load * clusters as f64, ..host }, dilation, &load)
 }
 
 fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
@@ -269,7 +270,7 @@ mod tests {
             fork_warning(host, factor.try_into().expect("a factor"), clusters)
         };
         assert!(warning(2, 8, 2).is_some_and(|text| text.ends_with("--time-dilation 16")));
-        assert_eq!([warning(2, 16, 2), warning(8, 4, 2), warning(2, 2, 1)], [None, None, None]);
+        assert_eq!([warning(2, 16, 2), warning(8, 4, 2)], [None, None]);
         assert!(warning(8, 4, 4).is_some_and(|text| text.ends_with("--time-dilation 8")));
         assert!(warning(2, 8, 10).is_some_and(|text| !text.contains("--time-dilation")), "even the largest factor is too small");
     }
