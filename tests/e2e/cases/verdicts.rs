@@ -78,7 +78,7 @@ pub(crate) fn stale_rules_on_the_controller_do_not_fail_an_application(rig: &Rig
         then = [{{ at = '0 s', command = '{PROGRAM} -c {} ssh controller-0 -- systemctl restart kube-proxy' }}]",
         rig.cluster
     );
-    let until_it_is_back = format!("recovery = {{ observe = '40 s' }}\n{drill}");
+    let until_it_is_back = format!("recovery = {{ observe = '45 s' }}\n{drill}");
     let report = Application::with_claims(rig, "stale-rules", 1, "serve").gets(Pass, &until_it_is_back);
     assert_eq!(json!(report.judgement.availability[0])["after"]["failures"], 0);
     assert!(report.record.application.is_some_and(|seen| seen.disconnected.len() >= 2), "to the worker, and back");

@@ -25,7 +25,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After its start, kube-proxy waits 30 s for its Node, which a controller without a kubelet never gets (`pkg/proxy/node.go`).
 const PROXY_START: Duration = Duration::from_secs(45);
 /// kube-proxy opens its port before it reads the Services, and no endpoint reliably tells when it has replaced its old rules.
-const FIRST_SYNC: Duration = Duration::from_secs(3);
+/// Under emulation, that takes a little over 2 s.
+const FIRST_SYNC: Duration = Duration::from_secs(6);
 const PROXY_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Gateway {
@@ -227,7 +228,7 @@ mod tests {
                 gateway.await_proxy(|_| lines += 1).await;
                 began.elapsed().as_secs()
             };
-            assert_eq!(tokio::join!(start, wait).1, if rules_are_first { 32 } else { 30 });
+            assert_eq!(tokio::join!(start, wait).1, if rules_are_first { 35 } else { 30 });
             assert!(lines == 1 && gateway.is_settled().await);
         }
     }
