@@ -19,13 +19,20 @@ use std::sync::Arc;
 /// A front end without a user.
 pub struct Silent {
     yes: bool,
+    has_terminal: bool,
     stop: tokio::sync::watch::Sender<bool>,
 }
 
 impl Silent {
     /// `yes`: behave as if `--yes` was given.
     pub fn answering(yes: bool) -> Silent {
-        Silent { yes, stop: tokio::sync::watch::Sender::new(false) }
+        Silent { yes, has_terminal: false, stop: tokio::sync::watch::Sender::new(false) }
+    }
+
+    /// Adds a terminal, on which the answer to every question is no.
+    #[must_use]
+    pub fn on_a_terminal(self) -> Silent {
+        Silent { has_terminal: true, ..self }
     }
 }
 
@@ -35,7 +42,7 @@ impl Frontend for Silent {
         self.can_ask(question).map(|()| false)
     }
     fn can_ask(&self, question: &str) -> Result<(), OpError> {
-        Err(OpError::usage(question).hint("add --yes to confirm"))
+        if self.has_terminal { Ok(()) } else { Err(OpError::usage(question).hint("add --yes to confirm")) }
     }
     fn assumes_yes(&self) -> bool {
         self.yes

@@ -107,16 +107,12 @@ pub fn estimate_start(plan: &Plan, events: &Events) {
     }
 }
 
-/// For a plan that adds nodes to a cluster: measures the hosts, and warns if the cluster outgrows its factor.
-pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<(), OpError> {
-    let dilation = plan.resolved.dilation;
-    if plan.resolved.accel == Accel::Tcg
-        && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation, "this many nodes")
-    {
-        events.note(text);
+/// For a plan that adds nodes to a cluster: measures the hosts, and returns a warning if the cluster outgrows its factor.
+pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts) -> Result<Option<String>, OpError> {
+    if plan.resolved.accel != Accel::Tcg {
+        return Ok(None);
     }
-    estimate_start(plan, events);
-    Ok(())
+    Ok(growth_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, "this many nodes"))
 }
 
 /// Measures the host of an emulated cluster, and returns a warning if its factor leaves no room to start this many clusters of its

@@ -8,7 +8,7 @@ use crate::cluster::preconditions;
 use crate::cluster::preconditions::Command;
 use crate::cluster::tools::users_kubeconfig;
 use crate::converge::{ConvergeRequest, StageTimer, resize};
-use crate::env::Env;
+use crate::env::{Env, Frontend};
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::faults::DrillContext;
@@ -125,7 +125,7 @@ impl<'a> Preparation<'a> {
         }
     }
 
-    /// Checks the request and the host, and asks the user before a cluster is recreated.
+    /// Checks the request and the host, and asks the user before a cluster is recreated or outgrows its time dilation.
     pub(crate) async fn preflight(&self) -> Result<(), OpError> {
         let checks = async {
             self.check_change()?;
@@ -134,6 +134,7 @@ impl<'a> Preparation<'a> {
                 let urls = self.request.files.registries.clone();
                 tokio::task::spawn_blocking(move || settings::check_registries(&urls)).await.map_err(OpError::failed)??;
             }
+            self.review_growth()?;
             self.confirm_deletion()
         };
         checks.await.map_err(|error| self.with_what_is_left(error))?;
@@ -197,6 +198,20 @@ impl<'a> Preparation<'a> {
         Ok(preflight::judge(plan, facts, seen, owner.as_ref(), &measured, base_mib, self.host.free_disk_mib()))
     }
 
+    /// Warns if the cluster outgrows its time dilation. On a terminal, also asks whether to continue.
+    fn review_growth(&self) -> Result<(), OpError> {
+        if self.old.as_ref().is_none_or(|old| old.nodes.len() >= self.draft.nodes.len()) {
+            return Ok(());
+        }
+        let Some(warning) = resolve::dilation::review_growth(&self.draft, &self.facts)? else { return Ok(()) };
+        // On several hosts, this may be one step of a drain, which must not stop halfway.
+        let may_ask = self.draft.spec.placement.is_none();
+        if !(may_ask && confirm_growth(&*self.env.frontend, &warning)?) {
+            self.events.note(warning);
+        }
+        Ok(())
+    }
+
     fn confirm_deletion(&self) -> Result<(), OpError> {
         let (Decision::Recreate { why }, Some(dir)) = (&self.decision, self.dir()) else { return Ok(()) };
         let has_images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
@@ -244,7 +259,7 @@ impl<'a> Preparation<'a> {
             build_releases(&plan, events)?;
         }
         if old.is_some_and(|old| old.nodes.len() < plan.nodes.len()) {
-            resolve::dilation::review_growth(&plan, &self.facts, events)?;
+            resolve::dilation::estimate_start(&plan, events);
         }
         if old.is_none_or(|old| old.spec.settings.args != spec.settings.args) {
             check_args(&plan, events)?;
@@ -430,6 +445,17 @@ fn created_meanwhile(parent: &Path, spec: &ClusterSpec) -> OpError {
         Ok(_) => OpError::busy(format!("another process has just created cluster {}", spec.name))
             .hint(format!("ktcw-vm up -c {}", spec.name)),
     }
+}
+
+/// Returns whether the user was asked, and fails if the answer is no. Ctrl-C after a mere warning would come too late: once the new plan
+/// is stored, older snapshots no longer fit.
+fn confirm_growth(frontend: &dyn Frontend, warning: &str) -> Result<bool, OpError> {
+    let question = format!("{warning}\nadd the nodes anyway?");
+    let asks = !frontend.assumes_yes() && frontend.can_ask(&question).is_ok();
+    if asks && !frontend.confirm(&question)? {
+        return Err(OpError::failed("no nodes were added").left("No changes were made.").hint("to add them anyway: --yes"));
+    }
+    Ok(asks)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::*;
 use crate::error::Kind;
 use crate::preflight::Subject;
 use crate::preflight::settings::SettingsFiles;
-use crate::samples;
+use crate::samples::{self, Silent};
 use ktcw_clients::libvirt::fake::FakeHost;
 use ktcw_clients::libvirt::{Domains, Volumes};
 use ktcw_model::plan::Accel;
@@ -73,4 +73,12 @@ async fn the_old_disks_count_as_free_space_and_the_new_ones_as_missing() {
         new.seen.pools.iter_mut().for_each(|pool| pool.available = Some(1));
     });
     assert!(error.await.message.contains("the disks need"));
+}
+
+#[test]
+fn only_a_user_at_a_terminal_is_asked_before_a_cluster_outgrows_its_time_dilation() {
+    let asked = |frontend: Silent| confirm_growth(&frontend, "warning").map_err(|error| error.message);
+    assert_eq!(asked(Silent::answering(false)), Ok(false));
+    assert_eq!(asked(Silent::answering(true).on_a_terminal()), Ok(false));
+    assert_eq!(asked(Silent::answering(false).on_a_terminal()), Err("no nodes were added".to_owned()));
 }
