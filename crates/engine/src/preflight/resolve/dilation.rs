@@ -187,6 +187,8 @@ fn explain(spec: &ClusterSpec, host: LoadedHost, dilation: Dilation) -> Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_clients::libvirt::Host as _;
+    use ktcw_clients::libvirt::fake::FakeHost;
     use ktcw_model::plan::samples;
 
     fn spec(etcd: u64, workers: u64) -> ClusterSpec {
@@ -257,6 +259,14 @@ mod tests {
         let dilation = decide(&spec(1, 0), host(1, 0));
         assert_eq!(growth_warning(host(1, 3), dilation, ""), None);
         assert!(growth_warning(host(3, 2), dilation, "").is_some_and(|text| text.ends_with("--time-dilation 8")));
+    }
+
+    #[test]
+    fn a_cluster_that_runs_alone_gets_no_warning_even_if_its_factor_is_too_small() {
+        let (mut plan, host) = (samples::plan("ktcw", 3, 2, Accel::Tcg), FakeHost::new());
+        plan.resolved.dilation = Dilation::NONE;
+        let (facts, seen) = (host.facts().expect("facts"), host.observe().expect("observed"));
+        assert_eq!(review_forks(&plan, &facts, &seen, 1).expect("reviewed"), None);
     }
 
     #[test]
