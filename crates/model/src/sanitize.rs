@@ -1,6 +1,9 @@
 //! Cleans untrusted text from nodes, servers and logs before it is shown or stored: removes control characters and limits its
 //! length. Search for a substring in the original text, not in the shortened one.
 
+/// Stands where [`one_line`] has left out the middle of a text.
+pub const OMISSION: &str = " … ";
+
 /// Puts text on one line without control characters. Keeps only the start and the end of long text, because the cause of an error
 /// is usually at the end.
 pub fn one_line(text: &str) -> String {
@@ -11,7 +14,7 @@ pub fn one_line(text: &str) -> String {
     if clean.len() <= HEAD + TAIL {
         return clean.into_iter().collect();
     }
-    clean[..HEAD].iter().chain(&[' ', '…', ' ']).chain(&clean[clean.len() - TAIL..]).collect()
+    format!("{}{OMISSION}{}", String::from_iter(&clean[..HEAD]), String::from_iter(&clean[clean.len() - TAIL..]))
 }
 
 /// Maximum length of an error message from a node, in bytes.

@@ -1,5 +1,6 @@
 //! Puts the user's programs into the cluster's network, with the variables and files that describe the application.
 
+use super::masking::public_words;
 use super::scope::Scope;
 use super::shell::Shell;
 use super::variables::{proxy_exceptions, replicas, variables};
@@ -14,6 +15,7 @@ use ktcw_clients::ssh::Guest;
 use ktcw_engine::user_files::UserFiles;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::Plan;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +67,12 @@ impl ClusterNetwork {
             }
         });
         Ok(ClusterNetwork { gateway, router, scope, resolver_files, replicas_file, _tasks: tasks, _files: files })
+    }
+
+    /// The names and ports of all Services and pods, which are no secrets.
+    pub(super) fn public_words(&self) -> BTreeSet<String> {
+        let names = self.router.names.borrow();
+        public_words(names.services.values(), names.pods.values())
     }
 
     /// A router that is steered by itself.

@@ -5,6 +5,7 @@
 use super::owners::{Resources, condition, references, text};
 use super::pods::{WORKLOADS, obstacle};
 use super::scope::Scope;
+use crate::file::secrets::Secrets;
 use crate::history::failure::Failure;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
@@ -28,7 +29,7 @@ pub struct Installation {
     unready: BTreeSet<String>,
 }
 
-/// Whether a setup is done, should wait, or should give up.
+/// Whether a setup is done, should wait, or should give up. Its texts quote the cluster, and are neither masked nor shortened.
 #[derive(Debug, PartialEq, Eq)]
 pub enum InstallationState {
     /// All pods and their owners are ready, and no Job or rollout is left to wait for.
@@ -50,14 +51,30 @@ impl Installation {
         Ok(Installation { pods, workloads, jobs, ..Installation::default() })
     }
 
+    /// Like [`read`](Self::read), but without the owners and the pods that are not ready by design.
+    ///
+    /// # Errors
+    /// As for [`of_cluster`](Self::of_cluster).
+    pub async fn of_setup(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, ApiError> {
+        let mut all = Installation::of_cluster(api).await?;
+        all.narrow(scope, earlier);
+        Ok(all)
+    }
+
+    /// The namespace of each of its objects.
+    pub fn namespaces(&self) -> impl Iterator<Item = String> {
+        let others =
+            self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/namespace").to_owned());
+        self.pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(others)
+    }
+
     /// Reads the objects of the application, and those that the setup has created elsewhere.
     /// `earlier`: the `uids` of the cluster before the setup.
     ///
     /// # Errors
     /// `Blame::User` if the API rejects the selector [`Scope::unready`]. `Blame::KtcwVm` if any other request to the API fails.
     pub async fn read(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, Failure> {
-        let mut all = Installation::of_cluster(api).await.map_err(Failure::ours)?;
-        all.narrow(scope, earlier);
+        let mut all = Installation::of_setup(api, scope, earlier).await.map_err(Failure::ours)?;
         all.unready = scope.unready_pods(api).await?;
         let pods: Vec<Value> = all.pods.iter().map(|pod| json!({ "metadata": pod.metadata })).collect();
         all.owners.refresh(api, [pods, all.workloads.concat(), all.jobs.clone()].concat()).await.map_err(Failure::ours)?;
@@ -133,13 +150,14 @@ impl Installation {
 }
 
 /// Kubernetes' latest warnings about these namespaces, the oldest first. Only they explain a missing volume or a refused pod.
-pub async fn latest_warnings(api: &Api, namespaces: &BTreeSet<String>) -> Vec<String> {
+pub async fn latest_warnings(api: &Api, namespaces: &BTreeSet<String>, secrets: &Secrets) -> Vec<String> {
     const MAX: usize = 5;
     let mut events = api.list("/api/v1/events?fieldSelector=type%3DWarning").await.unwrap_or_default();
     events.retain(|event| namespaces.contains(text(event, "/involvedObject/namespace")));
     events.sort_by_key(|event| text(event, "/metadata/resourceVersion").parse::<u64>().ok());
-    let line =
-        |event: &Value| one_line(&["/involvedObject/name", "/reason", "/message"].map(|part| text(event, part)).join(": "));
+    let line = |event: &Value| {
+        one_line(&secrets.mask(&["/involvedObject/name", "/reason", "/message"].map(|part| text(event, part)).join(": ")))
+    };
     events[events.len().saturating_sub(MAX)..].iter().map(line).collect()
 }
 

@@ -5,6 +5,7 @@ pub mod cluster_network;
 mod http_probe;
 pub mod installation;
 mod logs;
+pub mod masking;
 pub(crate) mod owners;
 pub mod pods;
 mod probes;
@@ -111,6 +112,7 @@ impl Access {
             }
             client_url::resolve(url, &|reference| reference.resolve(&secrets)).map_err(Failure::user)
         });
+        let all_secrets = Secrets::of(drill).and_data(&secrets).except(network.public_words());
         Ok(Access {
             client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
             client_router,
@@ -118,7 +120,7 @@ impl Access {
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
-            all_secrets: Mutex::new(Arc::new(Secrets::of(drill).and_data(&secrets))),
+            all_secrets: Mutex::new(Arc::new(all_secrets)),
             log: Arc::default(),
             last_pods: Mutex::default(),
             api: api.within(Duration::from_secs(5)),
@@ -138,17 +140,12 @@ impl Access {
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
     }
 
-    /// Masks what must not be shown.
-    pub fn all_secrets(&self) -> Arc<Secrets> {
-        lock(&self.all_secrets).clone()
-    }
-
     /// Adds the Secrets that the run has created, and keeps those that it has deleted. `None`: the API has not answered, so no log
     /// line is safe to keep.
     async fn current_secrets(&self) -> Option<Arc<Secrets>> {
         let values = self.scope.secrets(&self.api).await.ok()?;
         let known = &mut *lock(&self.all_secrets);
-        *known = Arc::new(Secrets::clone(known).and_data(&values));
+        *known = Arc::new(Secrets::clone(known).and_data(&values).except(self.network.public_words()));
         Some(known.clone())
     }
 
@@ -164,7 +161,9 @@ impl Access {
         {
             return Ok(frame.clone());
         }
-        let owners = scope.owners_and_nodes(api, &objects, &mut cache.resources).await.map_err(Failure::ours)?;
+        let mut owners = scope.owners_and_nodes(api, &objects, &mut cache.resources).await.map_err(Failure::ours)?;
+        // An operator may quote a login in the condition of its resource.
+        owners.incomplete.values_mut().for_each(|problem| *problem = self.mask(problem));
         Ok(cache.frame.insert((cluster_time::Instant::now(), Frame { pods, ..owners })).1.clone())
     }
 }
@@ -227,7 +226,7 @@ impl Application for Access {
 
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
         async move {
-            let on_event = |text: String| on_event(one_line(&self.all_secrets().mask(&text)));
+            let on_event = |text: String| on_event(one_line(&self.mask(&text)));
             pods::watch_events(&self.api, &self.scope.namespaces, &on_event).await;
         }
         .boxed()
@@ -241,8 +240,8 @@ impl Application for Access {
         .boxed()
     }
 
-    fn mask(&self, text: &str) -> String {
-        self.all_secrets().mask(text)
+    fn secrets(&self) -> Arc<Secrets> {
+        lock(&self.all_secrets).clone()
     }
 
     fn follow_logs(&self, clock: Clock) -> BoxFuture<'_, ()> {

@@ -96,11 +96,12 @@ pub(super) fn runs_completely(pod: &Pod) -> bool {
 }
 
 /// What Kubernetes says about a pod that cannot start. A container that has never run has no log, so nothing else explains it.
+/// A termination message may be the end of a log, so the caller must mask the text, and only then shorten it.
 pub(super) fn obstacle(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let unscheduled = status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
     let describe = |reason: &Option<String>, message: &Option<String>| {
-        Some(one_line(&[reason.as_deref(), Some(message.as_deref()?)].into_iter().flatten().collect::<Vec<_>>().join(": ")))
+        Some([reason.as_deref(), Some(message.as_deref()?)].into_iter().flatten().collect::<Vec<_>>().join(": "))
     };
     let of_container = |container: &ContainerStatus| {
         let state = container.state.as_ref().filter(|state| state.running.is_none())?;

@@ -1,10 +1,12 @@
 //! References in a drill file: `${NAME}` for an environment variable, and `${secret:NAME/KEY}` for a value in a Kubernetes Secret.
 
+use super::drill::Drill;
 use ktcw_engine::cluster::tools;
 use ktcw_fault::model::selector::is_dns_name;
 use ktcw_model::sanitize::one_line;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Secret → key → value. A Secret outside the drill's main namespace is called `NAME.NAMESPACE`.
 pub type SecretData = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
@@ -60,6 +62,45 @@ impl Reference<'_> {
             Reference::Secret(..) => placeholder(self),
         }
     }
+}
+
+/// One key of a Secret, as a reference names it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SecretKey {
+    /// `NAME`, or `NAME.NAMESPACE` outside the drill's main namespace.
+    pub secret: String,
+    pub key: String,
+}
+
+impl SecretKey {
+    pub(crate) fn value_in<'a>(&self, secrets: &'a SecretData) -> Option<&'a Vec<u8>> {
+        secrets.get(&self.secret)?.get(&self.key)
+    }
+}
+
+impl Drill {
+    /// The keys of Secrets that the client's URL refers to.
+    pub(crate) fn secret_keys_of_url(&self) -> BTreeSet<SecretKey> {
+        keys_looked_up_by(|lookup| drop(expand_in_url(self.client_url().unwrap_or_default(), lookup, &mut Vec::new())))
+    }
+
+    /// The keys of Secrets that the client's URL or a probe refers to.
+    pub(crate) fn secret_keys(&self) -> BTreeSet<SecretKey> {
+        let mut keys = keys_looked_up_by(|lookup| self.probes.iter().for_each(|probe| drop(probe.request(lookup))));
+        keys.extend(self.secret_keys_of_url());
+        keys
+    }
+}
+
+fn keys_looked_up_by(expansion: impl FnOnce(Lookup)) -> BTreeSet<SecretKey> {
+    let keys = RefCell::new(BTreeSet::new());
+    expansion(&|reference| {
+        if let Reference::Secret(secret, key) = reference {
+            keys.borrow_mut().insert(SecretKey { secret: secret.to_owned(), key: key.to_owned() });
+        }
+        placeholder(reference)
+    });
+    keys.into_inner()
 }
 
 /// A value that is valid wherever a reference is. Whether the real one exists is not a property of the file.

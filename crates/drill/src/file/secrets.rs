@@ -1,10 +1,11 @@
 //! Masks secrets in other people's text, such as logs, events and errors.
 
 use super::drill::Drill;
-use super::references::{Reference, SecretData, expand_in_url};
+use super::references::{Reference, SecretData, SecretKey, expand_in_url};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use ktcw_model::sanitize::OMISSION;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,10 +22,19 @@ const BASE64_COLUMNS: [usize; 2] = [64, 76];
 /// What most encoders of URLs escape (RFC 3986).
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// What the ready-made clients call their tables, lists, queues and topics.
+const CLIENT_DATA_NAMES: [&str; 4] = ["ktcw_values", "ktcw:values", "ktcw.values", "ktcw-values"];
+
 /// The texts that no report may show.
 #[derive(Clone, Default)]
 pub struct Secrets {
     texts: BTreeSet<String>,
+    /// The keys of Secrets that the drill's references name.
+    referenced_keys: BTreeSet<SecretKey>,
+    /// The texts that the drill uses to log in. They are masked even where they look like a public word.
+    logins: BTreeSet<String>,
+    /// Names and ports that anyone can see. Operators keep them in Secrets too, beside the password.
+    public_words: BTreeSet<String>,
     /// `None`: it could not be built.
     matcher: OnceLock<Option<AhoCorasick>>,
 }
@@ -37,20 +47,30 @@ impl Secrets {
         // A variable that is not set has stopped the drill before.
         let _ = expand_in_url(drill.client_url().unwrap_or_default(), &|it| it.resolve_before_setup(), &mut encoded);
         let values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
-        Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values)
+        let secrets = Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values);
+        Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), ..secrets }
+            .except(CLIENT_DATA_NAMES.map(str::to_owned))
     }
 
-    /// Adds the words of these commands, because programs often quote their own arguments.
-    pub(crate) fn and_words_of(self, commands: &[String]) -> Secrets {
-        let words = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c)));
-        // As in `mysql -pSECRET`.
-        let values = words.clone().filter_map(|word| word.strip_prefix('-')?.get(1..));
-        self.and(words.chain(values).map(str::to_owned))
+    /// Adds the words of the drill's commands, because programs often quote their own arguments.
+    pub(crate) fn and_words_of(self, drill: &Drill) -> Secrets {
+        let commands = drill.commands();
+        let generated = generated_words(drill);
+        let words = commands.iter().flat_map(|command| words_of(command)).filter(|word| !generated.contains(*word));
+        self.and(words.flat_map(possible_passwords).map(str::to_owned))
     }
 
     /// Adds the values of Kubernetes Secrets, with the usual encodings of each.
-    pub fn and_data(self, secrets: &SecretData) -> Secrets {
+    pub fn and_data(mut self, secrets: &SecretData) -> Secrets {
+        let referenced: Vec<Vec<u8>> = self.referenced_keys.iter().filter_map(|key| key.value_in(secrets).cloned()).collect();
+        self.logins.extend(Secrets::default().and_values(&referenced).texts);
         self.and_values(&Vec::from_iter(secrets.values().flat_map(|values| values.values().cloned())))
+    }
+
+    /// Leaves these words readable, unless a reference of the drill has the same value.
+    pub(crate) fn except(mut self, public_words: impl IntoIterator<Item = String>) -> Secrets {
+        self.public_words.extend(public_words);
+        self
     }
 
     pub(crate) fn and_values(self, values: &[Vec<u8>]) -> Secrets {
@@ -78,6 +98,8 @@ impl Secrets {
         let build = || AhoCorasick::builder().kind(Some(AhoCorasickKind::NoncontiguousNFA)).build(&self.texts).ok();
         let Some(matcher) = self.matcher.get_or_init(build) else { return "***".to_owned() };
         let mut found: Vec<Range<usize>> = matcher.find_overlapping_iter(text).map(|it| it.range()).collect();
+        found.retain(|range| !self.is_public(text, range));
+        found.extend(text.match_indices(OMISSION).flat_map(|(start, _)| self.remnants(text, start)));
         found.sort_by_key(|range| range.start);
         let (mut masked, mut done) = (String::new(), 0);
         for range in found {
@@ -90,6 +112,56 @@ impl Secrets {
         }
         masked + &text[done..]
     }
+
+    /// Whether a secret in this range of the text is just a public word, or a part of one.
+    fn is_public(&self, text: &str, range: &Range<usize>) -> bool {
+        let secret = &text[range.clone()];
+        let is_within = |word: &String| {
+            let starts = word.match_indices(secret).filter_map(|(offset, _)| range.start.checked_sub(offset));
+            starts.filter_map(|start| text.get(start..)).any(|rest| rest.starts_with(word))
+        };
+        !self.logins.contains(secret) && self.public_words.iter().any(is_within)
+    }
+
+    /// The parts of secrets on both sides of the [`OMISSION`] that begins at `start`. The text was shortened before it came here.
+    fn remnants(&self, text: &str, start: usize) -> Vec<Range<usize>> {
+        let end = start + OMISSION.len();
+        let mut remnants = Vec::new();
+        for secret in &self.texts {
+            for (cut, _) in secret.char_indices() {
+                let (head, tail) = secret.split_at(cut);
+                if head.len() >= MIN_LEN && text[..start].ends_with(head) {
+                    remnants.push(start - head.len()..start);
+                }
+                if tail.len() >= MIN_LEN && text[end..].starts_with(tail) {
+                    remnants.push(end..end + tail.len());
+                }
+            }
+        }
+        remnants
+    }
+}
+
+fn words_of(command: &str) -> impl Iterator<Item = &str> {
+    command.split(|c: char| " \t\n'\"=:@/;".contains(c))
+}
+
+/// A word may be a password, or a short option with one, as in `mysql -pSECRET`.
+fn possible_passwords(word: &str) -> Vec<&str> {
+    let attached = word.strip_prefix('-').filter(|rest| !rest.starts_with('-')).and_then(|rest| rest.get(1..));
+    [word].into_iter().chain(attached).collect()
+}
+
+/// The words that `drill new` puts into the command of a setup: Helm's own, the release, and the paths of the inputs.
+fn generated_words(drill: &Drill) -> BTreeSet<String> {
+    let Some(setup) = &drill.setup else { return BTreeSet::new() };
+    let Some(arguments) = setup.command.as_deref().and_then(|command| command.strip_prefix("helm install ")) else {
+        return BTreeSet::new();
+    };
+    let release = arguments.split_whitespace().take(1).filter(|word| !word.starts_with('-'));
+    let inputs = setup.inputs.iter().filter_map(|path| path.to_str());
+    let texts = ["helm install --values --timeout"].into_iter().chain(release).chain(inputs);
+    texts.flat_map(words_of).map(str::to_owned).collect()
 }
 
 /// The lines of a value in base64, without the last character if what follows the value can change it, such as the line break of `echo`.
@@ -168,5 +240,49 @@ mod tests {
             .and_values(&[format!("{}\nlate line", "chain\n".repeat(MAX_LEN)).into_bytes()]);
         assert_eq!(secrets.mask("late line"), "***");
         assert_eq!(secrets.mask("c2VjcmV0 abcdefghi no FFFE0102"), "*** *** no ***");
+    }
+
+    fn drill(rest: &str) -> Drill {
+        let client = "client = { command = 'client', url = 'redis://:${secret:db/password}@shop-rw' }";
+        crate::file::catalogue::parse(&format!("name = 'db'\n{client}\n{rest}")).expect("a valid drill")
+    }
+
+    /// For a Secret with these keys and values, beside the Service `shop-rw:6380`.
+    fn beside_a_service(values: &[(&str, &str)]) -> Secrets {
+        let values = values.iter().map(|(key, value)| ((*key).to_owned(), value.as_bytes().to_vec())).collect();
+        Secrets::of(&drill("")).and_data(&[("db".to_owned(), values)].into()).except(["shop-rw", "6380"].map(str::to_owned))
+    }
+
+    #[test]
+    fn a_public_name_stays_readable_although_a_secret_has_it_too() {
+        let secrets = beside_a_service(&[("host", "shop-rw"), ("port", "6380"), ("user", "shop"), ("admin", "sesame")]);
+        assert_eq!(secrets.mask("Services: [shop-rw:6380]; shop, sesame"), "Services: [shop-rw:6380]; ***, ***");
+    }
+
+    #[test]
+    fn a_secret_that_only_begins_with_a_public_name_is_masked() {
+        assert_eq!(beside_a_service(&[("admin", "shop-rw-sesame")]).mask("login shop-rw-sesame"), "login ***");
+    }
+
+    #[test]
+    fn a_referenced_password_is_masked_even_if_it_is_a_public_name() {
+        assert_eq!(beside_a_service(&[("password", "shop-rw")]).mask("AUTH shop-rw"), "AUTH ***");
+    }
+
+    #[test]
+    fn only_the_users_own_words_of_a_helm_command_are_masked() {
+        let command = "helm install orders ./chart --values values.yaml --timeout 1h --set password=sesame";
+        let drill = drill(&format!("setup = {{ command = '{command}', inputs = ['./chart', 'values.yaml'] }}"));
+        let secrets = Secrets::of(&drill).and_words_of(&drill);
+        let error = "timeout: no values in ktcw_values of orders after the install of the chart, with";
+        assert_eq!(secrets.mask(&format!("{error} sesame")), format!("{error} ***"));
+    }
+
+    #[test]
+    fn nothing_is_left_of_a_secret_in_a_text_that_was_shortened() {
+        let secrets = Secrets::default().and_values(&[b"open-sesame-now".to_vec()]);
+        let text = format!("{} open-sesame-now {} open-sesame-now {}", "a".repeat(130), "b".repeat(99), "c".repeat(170));
+        let masked = secrets.mask(&ktcw_model::sanitize::one_line(&text));
+        assert_eq!(masked, format!("{} *** … *** {}", "a".repeat(130), "c".repeat(170)));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::access::pods::view_among;
 use crate::file::application::Probe;
+use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::pods::{Exit, Frame, Workload};
@@ -283,8 +284,8 @@ impl Application for Quorum {
     fn fail_over(&self) -> BoxFuture<'_, ()> {
         async {}.boxed()
     }
-    fn mask(&self, text: &str) -> String {
-        text.to_owned()
+    fn secrets(&self) -> Arc<Secrets> {
+        Arc::default()
     }
     fn client_contacts(&self) -> Contacts {
         Contacts { application: true, ..Contacts::default() }

@@ -4,6 +4,7 @@ mod owners;
 
 pub(crate) use super::traits::Trait;
 use crate::file::application::Probe;
+use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
@@ -566,8 +567,8 @@ impl Application for World {
         }
         async {}.boxed()
     }
-    fn mask(&self, text: &str) -> String {
-        text.to_owned()
+    fn secrets(&self) -> Arc<Secrets> {
+        Arc::default()
     }
     fn client_contacts(&self) -> Contacts {
         let (api, is_misled) = (self.has(Trait::ClientUsesTheApi), self.has(Trait::ClientUsesLocalhost));

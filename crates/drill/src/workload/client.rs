@@ -126,7 +126,7 @@ impl<'a> Conversation<'a> {
             printed
         });
         let (output, process) = (BufReader::new(output), Some(process));
-        let secrets = Secrets::of(&watch.drill).and_words_of(&watch.drill.commands());
+        let secrets = Secrets::clone(&watch.application.secrets()).and_words_of(&watch.drill);
         Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new(), secrets }
     }
 

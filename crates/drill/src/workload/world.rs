@@ -1,6 +1,7 @@
 //! How a run reaches the user's application. `access` implements it for VMs, and tests simulate it.
 
 use crate::file::application::Probe;
+use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
@@ -14,6 +15,7 @@ use ktcw_fault::model::view::PodView;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
@@ -58,8 +60,12 @@ pub trait Application: Send + Sync {
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()>;
     /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
-    /// Replaces the values of the application's Secrets with `***`.
-    fn mask(&self, text: &str) -> String;
+    /// What must not be shown: the drill's logins, and the values of the application's Secrets.
+    fn secrets(&self) -> Arc<Secrets>;
+    /// Replaces those [`secrets`](Self::secrets) with `***`.
+    fn mask(&self, text: &str) -> String {
+        self.secrets().mask(text)
+    }
     /// Collects the lines that the application's containers print, because a cut destroys the end of their logs. Never returns.
     fn follow_logs(&self, _clock: Clock) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())

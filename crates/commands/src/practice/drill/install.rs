@@ -2,9 +2,11 @@
 
 use super::connection::Connection;
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
+use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::retry_read;
 use ktcw_drill::access::caveats;
 use ktcw_drill::access::installation::{Installation, InstallationState, latest_warnings};
+use ktcw_drill::access::masking::secrets_of_namespaces;
 use ktcw_drill::access::pods::last_logs;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::application::Setup;
@@ -30,6 +32,14 @@ struct Installer<'a> {
     timeout: Duration,
     /// What it has last said that it waits for.
     shown: String,
+}
+
+/// What a message about a setup may quote. A setup can create pods in any namespace, such as those of an operator.
+struct Quotable {
+    pods: Vec<Pod>,
+    namespaces: BTreeSet<String>,
+    /// Masks the Secrets of all those namespaces.
+    secrets: Secrets,
 }
 
 /// Applies the manifests, runs the command, and waits for the pods and the probes.
@@ -63,11 +73,22 @@ pub(super) async fn install(connection: &Connection<'_>, setup: &Setup) -> Resul
 }
 
 impl Installer<'_> {
-    fn show(&mut self, missing: &str) {
-        if self.shown != missing {
-            self.connection.context.env.status(&format!("setup: waiting: {missing}"));
+    /// Says what the setup waits for, unless that is unchanged or cannot be masked.
+    async fn show(&mut self, missing: &str) {
+        if self.shown != missing
+            && let Ok(Quotable { secrets, .. }) = self.quotable().await
+        {
+            self.connection.context.env.status(&format!("setup: waiting: {}", one_line(&secrets.mask(missing))));
             missing.clone_into(&mut self.shown);
         }
+    }
+
+    async fn quotable(&self) -> Result<Quotable, Failure> {
+        let api = &self.connection.context.kube.fresh;
+        let installation = Installation::of_setup(api, &self.scope, &self.earlier).await.map_err(Failure::ours)?;
+        let namespaces = installation.namespaces().chain(self.scope.namespaces.iter().cloned()).collect();
+        let secrets = secrets_of_namespaces(api, self.connection.drill, &namespaces).await.map_err(Failure::ours)?;
+        Ok(Quotable { pods: installation.pods, namespaces, secrets })
     }
 
     /// Repeats the sources that fail, because one may need a CRD, a namespace or a webhook from itself or from another.
@@ -89,7 +110,7 @@ impl Installer<'_> {
             if Instant::now() >= end {
                 return Err(failure.during(format!("it still failed after {}", describe(self.timeout))));
             }
-            self.show(&one_line(failure.output.lines().find(|line| is_transient(line)).unwrap_or_default()));
+            self.show(failure.output.lines().find(|line| is_transient(line)).unwrap_or_default()).await;
             sources = failed;
             sleep(PAUSE).await;
         }
@@ -156,14 +177,14 @@ impl Installer<'_> {
             match missing {
                 Some(failure) if is_final || Instant::now() >= end => return Err(failure),
                 Some(failure) => {
-                    self.show(&failure.message);
+                    self.show(&failure.message).await;
                     unchanged = None;
                 }
                 None if unchanged.as_ref().is_some_and(|(since, _)| since.elapsed() >= QUIET) => return Ok(()),
                 None if Instant::now() >= end + QUIET * 2 => {
                     return Err(Failure::application("pods are still being created or deleted"));
                 }
-                None => self.show(&format!("everything works; it must stay so for {}", describe(QUIET))),
+                None => self.show(&format!("everything works; it must stay so for {}", describe(QUIET))).await,
             }
             sleep(PAUSE).await;
         }
@@ -220,24 +241,35 @@ impl Installer<'_> {
     /// JUnit files.
     async fn explain<T>(&self, problem: &str, result: Result<T, Failure>) -> Result<(), OpError> {
         let (Err(failure), context) = (result, self.connection.context) else { return Ok(()) };
-        if !failure.output.is_empty() {
-            context.env.status(&format!("its last output:{}", failure.output));
-        }
-        let (api, pods) = (&context.kube.fresh, self.read().await.map(|installation| installation.pods).unwrap_or_default());
-        let namespaces =
-            pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(self.scope.namespaces.clone()).collect();
-        let warnings: String =
-            latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
-        let drill = self.connection.drill;
-        let (values, of_images) = (self.scope.secrets(api).await, caveats::image_warning(&pods));
-        let secrets = Secrets::of(drill).and_data(values.as_ref().unwrap_or(&Default::default()));
-        let logs = if drill.logs && values.is_ok() { quote_logs(&last_logs(api, pods, &secrets).await) } else { String::new() };
-        let caveats = caveats::find(api, &context.plan, drill).await;
-        let caveats: String = caveats.iter().chain(&of_images).map(|warning| format!("{warning}\n")).collect();
-        // A container's termination message may be the end of its log.
-        let details = secrets.mask(&format!("{failure}\n{caveats}{warnings}"));
-        Err(OpError::failed(format!("setup: {problem}: {details}{logs}").trim_end())
+        let details = match self.quotable().await {
+            Ok(quotable) => self.details(&failure, quotable).await,
+            // Only a failure of the application quotes its pods.
+            Err(why) if failure.blame == Blame::Application => format!("the details could not be masked: {why}"),
+            Err(_) => self.summary(&failure, &Secrets::of(self.connection.drill)),
+        };
+        Err(OpError::failed(format!("setup: {problem}: {details}").trim_end())
             .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
             .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))
+    }
+
+    /// Shows the output of a failed command, and returns the failure on one line.
+    fn summary(&self, failure: &Failure, secrets: &Secrets) -> String {
+        if !failure.output.is_empty() {
+            self.connection.context.env.status(&format!("its last output:{}", secrets.mask(&failure.output)));
+        }
+        one_line(&secrets.mask(&failure.message))
+    }
+
+    async fn details(&self, failure: &Failure, Quotable { pods, namespaces, secrets }: Quotable) -> String {
+        let Connection { context, drill, .. } = self.connection;
+        let api = &context.kube.fresh;
+        let mut lines = vec![self.summary(failure, &secrets)];
+        let caveats = caveats::find(api, &context.plan, drill).await.into_iter().chain(caveats::image_warning(&pods));
+        lines.extend(caveats.map(|warning| secrets.mask(&warning.to_string())));
+        lines.extend(latest_warnings(api, &namespaces, &secrets).await.iter().map(|line| format!("  warning about {line}")));
+        if drill.logs {
+            lines.push(quote_logs(&last_logs(api, pods, &secrets).await));
+        }
+        lines.join("\n")
     }
 }

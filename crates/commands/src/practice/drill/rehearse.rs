@@ -60,7 +60,7 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
             drill.namespace()
         ));
     }
-    let secrets = access.all_secrets();
+    let secrets = access.secrets();
     let shown = |answer: Result<String, Failure>| answer.map(|text| one_line(&secrets.mask(&text)));
     for (index, probe) in drill.probes.iter().enumerate() {
         on_answer(&probe.label(index), shown(access.attempt(probe, probe.timeout.of(timing)).await));
