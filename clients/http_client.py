@@ -5,30 +5,43 @@
 
 http://[USER:PASSWORD@]HOST[:PORT]/PATH, or https:// for TLS.
 """
-import base64, http.client, json, os, ssl, sys
+import base64, contextlib, http.client, json, os, signal, ssl, sys, time
 from urllib.parse import unquote_to_bytes, urlsplit
 
 URL = urlsplit(os.environ["KTCW_URL"])
 PATH = (URL.path or "/") + (f"?{URL.query}" if URL.query else "")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 HEADERS = {"Content-Type": "application/json"}
 if URL.username:
     HEADERS["Authorization"] = "Basic " + base64.b64encode(unquote_to_bytes(f"{URL.username}:{URL.password or ''}")).decode()
+last_arrival = float("-inf")
 
 
 def call(method, path, body=None):
     """Sends the request once, on a new connection. It follows no redirect, because a login page would pass for an acknowledgement."""
+    global last_arrival
     if URL.scheme == "https":
         connection = http.client.HTTPSConnection(URL.hostname, URL.port, timeout=TIMEOUT, context=TLS)
     else:
         connection = http.client.HTTPConnection(URL.hostname, URL.port, timeout=TIMEOUT)
-    connection.request(method, path, None if body is None else json.dumps(body), HEADERS)
-    response = connection.getresponse()
-    if not 200 <= response.status < 300:
-        raise http.client.HTTPException(f"{response.status} {response.reason}")
-    return response.read()
+    with contextlib.closing(connection):
+        connection.connect()
+        # From here on, the alarm ends the wait.
+        connection.sock.settimeout(None)
+        connection.request(method, path, None if body is None else json.dumps(body), HEADERS)
+        with connection.getresponse() as response:
+            if not 200 <= response.status < 300:
+                raise http.client.HTTPException(f"{response.status} {response.reason}")
+            content = bytearray()
+            while piece := response.read1():
+                content += piece
+                last_arrival = time.monotonic()
+            if response.length:
+                raise http.client.IncompleteRead(content, response.length)
+            return bytes(content)
 
 
 def add(value):
@@ -41,10 +54,29 @@ def read():
     return {"values": [int(value) for value in json.loads(call("GET", PATH))], "acknowledged": "the POST has returned a status of 2xx"}
 
 
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def time_out(*_):
+    if request["op"] == "read" and time.monotonic() - last_arrival < min(TIMEOUT, timeout / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+signal.signal(signal.SIGALRM, time_out)
 for line in sys.stdin:
     request = json.loads(line)
+    timeout = TIMEOUT if request["op"] == "add" else request.get("timeout", 15 * DILATION)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        # The alarm repeats each second, because a library may catch the first TimeoutError.
+        signal.setitimer(signal.ITIMER_REAL, timeout, 1)
+        try:
+            reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}

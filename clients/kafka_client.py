@@ -5,7 +5,7 @@
 
 kafka://[USER:PASSWORD@]HOST[:PORT][,HOST…], with tls=true for TLS. A login uses the SASL `mechanism`, such as SCRAM-SHA-512.
 """
-import functools, json, os, sys
+import functools, json, os, sys, time
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -16,9 +16,11 @@ DEFAULTS = {"acks": "all", "replicas": "-1", "mechanism": "PLAIN", "tls": "false
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TOPIC = "ktcw-values"
 refusals = []
+last_arrival = float("-inf")
 
 
 def note_refusal(error):
@@ -58,9 +60,23 @@ def add(value):
     return {}
 
 
-def partitions():
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+def partitions(admin):
     """Creates the topic if it is missing."""
-    admin = AdminClient(SETTINGS)
     describe = lambda: admin.list_topics(TOPIC, TIMEOUT).topics[TOPIC]
     refusals.clear()
     try:
@@ -80,10 +96,16 @@ def partitions():
     return topic.partitions.values()
 
 
-def read():
-    found, values = partitions(), []
+def read(timeout):
+    deadline = time.monotonic() + timeout
+    with AdminClient(SETTINGS) as admin:
+        found = partitions(admin)
+    values = []
     # It never joins this group, and commits no offsets.
-    consumer = Consumer(SETTINGS | {"group.id": "ktcw", "enable.auto.commit": False, "enable.partition.eof": True})
+    group = {"group.id": "ktcw", "enable.auto.commit": False}
+    # Small fetches show that values are still arriving. The driver's own limit for a fetch is the highest that it accepts.
+    fetches = {"enable.partition.eof": True, "max.partition.fetch.bytes": 32_000, "socket.timeout.ms": 300_000}
+    consumer = Consumer(SETTINGS | group | fetches)
     try:
         for partition in found:
             # After an election, a fetch may end too early. This request fails instead until the new leader has caught up (KIP-207).
@@ -91,11 +113,15 @@ def read():
             consumer.assign([TopicPartition(TOPIC, partition.id, OFFSET_BEGINNING)])
             position = 0
             while position < end:
-                message = consumer.poll(TIMEOUT)
-                if message is None or message.error() and message.error().code() != KafkaError._PARTITION_EOF:
-                    raise KafkaException(message.error() if message else f"partition {partition.id} ends before offset {end}")
+                if time.monotonic() > deadline:
+                    time_out(timeout)
+                if (message := consumer.poll(0.1)) is None:
+                    continue
                 if not message.error():
                     values.append(int(message.value()))
+                    note_arrival()
+                elif message.error().code() != KafkaError._PARTITION_EOF:
+                    raise KafkaException(message.error())
                 position = message.offset() + (not message.error())
     finally:
         consumer.close()
@@ -107,9 +133,13 @@ def read():
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        writer.cache_clear()
+        if request["op"] == "add":
+            writer.cache_clear()
     print(json.dumps({"id": request["id"], **reply}), flush=True)

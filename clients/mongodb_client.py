@@ -5,36 +5,86 @@
 
 mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE]. The driver gets all parameters, such as w, journal, replicaSet and tls=true.
 """
-import json, os, sys, warnings
+import contextlib, json, os, signal, sys, time, warnings
 
-from pymongo import MongoClient
+import pymongo
 
 URL = os.environ["KTCW_URL"]
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+TLS = {"tlsInsecure": True} if any(sign in URL.lower() for sign in ["tls=true", "ssl=true"]) else {}
+last_arrival = float("-inf")
 
-# The driver only warns about a misspelled parameter, and then uses another write concern.
-with warnings.catch_warnings():
-    warnings.simplefilter("error", UserWarning)
-    uses_tls = any(sign in URL.lower() for sign in ["tls=true", "ssl=true"])
-    client = MongoClient(URL, timeoutMS=TIMEOUT * 1000, **({"tlsInsecure": True} if uses_tls else {}))
-collection = client.get_default_database("ktcw").ktcw_values
-CONCERN = json.dumps(collection.write_concern.document) if collection.write_concern.document else "of the server"
+
+def open_collection():
+    """The driver connects at the first request."""
+    # The driver only warns about a misspelled parameter, and then uses another write concern.
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", UserWarning)
+        client = pymongo.MongoClient(URL, timeoutMS=TIMEOUT * 1000, connect=False, **TLS)
+    return client.get_default_database("ktcw").ktcw_values
+
+
+writer = open_collection()
+CONCERN = json.dumps(writer.write_concern.document) if writer.write_concern.document else "of the server"
 
 
 def add(value):
-    collection.insert_one({"value": value})
+    writer.insert_one({"value": value})
     return {}
 
 
-def read():
-    values = [document["value"] for document in collection.find()]
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+@contextlib.contextmanager
+def time_limit(seconds):
+    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def read(timeout):
+    # Each read has new connections, so that it sees what a new client would see.
+    reader = open_collection()
+    values = []
+    try:
+        with time_limit(timeout):
+            # This opens the connection, which gets only the short timeout.
+            reader.database.command("ping", read_preference=reader.read_preference)
+            with pymongo.timeout(timeout):
+                for document in reader.find(projection={"_id": False}, batch_size=1000):
+                    values.append(document["value"])
+                    note_arrival()
+    finally:
+        # Closing sends a last request, which the server may never answer.
+        with pymongo.timeout(1):
+            reader.database.client.close()
     return {"values": values, "acknowledged": f"the insert has returned, with the write concern {CONCERN}"}
 
 
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}

@@ -5,7 +5,7 @@
 
 mysql://USER[:PASSWORD]@HOST[:PORT]/DATABASE, with tls=true for TLS.
 """
-import functools, json, os, ssl, sys
+import contextlib, functools, json, os, signal, ssl, sys, time
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
 
 import pymysql
@@ -16,18 +16,21 @@ DEFAULTS = {"tls": "false"}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+BATCH = 1000  # values
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+last_arrival = float("-inf")
 
 
-def connect():
+def connect(read_timeout=TIMEOUT):
     return pymysql.connect(
         host=URL.hostname, port=URL.port or 3306, database=unquote(URL.path[1:]),
         **({"ssl": TLS} if json.loads(OPTIONS["tls"]) else {"ssl_disabled": True}),
         user=unquote(URL.username or "root"), password=unquote_to_bytes(URL.password or ""),
         # By default, PyMySQL commits nothing, and waits for ever.
-        autocommit=True, connect_timeout=TIMEOUT, read_timeout=TIMEOUT, write_timeout=TIMEOUT,
+        autocommit=True, connect_timeout=TIMEOUT, read_timeout=read_timeout, write_timeout=TIMEOUT,
     )
 
 
@@ -53,22 +56,62 @@ def add(value):
     return {}
 
 
-def read():
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+@contextlib.contextmanager
+def time_limit(seconds):
+    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def read(timeout):
     # Each read has a new connection, so that the reads reach all replicas behind a Service.
-    with connect() as connection:
+    # The driver's connect_timeout does not cover the login.
+    with time_limit(TIMEOUT):
+        connection = connect(read_timeout=max(timeout, TIMEOUT))
+    values = []
+    with connection, time_limit(timeout):
         # Otherwise a node of Galera answers before it has applied the latest commits.
         if ("wsrep_on", "ON") in execute(connection, "SHOW VARIABLES LIKE 'wsrep_on'"):
             execute(connection, "SET SESSION wsrep_sync_wait = 1")
-        values = [value for (value,) in execute(connection, "SELECT value FROM ktcw_values")]
+        last_id = 0
+        while rows := execute(connection, f"SELECT id, value FROM ktcw_values WHERE id > {last_id:d} ORDER BY id LIMIT {BATCH}"):
+            values += [value for _, value in rows]
+            last_id = rows[-1][0]
+            note_arrival()
+            # Other clients may add values all the time, so an empty batch might never come.
+            if len(rows) < BATCH:
+                break
     return {"values": values, "acknowledged": "the commit has returned"}
 
 
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        writer.cache_clear()
+        if request["op"] == "add":
+            writer.cache_clear()
     print(json.dumps({"id": request["id"], **reply}), flush=True)

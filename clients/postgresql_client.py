@@ -6,30 +6,58 @@
 postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE. Parameters that DEFAULTS lacks go to libpq, such as sslmode=require for TLS.
 Like a connection pool, the client keeps its connection until that fails, so it stays with an isolated primary.
 """
-import contextlib, functools, json, os, signal, sys
+import contextlib, functools, json, os, signal, sys, time
 from urllib.parse import parse_qsl, urlsplit
 
 import psycopg
+from psycopg.sql import quote
 
 URL = urlsplit(os.environ["KTCW_URL"])
-# `standbys` lists further hosts to read from, such as db-0,db-1. Those that are not standbys at that moment are left out.
+# `standbys` lists further hosts to read from, such as db-0,db-1:5432. Those that are not standbys at that moment are left out.
 DEFAULTS = {"synchronous_commit": "default", "standbys": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 # From a database in the encoding SQL_ASCII, psycopg would return text as bytes.
 LIBPQ = {"client_encoding": "utf8"} | {name: value for name, value in OPTIONS.items() if name not in DEFAULTS}
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+# The level lasts for one transaction, because a pooler shares its sessions among clients. NULL stands for the server's level.
+LEVEL = None if OPTIONS["synchronous_commit"] == "default" else OPTIONS["synchronous_commit"]
+SET_LEVEL = f"set_config('synchronous_commit', {quote(LEVEL)}, true)"
+# This tells servers apart even behind a pooler, which may reach a server at another address than we do.
+START_TIME = "extract(epoch FROM pg_postmaster_start_time())"
+last_arrival = float("-inf")
 
 
-def time_out(*_):
-    # Do not cancel the statement: a cancel ends the wait for a synchronous standby with success.
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
     raise TimeoutError("the server has not answered")
 
 
-def connect(**settings):
-    connection = psycopg.connect(f"postgresql://{URL.netloc}{URL.path}", autocommit=True, **(LIBPQ | settings))
-    if OPTIONS["synchronous_commit"] != "default":
-        connection.execute("SELECT set_config('synchronous_commit', %s, false)", [OPTIONS["synchronous_commit"]])
-    return connection
+@contextlib.contextmanager
+def time_limit(seconds):
+    """It does not cancel the statement, because a cancel ends the wait for a synchronous standby with success."""
+    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def connect(**address):
+    settings = {"connect_timeout": TIMEOUT} | LIBPQ | address
+    # Behind a pooler, a prepared statement would stay in a session that the next transaction may not get.
+    return psycopg.connect(f"postgresql://{URL.netloc}{URL.path}", autocommit=True, prepare_threshold=None, **settings)
 
 
 writer = functools.cache(connect)
@@ -40,7 +68,7 @@ def execute(connection, sql):
     try:
         return connection.execute(sql)
     except psycopg.errors.UndefinedTable:
-        connection.execute("CREATE TABLE IF NOT EXISTS ktcw_values (id bigserial PRIMARY KEY, value bigint NOT NULL)")
+        connection.execute(f"SELECT {SET_LEVEL}; CREATE TABLE IF NOT EXISTS ktcw_values (id bigserial PRIMARY KEY, value bigint NOT NULL)")
         return connection.execute(sql)
 
 
@@ -48,43 +76,67 @@ def add(value):
     # If someone else cancels the wait for the standby, the only sign is a warning, which psycopg does not raise.
     notices = []
     note = lambda notice: notices.append((notice.severity_nonlocalized, notice.message_primary))
-    writer().add_notice_handler(note)
-    execute(writer(), f"INSERT INTO ktcw_values (value) VALUES ({value:d})")
-    writer().remove_notice_handler(note)
+    with time_limit(TIMEOUT):
+        writer().add_notice_handler(note)
+        execute(writer(), f"INSERT INTO ktcw_values (value) SELECT {value:d} FROM {SET_LEVEL}")
+        writer().remove_notice_handler(note)
     if warning := dict(notices).get("WARNING"):
         raise Warning(warning)
     return {}
 
 
 def select(connection):
-    return [value for (value,) in execute(connection, "SELECT value FROM ktcw_values")]
+    """One transaction keeps the cursor in one session, also behind a pooler."""
+    execute(connection, "SELECT value FROM ktcw_values LIMIT 0")
+    connection.execute("BEGIN; DECLARE ktcw CURSOR FOR SELECT value FROM ktcw_values")
+    values = []
+    while rows := connection.execute("FETCH 1000 FROM ktcw").fetchall():
+        values += [value for (value,) in rows]
+        note_arrival()
+    connection.execute("COMMIT")
+    return values
 
 
-def read():
+def ask(connection, expression):
+    return connection.execute(f"SELECT {expression}").fetchone()[0]
+
+
+def read_all():
     # Each read has a new connection, so that the reads reach all replicas behind a Service.
     with contextlib.closing(connect()) as connection:
-        (level,) = connection.execute("SHOW synchronous_commit").fetchone()
-        reply = {"acknowledged": f"the commit has returned without a warning, with synchronous_commit = {level}"}
-        replicas = {URL.hostname: select(connection)}
-    for host in filter(None, OPTIONS["standbys"].split(",")):
-        with contextlib.closing(connect(host=host)) as connection:
-            if connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
+        reply = {"acknowledged": f"the commit has returned without a warning, with synchronous_commit = {ask(connection, SET_LEVEL)}"}
+        values = select(connection)
+        if not OPTIONS["standbys"]:
+            return reply | {"values": values}
+        start_time = ask(connection, START_TIME)
+    replicas = {URL.hostname: values}
+    promoted = []
+    for standby in filter(None, OPTIONS["standbys"].split(",")):
+        host, _, port = standby.partition(":")
+        with contextlib.closing(connect(host=host, port=port or None)) as connection:
+            if ask(connection, "pg_is_in_recovery()"):
                 replicas[host] = select(connection)
-    return reply | ({"replicas": replicas} if OPTIONS["standbys"] else {"values": replicas[URL.hostname]})
+            elif ask(connection, START_TIME) == start_time:
+                promoted.append(host)
+    return reply | {"replicas": replicas, "promoted": promoted}
 
 
-signal.signal(signal.SIGALRM, time_out)
+def read(timeout):
+    with time_limit(timeout):
+        return read_all()
+
+
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        signal.alarm(TIMEOUT if request["op"] == "add" else 3 * TIMEOUT)
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
-        signal.alarm(0)
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
-        signal.alarm(0)
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        if writer.cache_info().currsize:
+        if request["op"] == "add" and writer.cache_info().currsize:
             writer().close()
             writer.cache_clear()
     print(json.dumps({"id": request["id"], **reply}), flush=True)

@@ -5,7 +5,7 @@
 
 amqp://USER:PASSWORD@HOST[:PORT][/VHOST], or amqps:// for TLS. queue_type is classic or quorum.
 """
-import asyncio, contextlib, json, logging, os, ssl, sys
+import asyncio, contextlib, json, logging, os, ssl, sys, time
 from urllib.parse import parse_qsl, urlsplit
 
 import aio_pika
@@ -15,7 +15,8 @@ DEFAULTS = {"queue_type": "classic"}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 QUEUE = "ktcw.values"
@@ -26,66 +27,105 @@ ARGUMENTS = {
 }[OPTIONS["queue_type"]]
 # Without a limit, a quorum queue gives a consumer only 2,000 messages. This is the highest one.
 PREFETCH = 65535
-connection = channel = None
+writer = None
+exchange = None
+last_arrival = float("-inf")
 logging.disable()
 
 
 async def connect():
-    global connection, channel
-    if not channel:
-        # The server's clock may run slower than ours, so its heartbeats would seem late.
-        connection = await aio_pika.connect(URL._replace(query="heartbeat=0").geturl(), ssl_context=TLS)
-        # Otherwise a publish to a missing queue is confirmed, and returns without an error.
-        channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
-    return channel
+    # The server's clock may run slower than ours, so its heartbeats would seem late.
+    return await aio_pika.connect(URL._replace(query="heartbeat=0").geturl(), ssl_context=TLS)
 
 
-async def disconnect():
-    global connection, channel
-    old, connection, channel = connection, None, None
+async def close(connection):
     with contextlib.suppress(Exception):
-        await asyncio.wait_for(old.close(), 1)
+        await asyncio.wait_for(connection.close(), 1)
 
 
 async def add(value):
+    global writer, exchange
+    if not writer:
+        writer = await connect()
+        # Otherwise a publish to a missing queue is confirmed, and returns without an error.
+        channel = await writer.channel(publisher_confirms=True, on_return_raises=True)
+        exchange = channel.default_exchange
     message = aio_pika.Message(str(value).encode(), delivery_mode=aio_pika.DeliveryMode.PERSISTENT)
-    await (await connect()).default_exchange.publish(message, QUEUE, mandatory=True)
+    await exchange.publish(message, QUEUE, mandatory=True)
     return {}
 
 
-async def read():
-    reader = await connect()
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+async def fetch_all(connection):
+    """It acknowledges none of the messages, so closing the connection puts them back."""
+    reader = await connection.channel()
     # A consumer hides its messages from us. They return at the moment at which the server removes it.
     while (queue := await reader.declare_queue(QUEUE, durable=True, arguments=ARGUMENTS)).declaration_result.consumer_count:
         await asyncio.sleep(0.05)
-    count, messages = queue.declaration_result.message_count, asyncio.Queue()
+    count = queue.declaration_result.message_count
     # A quorum queue without a leader also reports 0 messages, but then this request fails.
-    if count == 0 and await queue.get(fail=False, timeout=TIMEOUT):
+    if count == 0 and await queue.get(fail=False, timeout=None):
         raise LookupError("the queue has reported no messages, but has some")
+    messages = asyncio.Queue()
+    reader.close_callbacks.add(lambda *_: messages.put_nowait(None))
     await reader.set_qos(prefetch_count=PREFETCH)
     for _ in range(0, count, PREFETCH):
         await queue.consume(messages.put)
-    values = [int((await messages.get()).body) for _ in range(count)]
-    # None of the messages is acknowledged, so this puts them back.
-    await disconnect()
+    values = []
+    while len(values) < count:
+        if (message := await messages.get()) is None:
+            raise ConnectionError(f"the channel has closed after {len(values)} of {count} messages")
+        values.append(int(message.body))
+        note_arrival()
     # All nodes pass our requests on to the queue's leader, so one read is enough.
     meaning = f"a durable {OPTIONS['queue_type']} queue has confirmed a persistent message"
     return {"replicas": {"leader": values}, "acknowledged": meaning}
 
 
+async def read(timeout):
+    deadline = time.monotonic() + timeout
+    # The writer's connection may lead to a server that new clients no longer reach.
+    connection = await asyncio.wait_for(connect(), TIMEOUT)
+    try:
+        return await asyncio.wait_for(fetch_all(connection), deadline - time.monotonic())
+    except asyncio.TimeoutError:
+        time_out(timeout)
+    finally:
+        await close(connection)
+
+
 async def main():
+    global writer
     # Read in a thread, so that the driver notices meanwhile if the connection closes.
     while line := await asyncio.to_thread(sys.stdin.readline):
         request = json.loads(line)
-        work, timeout = (add(request["value"]), TIMEOUT) if request["op"] == "add" else (read(), 6 * TIMEOUT)
+        work = asyncio.wait_for(add(request["value"]), TIMEOUT) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
         try:
-            reply = {"result": "ok", **await asyncio.wait_for(work, timeout)}
+            reply = {"result": "ok", **await work}
+        except StillArriving as error:
+            reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
         except Exception as error:
             # The write may have arrived, so this is not "failed".
             reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-            await disconnect()
+            if request["op"] == "add":
+                await close(writer)
+                writer = None
         print(json.dumps({"id": request["id"], **reply}), flush=True)
-    await disconnect()
+    await close(writer)
 
 
 asyncio.run(main())

@@ -6,7 +6,7 @@
 redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. In a Redis Cluster, HOST is any node.
 redis+sentinel://[USER:PASSWORD@]HOST[:PORT]/MASTER asks a Sentinel for the primary.
 """
-import functools, json, os, sys
+import contextlib, functools, json, os, signal, sys, time
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
 
 import redis
@@ -16,35 +16,47 @@ DEFAULTS = {"wait": "0", "waitaof_local": "0", "waitaof_replicas": "0"}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 KEY = "ktcw:values"
+BATCH = 1000  # values
 LOGIN = {"username": unquote(URL.username or ""), "password": unquote_to_bytes(URL.password or "")}
 REPLICAS, ON_DISK = int(OPTIONS["wait"]), [int(OPTIONS["waitaof_local"]), int(OPTIONS["waitaof_replicas"])]
 ACKNOWLEDGED = "RPUSH has returned" + "".join([
     f", and WAIT has counted {REPLICAS} of the replicas" if REPLICAS else "",
     f", and WAITAOF has counted {ON_DISK[0]} local file and {ON_DISK[1]} of the replicas" if any(ON_DISK) else "",
 ])
+last_arrival = float("-inf")
 
 
 def open_connection(host, port, **settings):
     # A redis.Redis would resend a slow write, and could send WAIT on a new connection, where it confirms nothing.
     settings.update(host=host, port=int(port), socket_timeout=TIMEOUT, socket_connect_timeout=TIMEOUT, protocol=2)
+    # Otherwise the driver sends CLIENT SETINFO, at which twemproxy closes the connection.
+    settings.update(driver_info=None)
     if URL.scheme.startswith(("rediss", "valkeys")):
         return redis.SSLConnection(ssl_cert_reqs="none", ssl_check_hostname=False, **settings)
     return redis.Connection(**settings)
 
 
-def call(connection, *command):
+def call(connection, *command, timeout=TIMEOUT):
     connection.send_command(*command)
-    return connection.read_response()
+    return connection.read_response(timeout=timeout)
+
+
+def call_once(connection, *command):
+    try:
+        return call(connection, *command)
+    finally:
+        connection.disconnect()
 
 
 def ask_sentinel():
     sentinel, query = (URL.hostname, URL.port or 26379), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", URL.path[1:])
     try:
-        address = call(open_connection(*sentinel), *query)
+        address = call_once(open_connection(*sentinel), *query)
     except redis.AuthenticationError:
-        address = call(open_connection(*sentinel, **LOGIN), *query)
+        address = call_once(open_connection(*sentinel, **LOGIN), *query)
     if not address:
         raise LookupError(f"the Sentinel knows no master with the name {URL.path[1:]!r}")
     return address[0].decode(), address[1]
@@ -58,6 +70,7 @@ def connect():
         call(connection, "LLEN", KEY)
         return connection
     except redis.exceptions.MovedError as owner:
+        connection.disconnect()
         return open_connection(owner.host, owner.port, **LOGIN)
 
 
@@ -76,17 +89,57 @@ def add(value):
     return {}
 
 
-def read():
-    # Each read has a new connection, so that the reads reach all replicas behind a Service.
-    return {"values": [int(value) for value in call(connect(), "LRANGE", KEY, 0, -1)], "acknowledged": ACKNOWLEDGED}
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+@contextlib.contextmanager
+def time_limit(seconds):
+    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def read(timeout):
+    values = []
+    with time_limit(timeout):
+        # Each read has a new connection, so that the reads reach all replicas behind a Service.
+        connection = connect()
+        try:
+            while True:
+                batch = call(connection, "LRANGE", KEY, len(values), len(values) + BATCH - 1, timeout=timeout)
+                values += map(int, batch)
+                note_arrival()
+                if len(batch) < BATCH:
+                    return {"values": values, "acknowledged": ACKNOWLEDGED}
+        finally:
+            connection.disconnect()
 
 
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        writer.cache_clear()
+        if request["op"] == "add":
+            writer.cache_clear()
     print(json.dumps({"id": request["id"], **reply}), flush=True)

@@ -5,7 +5,7 @@
 
 s3://ACCESS_KEY:SECRET_KEY@HOST[:PORT]/BUCKET, with tls=true for TLS.
 """
-import json, os, sys, warnings
+import contextlib, functools, json, os, signal, sys, time, warnings
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -18,31 +18,64 @@ DEFAULTS = {"region": "us-east-1", "tls": "false"}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])  # seconds
+DILATION = int(os.environ["KTCW_TIME_DILATION"])
+TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BUCKET, PREFIX = URL.path.strip("/"), "ktcw/"
+last_arrival = float("-inf")
 
 warnings.filterwarnings("ignore", "Unverified HTTPS request")
-s3 = boto3.client(
-    "s3", OPTIONS["region"], verify=False,
-    endpoint_url=f"{'https' if json.loads(OPTIONS['tls']) else 'http'}://{URL.netloc.rpartition('@')[2]}",
-    aws_access_key_id=unquote(URL.username or ""), aws_secret_access_key=unquote(URL.password or ""),
-    config=Config(
-        # By default, boto3 resends a request in silence.
-        retries={"total_max_attempts": 1}, connect_timeout=TIMEOUT, read_timeout=TIMEOUT,
-        # Without a login in the URL, your own credentials for AWS must not go to this server.
-        signature_version="s3v4" if URL.username else UNSIGNED,
-        # Many servers have no DNS name for each bucket, and lack the newest checksums.
-        s3={"addressing_style": "path"}, request_checksum_calculation="when_required", response_checksum_validation="when_required",
-    ),
-)
+
+
+def connect(read_timeout):
+    return boto3.client(
+        "s3", OPTIONS["region"], verify=False,
+        endpoint_url=f"{'https' if json.loads(OPTIONS['tls']) else 'http'}://{URL.netloc.rpartition('@')[2]}",
+        aws_access_key_id=unquote(URL.username or ""), aws_secret_access_key=unquote(URL.password or ""),
+        config=Config(
+            # By default, boto3 resends a request in silence.
+            retries={"total_max_attempts": 1}, connect_timeout=TIMEOUT, read_timeout=read_timeout,
+            # Without a login in the URL, your own credentials for AWS must not go to this server.
+            signature_version="s3v4" if URL.username else UNSIGNED,
+            # Many servers have no DNS name for each bucket, and lack the newest checksums.
+            s3={"addressing_style": "path"}, request_checksum_calculation="when_required", response_checksum_validation="when_required",
+        ),
+    )
+
+
+writer = connect(TIMEOUT)
 
 
 def add(value):
-    s3.put_object(Bucket=BUCKET, Key=f"{PREFIX}{value}", Body=str(value).encode())
+    writer.put_object(Bucket=BUCKET, Key=f"{PREFIX}{value}", Body=str(value).encode())
     return {}
 
 
-def is_intact(name):
+class StillArriving(Exception):
+    """The read needs more time, which is not the server's fault."""
+
+
+def note_arrival():
+    global last_arrival
+    last_arrival = time.monotonic()
+
+
+def time_out(seconds):
+    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
+        raise StillArriving("the time for the read has ended")
+    raise TimeoutError("the server has not answered")
+
+
+@contextlib.contextmanager
+def time_limit(seconds):
+    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def is_intact(s3, name):
     """A name can outlive its content."""
     try:
         return s3.get_object(Bucket=BUCKET, Key=PREFIX + name)["Body"].read() == name.encode()
@@ -50,24 +83,43 @@ def is_intact(name):
         return False
 
 
-def read():
-    # Each read has new connections, so that the reads reach all replicas behind a Service.
-    s3.close()
+def pages_of_names(s3):
+    """Creates the bucket if it is missing."""
     try:
-        pages = list(s3.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix=PREFIX))
+        s3.list_objects_v2(Bucket=BUCKET, Prefix=PREFIX, MaxKeys=1)
     except s3.exceptions.NoSuchBucket:
         s3.create_bucket(Bucket=BUCKET)
-        pages = []
-    names = [entry["Key"].removeprefix(PREFIX) for page in pages for entry in page.get("Contents", [])]
-    with ThreadPoolExecutor(8) as pool:
-        values = [int(name) for name, is_there in zip(names, pool.map(is_intact, names)) if is_there]
+    for page in s3.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix=PREFIX):
+        yield [entry["Key"].removeprefix(PREFIX) for entry in page.get("Contents", [])]
+
+
+def read(timeout):
+    # Each read has new connections, so that the reads reach all replicas behind a Service.
+    s3 = connect(timeout)
+    pool = ThreadPoolExecutor(8)
+    values = []
+    try:
+        with time_limit(timeout):
+            for names in pages_of_names(s3):
+                note_arrival()
+                for name, is_there in zip(names, pool.map(functools.partial(is_intact, s3), names)):
+                    note_arrival()
+                    if is_there:
+                        values.append(int(name))
+    finally:
+        # A request that hangs must not delay the answer.
+        pool.shutdown(wait=False, cancel_futures=True)
+        s3.close()
     return {"values": values, "acknowledged": "PutObject has returned the status 200"}
 
 
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        reply = {"result": "ok", **(add(request["value"]) if request["op"] == "add" else read())}
+        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        reply = {"result": "ok", **answer}
+    except StillArriving as error:
+        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
     except Exception as error:
         # The write may have arrived, so this is not "failed".
         reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}

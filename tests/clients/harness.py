@@ -3,11 +3,18 @@ import contextlib, json, os, select, signal, socket, subprocess, sys, time
 from pathlib import Path
 from urllib.parse import quote
 
+import pytest
+
 CLIENTS = Path(__file__).resolve().parents[2] / "clients"
 # run.sh installs each server below this directory.
 SERVERS = Path(os.environ["KTCW_SERVERS"])
 PASSWORD = "p@ss/w:rd?#&%41+ ä$"
 LOGIN = f"app:{quote(PASSWORD, safe='')}"
+
+
+def only(*starts):
+    """Runs a test with these of the servers, instead of all."""
+    return pytest.mark.parametrize("running", starts, indirect=True, ids=lambda start: start.__name__)
 
 
 def eventually(condition, seconds=120):
@@ -24,13 +31,13 @@ def eventually(condition, seconds=120):
 
 
 @contextlib.contextmanager
-def process(command, port, directory, **options):
+def process(command, port, directory, host="127.0.0.1", **options):
     """Runs a server, from the moment at which it accepts connections. Its log is in `directory`."""
     with open(directory / f"{port}.log", "w") as log:
         words = [str(word) for word in command]
         server = subprocess.Popen(words, cwd=directory, stdout=log, stderr=log, start_new_session=True, **options)
     try:
-        eventually(lambda: server.poll() is not None or socket.create_connection(("127.0.0.1", port)).close() or True)
+        eventually(lambda: server.poll() is not None or socket.create_connection((host, port)).close() or True)
         assert server.poll() is None, Path(log.name).read_text()
         yield server
     finally:
@@ -78,8 +85,8 @@ class Client:
     def add(self, value):
         return self.ask(op="add", value=value)["result"]
 
-    def read(self):
-        reply = self.ask(op="read")
+    def read(self, **request):
+        reply = self.ask(op="read", **request)
         assert reply["result"] == "ok" and reply["acknowledged"], reply
         [values] = reply["replicas"].values() if "replicas" in reply else [reply["values"]]
         return sorted(values)

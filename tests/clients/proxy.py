@@ -1,5 +1,5 @@
-"""A TCP proxy on the loopback interface that loses, delays or cuts off answers."""
-import contextlib, re, socket, struct, threading, time
+"""A TCP proxy on the loopback interface that loses, delays, slows down or cuts off answers."""
+import contextlib, math, re, socket, struct, threading, time
 
 
 def free_port():
@@ -11,11 +11,23 @@ class Proxy:
     def __init__(self, server_port):
         self.server_port, self.listener = server_port, socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
+        self.connections = set()
+        self.line = threading.Lock()
         self.reset()
         threading.Thread(target=self.accept, daemon=True).start()
 
     def reset(self):
         self.signs, self.delay, self.answer_limit, self.hits = [], None, None, 0
+        self.request_to_drop = None
+        self.bytes_per_second = None
+        self.bytes_passed = 0
+        self.pause_after(math.inf, 0)
+
+    def pause_after(self, size, seconds):
+        """Passes `size` more bytes of answers on, and then none for `seconds`, on any connection."""
+        self.pause_position = self.bytes_passed + size
+        self.pause_length = seconds
+        self.pause_end = 0
 
     def spoil_answer_to(self, value, delay=None):
         """Passes each write of `value` on. It then closes the connection instead of the first answer, or delays each by `delay` seconds."""
@@ -31,11 +43,13 @@ class Proxy:
         with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server_port)) as server:
             for end in [client, server]:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self.connections.add(client)
             is_marked = threading.Event()
             threading.Thread(target=self.pass_requests, args=[client, server, is_marked], daemon=True).start()
             try:
                 self.pass_answers(server, client, is_marked)
             finally:
+                self.connections.discard(client)
                 for end in [client, server]:
                     with contextlib.suppress(OSError):
                         end.shutdown(socket.SHUT_RDWR)
@@ -43,11 +57,15 @@ class Proxy:
     def pass_requests(self, client, server, is_marked):
         with contextlib.suppress(OSError):
             while data := client.recv(1 << 16):
+                if self.request_to_drop and self.request_to_drop in data:
+                    self.request_to_drop = None
+                    continue
                 if any(re.search(sign, data) for sign in self.signs):
                     self.hits += 1
                     if self.delay or self.hits == 1:
                         is_marked.set()
                 server.sendall(data)
+        self.connections.discard(client)
         with contextlib.suppress(OSError):
             server.shutdown(socket.SHUT_WR)
 
@@ -60,6 +78,21 @@ class Proxy:
                 time.sleep(self.delay)
             if self.answer_limit is not None:
                 data, self.answer_limit = data[: self.answer_limit], max(self.answer_limit - len(data), 0)
-            client.sendall(data)
+            self.send_at_pace(client, data)
             if self.answer_limit == 0:
                 return
+
+    def send_at_pace(self, client, data):
+        for start in range(0, len(data), 1024):
+            piece = data[start : start + 1024]
+            # All connections share one line, so that parallel requests are no faster.
+            with self.line:
+                if self.bytes_passed + len(piece) > self.pause_position:
+                    self.pause_position = math.inf
+                    self.pause_end = time.monotonic() + self.pause_length
+                while time.monotonic() < self.pause_end:
+                    time.sleep(0.05)
+                if rate := self.bytes_per_second:
+                    time.sleep(len(piece) / rate)
+                self.bytes_passed += len(piece)
+            client.sendall(piece)

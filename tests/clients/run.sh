@@ -6,7 +6,9 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../../setup/env.sh"
 cd "$root/tests/clients"
 
-for program in micromamba mvn java go mariadbd openssl; do
+# Debian puts its servers there, and only root has that directory in PATH.
+PATH=$PATH:/usr/sbin
+for program in micromamba mvn java go mariadbd pgbouncer nutcracker openssl; do
   command -v "$program" >/dev/null || die "$EX_HOST" "these tests need $program; see docs/testing.md"
 done
 export KTCW_SERVERS=$cache/client-servers

@@ -4,10 +4,15 @@ from base64 import b64encode
 from typing import Callable
 
 import aio_pika, boto3, nats, psycopg, pymongo, pymysql, redis
+from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from harness import LOGIN, PASSWORD, SERVERS, certificate, eventually, process
 from proxy import Proxy, free_port
+
+POSTGRESQL = SERVERS / "postgresql/bin"
+# PostgreSQL and PgBouncer refuse to run as root, so they get a user namespace in which they are someone else.
+UNPRIVILEGED = ["unshare", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
 
 
 @dataclasses.dataclass
@@ -21,6 +26,8 @@ class Server:
     wipe: Callable
     # An administrator's connection, for the tests of one server.
     admin: object = None
+    # Stores a list of values at once, where the client would need too long for several batches.
+    fill: Callable = None
 
 
 def ports():
@@ -40,21 +47,50 @@ def valkey(directory):
     with valkey_process(directory, port, "--appendonly", "yes", *tls):
         admin = redis.Redis(port=port)
         admin.acl_setuser("app", enabled=True, passwords=[f"+{PASSWORD}"], categories=["+@all", "-@admin"], keys=["ktcw:*"])
-        yield Server("redis", f"redis://{LOGIN}@127.0.0.1:{proxy.port}/2", f"rediss://{LOGIN}@127.0.0.1:{tls_port}/2", proxy, admin.flushall)
+        urls = [f"redis://{LOGIN}@127.0.0.1:{proxy.port}/2", f"rediss://{LOGIN}@127.0.0.1:{tls_port}/2"]
+        yield Server("redis", *urls, proxy, admin.flushall, fill=lambda values: redis.Redis(port=port, db=2).rpush("ktcw:values", *values))
 
 
 def postgresql(directory):
-    (port, _, proxy), programs = ports(), SERVERS / "postgresql/bin"
-    # PostgreSQL refuses to run as root, so it gets a user namespace in which it is someone else.
-    unprivileged = ["unshare", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
-    initdb = [programs / "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--auth-host=scram-sha-256", directory / "data"]
-    subprocess.run(unprivileged + initdb, check=True, capture_output=True)
+    port, _, proxy = ports()
+    initdb = [POSTGRESQL / "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--auth-host=scram-sha-256", directory / "data"]
+    subprocess.run(UNPRIVILEGED + initdb, check=True, capture_output=True)
     certificate(directory / "data")
-    with process([*unprivileged, programs / "postgres", "-D", "data", "-p", port, "-k", directory, "-c", "ssl=on"], port, directory):
+    with process([*UNPRIVILEGED, POSTGRESQL / "postgres", "-D", "data", "-p", port, "-k", directory, "-c", "ssl=on"], port, directory):
         admin = eventually(lambda: psycopg.connect(host=str(directory), port=port, user="postgres", autocommit=True))
         admin.execute(psycopg.sql.SQL("CREATE USER app PASSWORD {}; GRANT CREATE ON SCHEMA public TO app").format(PASSWORD))
         url = f"postgresql://{LOGIN}@127.0.0.1:{proxy.port}/postgres?sslmode="
-        yield Server("postgresql", url + "disable", url + "require", proxy, lambda: admin.execute("DROP TABLE IF EXISTS ktcw_values"), admin)
+        wipe = lambda: admin.execute("DROP TABLE IF EXISTS ktcw_values")
+        fill = lambda values: admin.execute("INSERT INTO ktcw_values (value) SELECT unnest(%s)", [values])
+        yield Server("postgresql", url + "disable", url + "require", proxy, wipe, admin, fill)
+
+
+@contextlib.contextmanager
+def absent_standby(admin):
+    """Meanwhile, PostgreSQL waits at each commit for a synchronous standby that does not exist."""
+
+    def wait_for(standby):
+        admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{standby}'")
+        admin.execute("SELECT pg_reload_conf()")
+
+    wait_for("absent")
+    try:
+        yield
+    finally:
+        wait_for("")
+
+
+@contextlib.contextmanager
+def pgbouncer(directory, server_port, user, password, server_host="127.0.0.1"):
+    """Yields the port of a PgBouncer in transaction mode. It has one connection to the server, so all clients share that session."""
+    port = free_port()
+    (directory / "users").write_text(f'"{user}" "{password}"\n')
+    settings = {"listen_addr": "127.0.0.1", "listen_port": port, "unix_socket_dir": "", "auth_type": "trust", "auth_file": "users"}
+    settings |= {"pool_mode": "transaction", "default_pool_size": 1}
+    lines = ["[databases]", f"postgres = host={server_host} port={server_port}", "[pgbouncer]"]
+    (directory / "pgbouncer.ini").write_text("\n".join(lines + [f"{name} = {value}" for name, value in settings.items()]))
+    with process([*UNPRIVILEGED, "pgbouncer", "pgbouncer.ini"], port, directory):
+        yield port
 
 
 def mysql_family(directory, program, initialize):
@@ -68,7 +104,8 @@ def mysql_family(directory, program, initialize):
         for sql in ["CREATE DATABASE app", "GRANT CREATE, INSERT, SELECT ON app.* TO app"]:
             admin.execute(sql)
         url = f"mysql://{LOGIN}@127.0.0.1:{proxy.port}/app"
-        yield Server("mysql", url, url + "?tls=true", proxy, lambda: admin.execute("DROP TABLE IF EXISTS app.ktcw_values"), admin)
+        fill = lambda values: admin.executemany("INSERT INTO app.ktcw_values (value) VALUES (%s)", [[value] for value in values])
+        yield Server("mysql", url, url + "?tls=true", proxy, lambda: admin.execute("DROP TABLE IF EXISTS app.ktcw_values"), admin, fill)
 
 
 def mariadb(directory):
@@ -91,7 +128,8 @@ def mongodb(directory):
         admin.admin.command("replSetInitiate")
         eventually(lambda: admin.app.command("createUser", "app", pwd=PASSWORD, roles=["readWrite"]))
         url = f"mongodb://{LOGIN}@127.0.0.1:{proxy.port}/app?directConnection=true&w=majority&journal=true"
-        yield Server("mongodb", url, url + "&tls=true", proxy, admin.app.ktcw_values.drop)
+        fill = lambda values: admin.app.ktcw_values.insert_many({"value": value} for value in values)
+        yield Server("mongodb", url, url + "&tls=true", proxy, admin.app.ktcw_values.drop, fill=fill)
 
 
 def jetstream(directory):
@@ -130,11 +168,19 @@ def rabbitmq(directory):
         async with await aio_pika.connect(f"amqp://{LOGIN}@127.0.0.1:{port}") as connection:
             await (await connection.channel()).queue_delete("ktcw.values")
 
+    async def fill(values):
+        async with await aio_pika.connect(f"amqp://{LOGIN}@127.0.0.1:{port}") as connection:
+            exchange = (await connection.channel()).default_exchange
+            for start in range(0, len(values), 500):
+                messages = [aio_pika.Message(str(value).encode()) for value in values[start : start + 500]]
+                await asyncio.gather(*[exchange.publish(message, "ktcw.values") for message in messages])
+
     # Otherwise Erlang starts an epmd that outlives the server.
     with process([home / "bin/epmd", "-port", epmd_port, "-address", "127.0.0.1"], epmd_port, directory):
         with process([home / "bin/rabbitmq-server"], tls_port, directory, env=environment):
             urls = [f"amqp://{LOGIN}@127.0.0.1:{proxy.port}", f"amqps://{LOGIN}@127.0.0.1:{tls_port}"]
-            yield Server("rabbitmq", *[url + "?queue_type=quorum" for url in urls], proxy, lambda: asyncio.run(wipe()))
+            urls = [url + "?queue_type=quorum" for url in urls]
+            yield Server("rabbitmq", *urls, proxy, lambda: asyncio.run(wipe()), fill=lambda values: asyncio.run(fill(values)))
 
 
 def kafka(directory):
@@ -161,7 +207,15 @@ def kafka(directory):
             admin.delete_topics(["ktcw-values"])["ktcw-values"].exception()
             eventually(lambda: "ktcw-values" not in admin.list_topics(timeout=5).topics)
 
-        yield Server("kafka", f"kafka://{LOGIN}@127.0.0.1:{proxy.port}", f"kafka://{LOGIN}@127.0.0.1:{tls_port}?tls=true", proxy, wipe)
+        def fill(values):
+            # A fetch never splits a batch, and the client's batches are small too.
+            producer = Producer({"bootstrap.servers": f"127.0.0.1:{internal}", "enable.idempotence": True, "batch.num.messages": 2})
+            for value in values:
+                producer.produce("ktcw-values", str(value))
+            assert producer.flush(60) == 0
+
+        urls = [f"kafka://{LOGIN}@127.0.0.1:{proxy.port}", f"kafka://{LOGIN}@127.0.0.1:{tls_port}?tls=true"]
+        yield Server("kafka", *urls, proxy, wipe, fill=fill)
 
 
 def minio(directory):
@@ -209,7 +263,8 @@ def web(directory):
     encrypted.socket = context.wrap_socket(encrypted.socket, server_side=True)
     for server in [plain, encrypted]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield Server("http", f"http://{LOGIN}@127.0.0.1:{proxy.port}/values", f"https://{LOGIN}@127.0.0.1:{tls_port}/values", proxy, values.clear)
+    urls = [f"http://{LOGIN}@127.0.0.1:{proxy.port}/values", f"https://{LOGIN}@127.0.0.1:{tls_port}/values"]
+    yield Server("http", *urls, proxy, values.clear, fill=values.extend)
 
 
 ALL = [valkey, postgresql, mariadb, mysql, mongodb, jetstream, rabbitmq, kafka, minio, web]

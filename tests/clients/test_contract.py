@@ -20,7 +20,7 @@ def test_a_read_that_fails_at_any_point_is_never_a_short_list(server, client):
     size = 10**9 - server.proxy.answer_limit
     for limit in [0, size // 2, size * 4 // 5]:
         server.proxy.answer_limit = limit
-        reply = client.ask(op="read")
+        reply = client.ask(op="read", timeout=5)
         assert reply["result"] == "unknown" and reply["error"], f"after {limit} of {size} bytes: {reply}"
         server.proxy.reset()
         eventually(lambda: client.read() == values, 30)
@@ -48,6 +48,12 @@ def test_a_write_whose_answer_is_lost_is_stored_once(server, client):
 
 def test_a_write_whose_answer_is_late_is_stored_once(server, client):
     spoil_an_answer(server, client, 7)
+
+
+def test_the_first_request_of_a_new_client_may_be_an_add(server, client):
+    with Client(server.client, server.url) as newcomer:
+        assert newcomer.add(1) == "ok"
+    assert client.read() == [1]
 
 
 def test_thirty_reads_lose_nothing(client):

@@ -5,24 +5,15 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest, redis
 
 import servers
-from harness import Client, eventually
+from harness import Client, eventually, only
 from proxy import free_port
 from servers import valkey_process
 
 
-def only(*starts):
-    return pytest.mark.parametrize("running", starts, indirect=True, ids=lambda start: start.__name__)
-
-
 @only(servers.postgresql)
 def test_a_commit_that_no_standby_has_is_unknown_even_after_a_cancel(server, client):
-    def wait_for(standby):
-        server.admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{standby}'")
-        server.admin.execute("SELECT pg_reload_conf()")
-
     cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-    wait_for("absent")
-    try:
+    with servers.absent_standby(server.admin):
         eventually(lambda: client.add(1) == "unknown")
         server.admin.execute(cancel)
         with ThreadPoolExecutor() as pool:
@@ -31,8 +22,6 @@ def test_a_commit_that_no_standby_has_is_unknown_even_after_a_cancel(server, cli
         assert reply.result()["result"] == "unknown" and "canceling wait" in reply.result()["error"]
         with Client("postgresql", server.url + "&synchronous_commit=local") as local:
             assert local.add(3) == "ok" and "synchronous_commit = local" in local.ask(op="read")["acknowledged"]
-    finally:
-        wait_for("")
 
 
 @only(servers.mariadb)
