@@ -112,6 +112,15 @@ impl Api {
         Ok(())
     }
 
+    /// The value of one key of a Secret. `None`: the Secret or the key does not exist.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors).
+    pub async fn secret_value(&self, namespace: &str, name: &str, key: &str) -> Result<Option<Vec<u8>>, ApiError> {
+        let secret = self.send(self.namespaced::<Secret>(namespace).get_opt(name)).await?;
+        Ok(secret.and_then(|secret| secret.data?.remove(key)).map(|value| value.0))
+    }
+
     /// All Secrets in a namespace: name → key → value.
     ///
     /// # Errors

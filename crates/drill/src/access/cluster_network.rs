@@ -76,8 +76,8 @@ impl ClusterNetwork {
     }
 
     /// A router that is steered by itself.
-    pub(super) fn new_router(&self) -> Arc<Router> {
-        Arc::new(Router::new(self.gateway.clone(), self.router.names.clone(), self.router.plan.clone()))
+    pub(super) fn new_router(&self) -> Router {
+        Router::new(self.gateway.clone(), self.router.names.clone(), self.router.plan.clone())
     }
 
     /// The same shell in a new sandbox, with variables for the Services and pods that exist now.

@@ -42,6 +42,11 @@ impl HttpProbe {
         HttpProbe { request, router, usual_end: OnceLock::new() }
     }
 
+    /// The same probe with another login. It must still end on the same page.
+    pub(crate) fn with_request(&self, request: ProbeRequest) -> HttpProbe {
+        HttpProbe { request, router: self.router.clone(), usual_end: self.usual_end.clone() }
+    }
+
     /// `turn` counts the attempts.
     pub(crate) async fn connect_only(&self, turn: usize) -> Result<(), Failure> {
         self.router.connect(self.resolve(&self.request.address, turn).await?).await.map(drop)

@@ -22,11 +22,13 @@ use crate::access::shell::Shell;
 use crate::file::application::Probe;
 use crate::file::client_url::{self, ClientUrl};
 use crate::file::drill::Drill;
+use crate::file::references::{SecretData, SecretKey};
 use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
+use crate::network::outside::Outside;
 use crate::network::router::Router;
 use crate::workload::lock;
 use crate::workload::world::{Application, ClientPipes};
@@ -45,6 +47,7 @@ use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -62,9 +65,15 @@ pub struct Access {
     /// The client has a router of its own, so that other commands cannot vouch for it.
     client_shell: Shell,
     client_router: Arc<Router>,
-    /// With the values of its references. The error says why the client must not start.
+    /// With its references. The error says why the client must not start.
     client_url: Option<Result<String, Failure>>,
     probers: Vec<Prober>,
+    /// The keys of Secrets that the client's URL and the probes refer to.
+    referenced_keys: BTreeSet<SecretKey>,
+    /// The application's Secrets. Only the referenced keys are kept current.
+    secret_data: Mutex<SecretData>,
+    /// One reload runs at a time, so that an old answer never replaces a newer one.
+    reloading: tokio::sync::Mutex<()>,
     /// Those of the probes, and the values of the application's Secrets.
     all_secrets: Mutex<Arc<Secrets>>,
     log: Arc<Mutex<LogBuffer>>,
@@ -103,14 +112,15 @@ impl Access {
         for probe in &drill.probes {
             probers.push(Prober::new(probe, &network, &shell, &secrets).await?);
         }
-        let client_router = network.new_router();
+        let client_router = Arc::new(client_router(drill, &network)?);
         let client_url = drill.client_url().map(|url| {
             // The first read may create a table, so it is too late to ask afterwards which server has answered.
-            if drill.client.as_ref().is_some_and(|client| !client.through_api) {
-                let host = ClientUrl::parse(url).map_err(Failure::user)?.host;
-                client_router.check_in_cluster(&host).map_err(|failure| failure.during("client.url"))?;
+            if let Some(host) =
+                client_router.url_host.as_ref().filter(|_| drill.client.as_ref().is_some_and(|it| !it.through_api))
+            {
+                client_router.check_in_cluster(host).map_err(|failure| failure.during("client.url"))?;
             }
-            client_url::resolve(url, &|reference| reference.resolve(&secrets)).map_err(Failure::user)
+            Ok(url.to_owned())
         });
         let all_secrets = Secrets::of(drill).and_data(&secrets).except(network.public_words());
         Ok(Access {
@@ -120,6 +130,9 @@ impl Access {
             shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
             network,
             probers,
+            referenced_keys: drill.secret_keys(),
+            secret_data: Mutex::new(secrets),
+            reloading: tokio::sync::Mutex::default(),
             all_secrets: Mutex::new(Arc::new(all_secrets)),
             log: Arc::default(),
             last_pods: Mutex::default(),
@@ -140,6 +153,12 @@ impl Access {
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
     }
 
+    /// The name that frames have for the pod with this address, or else the address itself.
+    fn name_of(&self, ip: Ipv4Addr) -> String {
+        let names = self.client_router.names.borrow();
+        names.pod_at(ip).map_or_else(|| ip.to_string(), |(namespace, name)| self.scope.qualify(name, Some(namespace)))
+    }
+
     /// Adds the Secrets that the run has created, and keeps those that it has deleted. `None`: the API has not answered, so no log
     /// line is safe to keep.
     async fn current_secrets(&self) -> Option<Arc<Secrets>> {
@@ -147,6 +166,22 @@ impl Access {
         let known = &mut *lock(&self.all_secrets);
         *known = Arc::new(Secrets::clone(known).and_data(&values).except(self.network.public_words()));
         Some(known.clone())
+    }
+
+    /// Returns whether the key has a new value.
+    async fn reload_secret(&self, referenced: &SecretKey) -> bool {
+        let (name, namespace) = self.scope.split(&referenced.secret);
+        let Ok(Some(value)) = self.api.secret_value(namespace, name, &referenced.key).await else { return false };
+        let data = &mut *lock(&self.secret_data);
+        if referenced.value_in(data) == Some(&value) {
+            return false;
+        }
+        data.entry(referenced.secret.clone()).or_default().insert(referenced.key.clone(), value);
+        // The new value is masked before anything can use it, and the old one stays masked.
+        let known = &mut *lock(&self.all_secrets);
+        *known = Arc::new(Secrets::clone(known).and_data(data));
+        self.probers.iter().for_each(|prober| prober.log_in_with(data));
+        true
     }
 
     /// One frame is read at a time, so that an old answer never replaces a newer one.
@@ -168,6 +203,16 @@ impl Access {
     }
 }
 
+/// A client with a URL needs nothing outside the cluster, unless the drill says so.
+fn client_router(drill: &Drill, network: &ClusterNetwork) -> Result<Router, Failure> {
+    let mut router = network.new_router();
+    if let Some((client, url)) = drill.client.as_ref().zip(drill.client_url()) {
+        router.url_host = Some(ClientUrl::parse(url).map_err(Failure::user)?.host);
+        router.outside = Outside::Only(client.allow_outside.clone());
+    }
+    Ok(router)
+}
+
 impl Application for Access {
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
         self.attempt(probe, timeout).map(|answer| answer.map(drop)).boxed()
@@ -177,9 +222,25 @@ impl Application for Access {
         let mut shell = self.client_shell.clone();
         shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
         if let Some(url) = self.client_url.clone() {
-            shell.environment.push(("KTCW_URL".into(), url?.into()));
+            let secrets = lock(&self.secret_data);
+            let url = client_url::resolve(&url?, &|reference| reference.resolve(&secrets)).map_err(Failure::user)?;
+            shell.environment.push(("KTCW_URL".into(), url.into()));
         }
         shell.start(command)
+    }
+
+    fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {
+        async {
+            let _alone = self.reloading.lock().await;
+            let mut changed = Vec::new();
+            for referenced in &self.referenced_keys {
+                if self.reload_secret(referenced).await {
+                    changed.push(referenced.clone());
+                }
+            }
+            changed
+        }
+        .boxed()
     }
 
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
@@ -196,6 +257,10 @@ impl Application for Access {
 
     fn hidden_endpoints(&self) -> usize {
         self.client_router.hidden_endpoints()
+    }
+
+    fn url_endpoints(&self) -> Vec<String> {
+        self.client_router.url_endpoints().into_iter().map(|ip| self.name_of(ip)).collect()
     }
 
     fn steer(&self, endpoint: Option<usize>) {

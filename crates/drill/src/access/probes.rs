@@ -7,13 +7,14 @@ use crate::file::application::Probe;
 use crate::file::references::SecretData;
 use crate::history::failure::{Blame, Failure};
 use crate::network::router::Router;
+use crate::workload::lock;
 use ktcw_clients::ssh::quote;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Runs one probe. Each counts its own turns: with a shared counter, two probes could each keep reaching one of two replicas.
@@ -23,7 +24,7 @@ pub(super) struct Prober {
     /// In a sandbox of its own if the probe is a command.
     shell: Shell,
     /// Also for `tcp`. The error: a reference has no value.
-    http: Result<Option<HttpProbe>, Failure>,
+    http: Mutex<Result<Option<Arc<HttpProbe>>, Failure>>,
     turns: AtomicUsize,
     has_passed: AtomicBool,
 }
@@ -35,11 +36,25 @@ impl Prober {
         shell: &Shell,
         secrets: &SecretData,
     ) -> Result<Prober, Failure> {
-        let router = network.new_router();
+        let router = Arc::new(network.new_router());
         let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
-        let http = probe.request(&|reference| reference.resolve(secrets)).map_err(Failure::user);
-        let http = http.map(|request| Some(HttpProbe::new(request?, router.clone())));
-        Ok(Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) })
+        let http = Mutex::new(Ok(None));
+        let prober =
+            Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) };
+        prober.log_in_with(secrets);
+        Ok(prober)
+    }
+
+    /// Later attempts take the values of their references from these Secrets.
+    pub(crate) fn log_in_with(&self, secrets: &SecretData) {
+        let mut http = lock(&self.http);
+        let earlier = http.clone().ok().flatten();
+        let probe_for = |request| match &earlier {
+            Some(earlier) => earlier.with_request(request),
+            None => HttpProbe::new(request, self.router.clone()),
+        };
+        let request = self.probe.request(&|reference| reference.resolve(secrets)).map_err(Failure::user);
+        *http = request.map(|request| request.map(probe_for).map(Arc::new));
     }
 
     /// Returns the response or the output.
@@ -60,7 +75,8 @@ impl Prober {
 
     async fn ask(&self, turn: usize, timeout: Duration) -> Result<String, Failure> {
         let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
-        match (self.http.as_ref().map_err(Failure::clone)?, self.probe.condition()) {
+        let http = lock(&self.http).clone()?;
+        match (http, self.probe.condition()) {
             (Some(http), _) if self.probe.tcp.is_some() => {
                 cluster_time::timeout(timeout, http.connect_only(turn)).await.map_err(timed_out)?.map(|()| String::new())
             }

@@ -94,7 +94,7 @@ pub struct Client {
     pub max_gap: Option<DurationExpr>,
     /// How many writes of each copy may fail or time out from the first step on, down to 0. Default: no limit.
     pub(crate) max_failures: Option<usize>,
-    /// The replicas of the first `read` that the final reads need not name, such as a standby that gets promoted.
+    /// The replicas of the first `read` that the final reads need not name, such as one that a command removes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) may_leave: Vec<String>,
     /// The longest accepted time from the end of a fault until writes keep succeeding. Default: the longest of the probes, or 90 s.
@@ -112,6 +112,12 @@ pub struct Client {
     /// stops before its first write unless the client has connected to a pod, a Service or a node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) through_api: bool,
+    /// Whether the final reads reach each ready endpoint of the URL's Service. Turn it off if only some of them serve reads.
+    #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+    pub(crate) read_each_endpoint: bool,
+    /// A client with a `url` cannot connect outside the cluster, except to these addresses, each written as `HOST:PORT`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) allow_outside: Vec<String>,
 }
 
 pub(super) const MAX_CLIENTS: u8 = 64;
@@ -215,6 +221,10 @@ pub struct Then {
     /// `replicas`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) optional: bool,
+}
+
+pub(super) fn yes() -> bool {
+    true
 }
 
 pub(super) fn one() -> u8 {

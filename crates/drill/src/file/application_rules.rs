@@ -8,6 +8,7 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::selector;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::Timing;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// With this many attempts, a lasting failure rate of 20 % shows at least twice in all but two of 10,000 observations.
@@ -44,6 +45,11 @@ impl Drill {
     }
 }
 
+fn is_host_and_port(text: &str) -> bool {
+    let has_name = |(host, port): (&str, &str)| selector::is_dns_name(&host.to_lowercase()) && port.parse::<u16>().is_ok();
+    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(has_name)
+}
+
 /// What is wrong with the keys that describe the application.
 pub(super) fn problems(drill: &Drill) -> Vec<String> {
     let mut problems = Vec::new();
@@ -73,6 +79,9 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
         problems.push("client: needs exactly one of script and command".to_owned());
     }
     problems.extend(drill.client_url().and_then(|url| ClientUrl::parse(url).err()).map(|why| format!("client.url: {why}")));
+    for address in drill.client.iter().flat_map(|client| &client.allow_outside).filter(|address| !is_host_and_port(address)) {
+        problems.push(format!("client.allow_outside: {address:?} is not an address; accepted: HOST:PORT"));
+    }
     let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]);
     let timeouts = timeouts.chain(drill.check.iter().map(|check| &check.timeout));
     let of_commands =

@@ -1,7 +1,7 @@
 //! The definition of a drill, as in `catalogue.toml` and in users' drill files: the fault, its target, the load, how long the
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
-use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then, one};
+use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then, one, yes};
 use super::search::SearchSettings;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
@@ -101,10 +101,6 @@ pub struct Drill {
     /// Where commands run and relative paths start. Default: the directory of the drill file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,
-}
-
-fn yes() -> bool {
-    true
 }
 
 fn one_round() -> u16 {

@@ -66,10 +66,10 @@ impl Reference<'_> {
 
 /// One key of a Secret, as a reference names it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SecretKey {
+pub struct SecretKey {
     /// `NAME`, or `NAME.NAMESPACE` outside the drill's main namespace.
-    pub secret: String,
-    pub key: String,
+    pub(crate) secret: String,
+    pub(crate) key: String,
 }
 
 impl SecretKey {

@@ -11,6 +11,7 @@ use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// The evidence about the application from one run: the attempts of its probes, its data and its pods.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +27,9 @@ pub struct ApplicationHistory {
     /// Whom the client had reached by the end of the run.
     #[serde(default)]
     pub(crate) contacts: Contacts,
+    /// The values in Secrets that the client's URL or a probe refers to, and that have changed during the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) secret_changes: Vec<SecretChange>,
     /// One for each change.
     pub(crate) frames: Vec<Frame>,
     /// When the last request for a frame was sent that the API has answered. `None`: it has answered none.
@@ -50,6 +54,28 @@ pub struct ApplicationHistory {
     /// The user's own check, as a single attempt. `None`: it has not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) final_check: Option<Attempt>,
+}
+
+/// A new value in a Secret. The history has neither the old value nor the new one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct SecretChange {
+    /// When ktcw-vm noticed it.
+    pub at: At,
+    pub secret: String,
+    pub key: String,
+    /// Whether the client's URL refers to it. Otherwise only a probe does.
+    pub is_in_url: bool,
+}
+
+impl fmt::Display for SecretChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let effect = if self.is_in_url {
+            "the client restarted with the new value, as a new pod would"
+        } else {
+            "probes use the new value"
+        };
+        write!(f, "the key {} of Secret {} changed at {:.1} s, so {effect}", self.key, self.secret, self.at.seconds())
+    }
 }
 
 /// How the wait for a recovery ended.
@@ -110,7 +136,7 @@ impl ApplicationHistory {
     ///
     /// [`Client`]: crate::file::application::Client
     pub(crate) fn absent_replicas(&self, may_leave: &[String]) -> Vec<&str> {
-        let Writes { first_replicas, reads, .. } = &self.writes;
+        let Writes { first_replicas, reads, promoted, .. } = &self.writes;
         // A replica that was behind in an early read must not get away by vanishing.
         let has_settled = reads.iter().any(|read| read.is_settled);
         let named: BTreeSet<&String> =
@@ -120,7 +146,8 @@ impl ApplicationHistory {
         });
         // Such as `db-0`, or `db-0.db:5432`.
         let is_a_pod = |replica: &&str| after.iter().any(|pod| replica.split(['.', ':']).next() == pod.name.split('.').next());
-        let absent = first_replicas.iter().filter(|name| !named.contains(name) && !may_leave.contains(name));
+        let absent =
+            first_replicas.iter().filter(|name| !named.contains(name) && !may_leave.contains(name) && !promoted.contains(*name));
         let (mut absent, others): (Vec<&str>, Vec<&str>) = absent.map(String::as_str).partition(is_a_pod);
         // The others may have been scaled away, or have returned with another name or address.
         let successors = named.iter().filter(|name| !name.is_empty() && !first_replicas.contains(**name)).count();
@@ -131,6 +158,11 @@ impl ApplicationHistory {
             absent.extend(others);
         }
         absent
+    }
+
+    /// How often the client's URL has changed so far.
+    pub(crate) fn url_changes(&self) -> usize {
+        self.secret_changes.iter().filter(|change| change.is_in_url).count()
     }
 
     /// All series of a control run, to which the runs with faults are compared.

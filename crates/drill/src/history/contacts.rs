@@ -15,9 +15,23 @@ pub struct Contacts {
     pub(crate) api: bool,
     /// `IP:PORT` of those outside the cluster, including this computer.
     pub(crate) outside: BTreeSet<String>,
+    /// `IP:PORT` of the servers outside the cluster that the client was not allowed to reach.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) refused: BTreeSet<String>,
 }
 
 impl Contacts {
+    /// Explains the refused connections, which a driver reports like any closed port. `None`: there were none.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        (!self.refused.is_empty()).then(|| {
+            format!(
+                "ktcw-vm refused the client's connection to {}, outside the cluster; correct the server that advertises this address, \
+                 or add it to client.allow_outside",
+                examples(&Vec::from_iter(&self.refused))
+            )
+        })
+    }
+
     /// `through_api`: the drill says that the client reaches the application through the API.
     ///
     /// # Errors

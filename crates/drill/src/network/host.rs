@@ -3,7 +3,7 @@
 use ktcw_clients::netns::in_caller_network;
 use ktcw_model::host_time;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -31,8 +31,11 @@ pub(crate) fn connect_udp(to: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Prefers IPv4, which is all that pods have.
 pub(crate) async fn resolve(name: String, port: u16) -> io::Result<SocketAddr> {
-    let found = tokio::task::spawn_blocking(move || in_caller_network(|| (name, port).to_socket_addrs())?).await??;
-    found.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
+    resolve_all((name, port)).await?.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
+}
+
+pub(crate) async fn resolve_all(address: impl ToSocketAddrs + Send + 'static) -> io::Result<Vec<SocketAddr>> {
+    tokio::task::spawn_blocking(move || in_caller_network(move || address.to_socket_addrs().map(Vec::from_iter))?).await?
 }
 
 /// The reply of the first name server that answers.

@@ -10,6 +10,7 @@ mod dns;
 pub(crate) mod gateway;
 pub(crate) mod host;
 pub(crate) mod names;
+pub(crate) mod outside;
 mod relay;
 mod resolver_files;
 pub(crate) mod router;

@@ -199,6 +199,32 @@ impl Names {
             || self.endpoints(service).iter().any(|endpoint| endpoint.has_hints)
     }
 
+    /// What the host of a URL means in the end, after any aliases. `None`: it is not in the cluster.
+    pub(crate) fn follow(&self, host: &str) -> Option<Meaning<'_>> {
+        let mut meaning = match host.parse() {
+            Ok(ip) => self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service),
+            Err(_) => self.search(host)?,
+        };
+        for _ in 0..MAX_ALIASES {
+            let Meaning::Service(service) = meaning else { break };
+            let Some(name) = alias(service) else { break };
+            meaning = self.find(name)?;
+        }
+        Some(meaning)
+    }
+
+    /// The addresses of a Service's endpoints that serve, in the order of their turns.
+    pub(crate) fn serving_addresses(&self, service: &Service) -> Vec<Ipv4Addr> {
+        self.ready_endpoints(service, 0).iter().filter(|endpoint| endpoint.is_serving).map(|endpoint| endpoint.ip).collect()
+    }
+
+    /// `None`: no pod has this address, or several share it, as those in the network of their node do.
+    pub(crate) fn pod_at(&self, ip: Ipv4Addr) -> Option<&Key> {
+        let mut pods = self.pods.iter().filter(|(_, pod)| pod_ip(pod) == Some(ip));
+        let (key, _) = pods.next()?;
+        pods.next().is_none().then_some(key)
+    }
+
     pub(crate) fn service_at(&self, ip: Ipv4Addr) -> Option<&Service> {
         self.services.values().find(|service| cluster_ip(service) == Some(ip))
     }
@@ -209,9 +235,18 @@ impl Names {
     /// # Errors
     /// The application's failure, if we must choose and no endpoint is ready.
     pub(crate) fn route(&self, service: &Service, port: u16, turn: Option<usize>) -> Result<SocketAddrV4, Failure> {
-        let (ip, declared) = (cluster_ip(service), tcp_port(service, port));
-        let must_choose = declared.is_some() && (is_node_local(service) || turn.is_some() && self.hides_endpoints(service));
-        if let Some(ip) = ip.filter(|_| !must_choose) {
+        let must_choose = is_node_local(service) || turn.is_some() && self.hides_endpoints(service);
+        match cluster_ip(service) {
+            Some(ip) if !must_choose => Ok(SocketAddrV4::new(ip, port)),
+            _ => self.route_to_endpoint(service, port, turn.unwrap_or(0)),
+        }
+    }
+
+    /// Like `route`, but always chooses the endpoint itself, instead of leaving that to kube-proxy.
+    pub(crate) fn route_to_endpoint(&self, service: &Service, port: u16, turn: usize) -> Result<SocketAddrV4, Failure> {
+        let ip = cluster_ip(service);
+        let declared = tcp_port(service, port);
+        if let Some(ip) = ip.filter(|_| declared.is_none()) {
             return Ok(SocketAddrV4::new(ip, port));
         }
         // A headless Service stands for the addresses of its pods, on any port.
@@ -220,7 +255,7 @@ impl Names {
                 .and_then(|declared| endpoint.address(declared))
                 .or(ip.is_none().then_some(SocketAddrV4::new(endpoint.ip, port)))
         };
-        let chosen = self.ready_endpoints(service, turn.unwrap_or(0)).iter().find_map(address);
+        let chosen = self.ready_endpoints(service, turn).iter().find_map(address);
         chosen.ok_or_else(|| Failure::application(format!("Service {} has no ready endpoint", key(&service.metadata).1)))
     }
 

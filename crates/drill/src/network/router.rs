@@ -3,17 +3,19 @@
 use super::dns::Lookup;
 use super::gateway::Gateway;
 use super::host;
-use super::names::{Key, Names, key};
+use super::names::{Key, Meaning, Names, key};
+use super::outside::Outside;
 use super::resolver_files::HostResolver;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::workload::lock;
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Service;
 use ktcw_clients::ssh::Tunnel;
 use ktcw_model::plan::NetworkPlan;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
@@ -45,6 +47,9 @@ pub(crate) struct Router {
     pub names: watch::Receiver<Names>,
     pub plan: NetworkPlan,
     pub(super) host_resolver: HostResolver,
+    pub outside: Outside,
+    /// The host of the client's URL. Its Service can be steered even if it hides no endpoints.
+    pub url_host: Option<String>,
     gateway: Arc<Gateway>,
     steering: Mutex<Steering>,
     contacts: Mutex<Contacts>,
@@ -65,7 +70,16 @@ struct Steering {
 impl Router {
     pub(crate) fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
         let host_resolver = HostResolver::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-        Router { names, plan, host_resolver, gateway, steering: Mutex::default(), contacts: Mutex::default() }
+        Router {
+            names,
+            plan,
+            host_resolver,
+            outside: Outside::Open,
+            url_host: None,
+            gateway,
+            steering: Mutex::default(),
+            contacts: Mutex::default(),
+        }
     }
 
     /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
@@ -93,7 +107,7 @@ impl Router {
 
     fn note_contact(&self, server: SocketAddr) {
         let contacts = &mut *lock(&self.contacts);
-        if !self.is_in_cluster(server.ip()) {
+        if self.is_outside(server.ip()) {
             contacts.outside.insert(server.to_string());
         } else if server.ip() == self.plan.kubernetes_service || self.is_node(server.ip()) && server.port() == API_PORT {
             contacts.api = true;
@@ -109,9 +123,24 @@ impl Router {
         services
             .iter()
             .filter_map(|key| names.services.get(key))
-            .map(|it| names.ready_endpoints(it, 0).iter().filter(|it| it.is_serving).count())
+            .map(|service| names.serving_addresses(service).len())
             .max()
             .unwrap_or(0)
+    }
+
+    /// The addresses that serve behind the host of the URL, in the order of their turns.
+    pub(crate) fn url_endpoints(&self) -> Vec<Ipv4Addr> {
+        let names = self.names.borrow();
+        match self.url_host.as_ref().and_then(|host| names.follow(host)) {
+            Some(Meaning::Service(service)) => names.serving_addresses(service),
+            Some(Meaning::Address(ip)) => vec![ip],
+            Some(Meaning::Absent) | None => Vec::new(),
+        }
+    }
+
+    fn is_service_of_url(&self, names: &Names, service: &Service) -> bool {
+        let meaning = self.url_host.as_ref().and_then(|host| names.follow(host));
+        matches!(meaning, Some(Meaning::Service(own)) if key(&own.metadata) == key(&service.metadata))
     }
 
     fn turn(&self) -> Option<usize> {
@@ -134,6 +163,16 @@ impl Router {
 
     pub(crate) fn is_in_cluster(&self, ip: IpAddr) -> bool {
         self.is_internal(ip) || self.is_node(ip)
+    }
+
+    /// This computer has an address in the network of the nodes too.
+    fn is_outside(&self, ip: IpAddr) -> bool {
+        !self.is_in_cluster(ip) || ip == self.plan.gateway
+    }
+
+    fn refuse(&self, server: SocketAddr) -> io::Error {
+        lock(&self.contacts).refused.insert(server.to_string());
+        io::ErrorKind::PermissionDenied.into()
     }
 
     pub(super) fn is_name_server(&self, address: SocketAddr) -> bool {
@@ -159,6 +198,7 @@ impl Router {
             SocketAddr::V4(internal) if self.is_internal(to.ip()) => {
                 return self.connect_internal(internal).await.inspect(|_| self.note_contact(to));
             }
+            _ if self.is_outside(to.ip()) && !self.outside.allows(to).await => Err(self.refuse(to)),
             _ if self.is_node(to.ip()) => TcpStream::connect(to).await,
             _ => host::connect(to).await,
         };
@@ -198,15 +238,21 @@ impl Router {
 
     fn route(&self, to: SocketAddrV4) -> Result<SocketAddrV4, Failure> {
         let names = self.names.borrow();
-        let Some(service) = names.service_at(*to.ip()).filter(|service| names.hides_endpoints(service)) else { return Ok(to) };
-        self.note_use(key(&service.metadata));
-        names.route(service, to.port(), self.turn())
+        let Some(service) = names.service_at(*to.ip()) else { return Ok(to) };
+        if names.hides_endpoints(service) {
+            self.note_use(key(&service.metadata));
+        }
+        match self.turn() {
+            Some(turn) if self.is_service_of_url(&names, service) => names.route_to_endpoint(service, to.port(), turn),
+            turn => names.route(service, to.port(), turn),
+        }
     }
 
     /// Fails for Services and pods, because SSH carries no datagrams.
     pub(super) fn connect_udp(&self, to: SocketAddr) -> io::Result<UdpSocket> {
         match to.ip() {
             ip if self.is_internal(ip) => Err(io::ErrorKind::Unsupported.into()),
+            ip if self.is_outside(ip) && !self.outside.allows_without_lookup(to) => Err(self.refuse(to)),
             ip if self.is_node(ip) => UdpSocket::from_std(host::udp_socket(to)?),
             _ => host::connect_udp(to),
         }

@@ -1,6 +1,7 @@
 //! Real programs in a real sandbox, in front of a cluster without VMs. Their traffic stays on loopback.
 
 use super::names::Names;
+use super::outside::Outside;
 use super::resolver_files::HostResolver;
 use super::router::Router;
 use super::samples::{Nodes, names, router};
@@ -151,6 +152,45 @@ print(udp.recv(9).decode(), ask('{name}', {tcp_port}), own.accept()[0].recv(9).d
         assert_eq!(python(&router, &program).await, "udp tcp own ConnectionRefusedError", "{ip}");
     }
     assert!(router.contacts().check(true).is_err_and(|why| why.message.contains("127.0.0.1")));
+}
+
+/// The router of a client with the URL `db://plain`.
+async fn client_of_plain(allow_outside: Vec<String>) -> Arc<Router> {
+    let mut router = Arc::into_inner(cluster(names()).await).expect("the only owner");
+    router.url_host = Some("plain".to_owned());
+    router.outside = Outside::Only(allow_outside);
+    Arc::new(router)
+}
+
+#[tokio::test]
+async fn the_service_of_the_url_can_be_steered_to_each_ready_endpoint() {
+    let router = client_of_plain(Vec::new()).await;
+    assert_eq!(router.url_endpoints(), [Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 1, 1)]);
+    for (turn, answer) in [(Some(0), "db-0"), (Some(1), "db-1"), (None, "plain")] {
+        router.steer(turn);
+        assert_eq!(python(&router, "print(ask('plain', 80))").await, answer);
+    }
+}
+
+#[tokio::test]
+async fn a_client_with_a_url_reaches_this_computer_only_at_an_allowed_address() {
+    let server = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let address = server.local_addr().expect("bound");
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = server.accept().await {
+            stream.read_u8().await.expect("a question");
+            stream.write_all(b"own broker").await.expect("written");
+        }
+    });
+    let program = format!("print(ask('localhost', {}))", address.port());
+
+    let router = client_of_plain(vec!["127.0.0.1:1".to_owned()]).await;
+    assert_eq!(python(&router, &program).await, "ConnectionRefusedError");
+    assert!(router.contacts().refused.contains(&address.to_string()) && router.contacts().outside.is_empty());
+
+    for allowed in [address.to_string(), format!("localhost:{}", address.port())] {
+        assert_eq!(python(&client_of_plain(vec![allowed]).await, &program).await, "own broker");
+    }
 }
 
 #[test]

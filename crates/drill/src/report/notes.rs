@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let of_run = [acknowledgement_note, back_off_note, outside_note].map(|note| note(&report.record));
+    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note].map(|note| note(&report.record));
     let mut notes: Vec<String> = of_run.into_iter().flatten().chain(of_steps).collect();
     if report.judgement.data.as_ref().is_some_and(|findings| !findings.duplicated.is_empty()) {
         notes.push("the retries of a driver can cause duplicates; the client must send each write only once".to_owned());
@@ -108,6 +108,15 @@ fn outside_note(record: &Record) -> Option<String> {
     // Otherwise the run has stopped, and its reason names them.
     (!addresses.is_empty() && (contacts.application || contacts.api))
         .then(|| format!("the client has also connected to {}, outside the cluster", examples(&addresses)))
+}
+
+fn refusal_note(record: &Record) -> Option<String> {
+    record.application.as_ref()?.contacts.refusal()
+}
+
+fn secret_note(record: &Record) -> Option<String> {
+    let changes: Vec<String> = record.application.as_ref()?.secret_changes.iter().map(ToString::to_string).collect();
+    (!changes.is_empty()).then(|| examples(&changes))
 }
 
 fn back_off_note(record: &Record) -> Option<String> {

@@ -216,6 +216,9 @@ impl<'a> Timeline<'a> {
             result => self.steps.borrow_mut()[index].failure = result.err().map(FaultError::unhealthy),
         }
         self.end(index);
+        if let Some(load) = &self.phases.application {
+            load.reload_secrets().await;
+        }
         Ok(())
     }
 

@@ -573,7 +573,7 @@ impl Application for World {
     fn client_contacts(&self) -> Contacts {
         let (api, is_misled) = (self.has(Trait::ClientUsesTheApi), self.has(Trait::ClientUsesLocalhost));
         let outside = (is_misled || self.has(Trait::ClientAlsoUsesLocalhost)).then(|| "127.0.0.1:6379".to_owned());
-        Contacts { application: !api && !is_misled, api, outside: outside.into_iter().collect() }
+        Contacts { application: !api && !is_misled, api, outside: outside.into_iter().collect(), ..Contacts::default() }
     }
     fn hidden_endpoints(&self) -> usize {
         if self.has(Trait::StickyService) { 2 } else { 0 }

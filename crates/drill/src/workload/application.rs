@@ -4,7 +4,7 @@ use super::client;
 use super::watch::{Show, Watch};
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
-use crate::history::application::{ApplicationHistory, Note};
+use crate::history::application::{ApplicationHistory, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::{Frame, PodHistory, new_exits};
@@ -28,6 +28,8 @@ const PROCESS_PAUSE: Duration = Duration::from_millis(500);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// How long the API may take to show the pods at the end of a run.
 const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter than `STEADY`, so that a run notices a new password before it takes the application for recovered.
+const SECRET_PAUSE: Duration = Duration::from_secs(1);
 const MAX_EVENTS: usize = 2000;
 
 /// Stops when it is dropped.
@@ -60,6 +62,7 @@ impl ApplicationLoad {
             observers.spawn(watch.clone().follow_logs());
         }
         observers.spawn(watch.clone().follow_events());
+        observers.spawn(watch.clone().follow_secrets());
         observers.spawn(watch.clone().keep_connected());
         client.spawn(client::run(watch.clone(), stop_writing.clone()));
         ApplicationLoad { watch, stop_writing, observers, client }
@@ -77,8 +80,14 @@ impl ApplicationLoad {
         }
     }
 
+    /// Looks for new values in the Secrets now, instead of at the next regular time.
+    pub(crate) async fn reload_secrets(&self) {
+        self.watch.reload_secrets().await;
+    }
+
     /// Lets the client do its final reads, runs the user's check, and takes a last look at the pods.
     pub(crate) async fn conclude(&mut self) {
+        self.reload_secrets().await;
         self.stop_writing.cancel();
         self.client.join_next().await;
         self.history().contacts = self.watch.application.client_contacts();
@@ -175,6 +184,22 @@ impl Watch {
 
     async fn follow_logs(self: Arc<Self>) {
         self.application.follow_logs(self.clock).await;
+    }
+
+    async fn follow_secrets(self: Arc<Self>) {
+        loop {
+            sleep(SECRET_PAUSE).await;
+            self.reload_secrets().await;
+        }
+    }
+
+    async fn reload_secrets(&self) {
+        for changed in self.application.reload_secrets().await {
+            let is_in_url = self.drill.secret_keys_of_url().contains(&changed);
+            let change = SecretChange { at: self.clock.now(), secret: changed.secret, key: changed.key, is_in_url };
+            (self.show)(&change.to_string());
+            self.history().secret_changes.push(change);
+        }
     }
 
     async fn follow_events(self: Arc<Self>) {

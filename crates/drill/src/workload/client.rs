@@ -33,7 +33,9 @@ const MIN_FINAL_READS: usize = 8;
 /// After a failed write, a copy waits at least this long times the number of copies. A client usually reconnects then, and thousands
 /// of connections a second starve the API server of the controller that carries them.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-const READ: &str = r#""op": "read""#;
+
+/// How long after the timeout of a read the client may answer that it has given up.
+const TIME_TO_GIVE_UP: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 struct Reply {
@@ -43,6 +45,12 @@ struct Reply {
     replicas: Option<ReplicaValues>,
     error: Option<String>,
     acknowledged: Option<String>,
+    /// The replicas that have become the primary, and whose values the answer has under another name.
+    #[serde(default)]
+    promoted: Vec<String>,
+    /// The time for a read has ended while the server was still sending values.
+    #[serde(default)]
+    still_arriving: bool,
 }
 
 impl Reply {
@@ -53,6 +61,12 @@ impl Reply {
             _ => Err(Failure::user("its answer to a read needs either values or replicas")),
         }
     }
+}
+
+/// The answer to a read that has succeeded.
+struct ReadAnswer {
+    replicas: ReplicaValues,
+    promoted: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -81,6 +95,10 @@ struct Conversation<'a> {
     /// By ID.
     requests: Vec<Request>,
     secrets: Secrets,
+    /// How often the URL had changed when this process started.
+    url_changes: usize,
+    /// When this process was started in the middle of the run. `None` once it has answered.
+    starting_since: Option<At>,
 }
 
 /// Runs all copies of the client. Notes in the history why they could not finish.
@@ -102,7 +120,7 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 /// Reads the existing values, adds and reads values until `stop`, then does the final reads. The error has the number of the copy.
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
     let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
-    let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
+    let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?.replicas;
     copies[0].check_contacts().map_err(|failure| (0, failure))?;
     copies[0].watch.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
     let mut working = Vec::new();
@@ -113,9 +131,36 @@ async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> 
     copies[0].conclude().await.map_err(|failure| (0, failure))
 }
 
+/// The server was working, so this is not its failure.
+fn too_many_values(timeout: Duration) -> Failure {
+    Failure::user(format!(
+        "values were still arriving after {}; raise client.settle, or write fewer values with a higher load.interval_ms",
+        human(timeout)
+    ))
+}
+
 impl<'a> Conversation<'a> {
     fn start(watch: &'a Watch, client: &'a Client, number: u8) -> Result<Conversation<'a>, Failure> {
-        Ok(Conversation::new(watch, client, number, watch.application.start_client(&client.command_line(), number)?))
+        // A change between these two lines then causes one more restart, instead of being missed.
+        let url_changes = watch.history().url_changes();
+        let pipes = watch.application.start_client(&client.command_line(), number)?;
+        Ok(Conversation { url_changes, ..Conversation::new(watch, client, number, pipes) })
+    }
+
+    /// Only a new process is sure to have the current URL, no pool of connections, and no cache of names.
+    fn restart(&mut self) -> Result<(), Failure> {
+        self.process = None;
+        *self = Conversation::start(self.watch, self.client, self.number)?;
+        Ok(())
+    }
+
+    /// An open connection survives a new password, so it would hide that every new pod is locked out.
+    fn restart_if_url_has_changed(&mut self) -> Result<(), Failure> {
+        if self.watch.history().url_changes() != self.url_changes {
+            self.restart()?;
+            self.starting_since = Some(self.watch.clock.now());
+        }
+        Ok(())
     }
 
     fn new(watch: &'a Watch, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
@@ -127,7 +172,20 @@ impl<'a> Conversation<'a> {
         });
         let (output, process) = (BufReader::new(output), Some(process));
         let secrets = Secrets::clone(&watch.application.secrets()).and_words_of(&watch.drill);
-        Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new(), secrets }
+        Conversation {
+            watch,
+            client,
+            number,
+            input,
+            output,
+            errors,
+            process,
+            line: Vec::new(),
+            requests: Vec::new(),
+            secrets,
+            url_changes: 0,
+            starting_since: None,
+        }
     }
 
     /// Must pass before the first write.
@@ -162,6 +220,7 @@ impl<'a> Conversation<'a> {
         let (series, timeout) = (drill.probes.len() + usize::from(self.number), self.client.timeout.of(timing));
         let interval = Duration::from_millis(drill.load.interval_ms.into());
         while !stop.is_cancelled() {
+            self.restart_if_url_has_changed()?;
             let (sent, began) = (clock.now(), cluster_time::Instant::now());
             let (index, value) = {
                 let writes = &mut self.watch.history().writes;
@@ -187,7 +246,8 @@ impl<'a> Conversation<'a> {
     async fn keep_reading(&mut self) -> Result<(), Failure> {
         let Watch { timing, clock, .. } = self.watch;
         loop {
-            self.ask(Request::InterimRead(clock.now()), READ, self.client.settle.of(timing)).await?;
+            self.restart_if_url_has_changed()?;
+            self.ask_to_read(Request::InterimRead(clock.now()), self.client.settle.of(timing)).await?;
             sleep(self.client.read_interval.of(timing)).await;
         }
     }
@@ -207,40 +267,47 @@ impl<'a> Conversation<'a> {
         let Watch { timing, clock, .. } = self.watch;
         let end = clock.now().plus(self.client.settle.of(timing));
         for count in 1..=FINAL_READS {
-            let replicas = self.read("final", self.client.settle.of(timing)).await?;
-            let has_chosen = !replicas.contains_key("");
-            let may_continue = self.record_final_read(replicas, is_settled);
+            let answer = self.read("final", self.client.settle.of(timing)).await?;
+            let has_chosen = !answer.replicas.contains_key("");
+            let may_continue = self.record_final_read(answer, is_settled);
             let lacks_a_replica = !self.watch.history().absent_replicas(&self.client.may_leave).is_empty();
             if !may_continue || lacks_a_replica && !is_settled {
                 return Ok(false);
             }
             // A client that names the replicas has chosen them itself, so another read would show the same.
             if has_chosen && (!lacks_a_replica || count == MIN_FINAL_READS) {
-                return Ok(true);
+                return self.read_endpoints(self.endpoints_of_url(), is_settled).await;
             }
             if count >= MIN_FINAL_READS && clock.now() >= end {
                 break;
             }
         }
-        let is_complete = self.read_hidden_endpoints(is_settled).await;
-        self.watch.application.steer(None);
-        is_complete
+        let endpoints = std::cmp::max_by_key(self.hidden_endpoints(), self.endpoints_of_url(), Vec::len);
+        self.read_endpoints(endpoints, is_settled).await
     }
 
-    /// Like `final_reads`, for the endpoints that a sticky or headless Service may have kept from the client.
-    async fn read_hidden_endpoints(&mut self, is_settled: bool) -> Result<bool, Failure> {
+    /// Describes each endpoint that a sticky or headless Service may have kept from the client.
+    fn hidden_endpoints(&self) -> Vec<String> {
+        let count = self.watch.application.hidden_endpoints();
+        let describe = |number| format!("endpoint {number} of {count} of a sticky or headless Service");
+        if count > 1 { (1..=count).map(describe).collect() } else { Vec::new() }
+    }
+
+    /// Describes each endpoint behind the URL. A node may have returned as a cluster of its own, which the others know nothing about.
+    fn endpoints_of_url(&self) -> Vec<String> {
+        let endpoints = if self.client.read_each_endpoint { self.watch.application.url_endpoints() } else { Vec::new() };
+        endpoints.iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
+    }
+
+    /// Like `final_reads`, with one read by a new process for each of these endpoints.
+    async fn read_endpoints(&mut self, endpoints: Vec<String>, is_settled: bool) -> Result<bool, Failure> {
         let Watch { application, timing, .. } = self.watch;
-        let count = application.hidden_endpoints();
-        for endpoint in (0..count).filter(|_| count > 1) {
-            let locate = |failure: Failure| {
-                failure.during(format!("endpoint {} of {count} of a sticky or headless Service", endpoint + 1))
-            };
-            application.steer(Some(endpoint));
-            // Only a new process is sure to have no pool of connections, and no cache of names.
-            self.process = None;
-            *self = Conversation::start(self.watch, self.client, self.number)?;
-            let replicas = self.read("final", self.client.start_timeout(timing)).await.map_err(locate)?;
-            if !self.record_final_read(replicas, is_settled) {
+        for (turn, endpoint) in endpoints.iter().enumerate() {
+            application.steer(Some(turn));
+            self.restart()?;
+            let answer = self.read("final", self.client.start_timeout(timing)).await;
+            application.steer(None);
+            if !self.record_final_read(answer.map_err(|failure| failure.during(endpoint))?, is_settled) {
                 return Ok(false);
             }
         }
@@ -248,21 +315,28 @@ impl<'a> Conversation<'a> {
     }
 
     /// Returns false if the read is incomplete, and the replicas may still catch up.
-    fn record_final_read(&self, replicas: ReplicaValues, is_settled: bool) -> bool {
+    fn record_final_read(&self, ReadAnswer { replicas, promoted }: ReadAnswer, is_settled: bool) -> bool {
         let (read, writes) = (Read { answered: self.watch.clock.now(), is_settled, replicas }, &mut self.watch.history().writes);
         let must_wait = !is_settled && writes.is_incomplete(&read);
         writes.reads.push(read);
+        writes.promoted.extend(promoted);
         !must_wait
     }
 
     /// Repeats a `read` until it succeeds, for at most `timeout`.
-    async fn read(&mut self, which: &str, timeout: Duration) -> Result<ReplicaValues, Failure> {
+    async fn read(&mut self, which: &str, timeout: Duration) -> Result<ReadAnswer, Failure> {
         let clock = &self.watch.clock;
         let began = clock.now();
         loop {
-            let reply = self.ask(Request::Read, READ, timeout).await?;
+            self.restart_if_url_has_changed()?;
+            let reply = self.ask_to_read(Request::Read, timeout).await?;
             let failure = match reply {
-                Some(mut reply @ Reply { result: Outcome::Ok, .. }) => return reply.take_values(),
+                Some(mut reply @ Reply { result: Outcome::Ok, .. }) => {
+                    return Ok(ReadAnswer { replicas: reply.take_values()?, promoted: reply.promoted });
+                }
+                Some(Reply { still_arriving: true, .. }) => {
+                    return Err(too_many_values(timeout).during(format!("the {which} read")));
+                }
                 Some(reply) => Failure::application(format!("the {which} read kept failing: {}", self.reason(&reply))),
                 None => Failure::user(format!("it did not answer the {which} read within {} (settle)", human(timeout))),
             };
@@ -282,7 +356,23 @@ impl<'a> Conversation<'a> {
 
     /// The error in a reply.
     fn reason(&self, reply: &Reply) -> String {
-        one_line(&self.secrets.mask(&self.watch.application.mask(reply.error.as_deref().unwrap_or("no reason given"))))
+        self.with_refusal(one_line(
+            &self.secrets.mask(&self.watch.application.mask(reply.error.as_deref().unwrap_or("no reason given"))),
+        ))
+    }
+
+    /// Adds the connections that we have refused to a driver's error, because they may be its cause.
+    fn with_refusal(&self, error: String) -> String {
+        match self.watch.application.client_contacts().refusal() {
+            Some(refusal) => format!("{error} ({refusal})"),
+            None => error,
+        }
+    }
+
+    /// Tells the client that it may read for `timeout`, and waits a little longer, so that it can say why it has not finished.
+    async fn ask_to_read(&mut self, request: Request, timeout: Duration) -> Result<Option<Reply>, Failure> {
+        let fields = format!(r#""op": "read", "timeout": {:?}"#, cluster_time::to_host(timeout).as_secs_f64());
+        self.ask(request, &fields, timeout + TIME_TO_GIVE_UP).await
     }
 
     /// `None`: no answer in time. Late answers to earlier requests still count.
@@ -314,6 +404,10 @@ impl<'a> Conversation<'a> {
             Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
                 .with_output(printed.as_bytes())
         })?;
+        // The start of a process is no outage of the application.
+        if let Some(from) = self.starting_since.take() {
+            self.watch.history().disconnected.push(Gap { from, to: self.watch.clock.now() });
+        }
         if let Some(meaning) = &reply.acknowledged {
             self.watch.history().writes.acknowledgement.get_or_insert_with(|| one_line(&self.watch.application.mask(meaning)));
         }

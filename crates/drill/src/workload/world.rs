@@ -1,6 +1,7 @@
 //! How a run reaches the user's application. `access` implements it for VMs, and tests simulate it.
 
 use crate::file::application::Probe;
+use crate::file::references::SecretKey;
 use crate::file::secrets::Secrets;
 use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
@@ -36,6 +37,11 @@ pub trait Application: Send + Sync {
     /// # Errors
     /// `Blame::User` if its URL names a missing Secret or a host outside the cluster. `Blame::KtcwVm` if no process can be started. A mistake in the command shows only later, when its pipes close.
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
+    /// Reads the Secrets that the drill refers to, and returns the keys with a new value. Probes and new copies of the client then
+    /// use that value. A Secret that is missing, or cannot be read, keeps its last one.
+    fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {
+        Box::pin(async { Vec::new() })
+    }
     /// Only exit code 1 is the application's failure.
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
     /// Any failure may be the application's, unless the shell could not start a program.
@@ -45,7 +51,13 @@ pub trait Application: Send + Sync {
     fn client_contacts(&self) -> Contacts;
     /// The most ready endpoints of any sticky or headless Service that the client has used. It may have seen only one of them.
     fn hidden_endpoints(&self) -> usize;
-    /// Leads the client's new connections through such Services to this endpoint, counted from 0. `None`: as for a pod.
+    /// The pods behind the client's URL that are ready now, by their names in a frame. An endpoint without a pod has its address
+    /// as its name. Empty if the client has no URL.
+    fn url_endpoints(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Leads the client's new connections through such Services, and through that of its URL, to this endpoint, counted from 0.
+    /// `None`: as for a pod.
     fn steer(&self, endpoint: Option<usize>);
 
     /// The application's pods, their owners and the nodes. The caller sets its time.

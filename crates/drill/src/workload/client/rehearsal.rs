@@ -1,6 +1,6 @@
 //! Asks the client for one read, one write and another read, so that mistakes show without a run.
 
-use super::{Conversation, READ, Reply, Request};
+use super::{Conversation, Reply, Request, too_many_values};
 use crate::file::drill::Drill;
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Outcome;
@@ -57,7 +57,9 @@ pub async fn rehearse(
     }
 
     watch.history().writes.adds.push(Add { sent: watch.clock.now(), answered: None, outcome: Outcome::Unknown });
-    let added = copy.ask_once(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), client.timeout.of(timing)).await;
+    let timeout = client.timeout.of(timing);
+    let reply = copy.ask(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), timeout).await;
+    let added = copy.expect_ok(reply, timeout).await;
     let meaning = watch.history().writes.acknowledgement.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
     on_answer(&format!("client: add {value}"), added.as_ref().map(|_| format!("acknowledged{meaning}")).map_err(Failure::clone));
     if added.is_ok() {
@@ -69,11 +71,13 @@ pub async fn rehearse(
 
 impl Conversation<'_> {
     /// Any answer except `ok` is an error.
-    async fn ask_once(&mut self, request: Request, fields: &str, timeout: Duration) -> Result<Reply, Failure> {
-        let mut failure = match self.ask(request, fields, timeout).await {
+    async fn expect_ok(&mut self, reply: Result<Option<Reply>, Failure>, timeout: Duration) -> Result<Reply, Failure> {
+        let mut failure = match reply {
             Ok(Some(reply @ Reply { result: Outcome::Ok, .. })) => return Ok(reply),
+            Ok(Some(Reply { still_arriving: true, .. })) => return Err(too_many_values(timeout)),
             Ok(Some(Reply { result, error, .. })) => {
-                let reason = one_line(&self.watch.application.mask(error.as_deref().unwrap_or("no reason given")));
+                let reason =
+                    self.with_refusal(one_line(&self.watch.application.mask(error.as_deref().unwrap_or("no reason given"))));
                 return Err(Failure::application(format!("it answered {}: {reason}", serde_json::json!(result))));
             }
             Ok(None) => Failure::user(format!(
@@ -87,7 +91,8 @@ impl Conversation<'_> {
     }
 
     async fn read_once(&mut self, timeout: Duration) -> Result<ReplicaValues, Failure> {
-        self.ask_once(Request::Read, READ, timeout).await?.take_values()
+        let reply = self.ask_to_read(Request::Read, timeout).await;
+        self.expect_ok(reply, timeout).await?.take_values()
     }
 
     /// Replicas get their usual time to catch up.
