@@ -44,6 +44,7 @@ pub(crate) fn options(cluster: &Cluster) -> Options {
         is_shared: false,
         healthy: Default::default(),
         earlier_writes: Vec::new(),
+        warnings: Vec::new(),
         may_have_leftovers: true,
         control: Vec::new(),
         contention: ktcw_drill::workload::host::of_this_computer(Vec::new()),

@@ -164,6 +164,7 @@ pub(crate) fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Optio
         is_shared: false,
         healthy: Default::default(),
         earlier_writes: Vec::new(),
+        warnings: Vec::new(),
         may_have_leftovers: true,
         control: Vec::new(),
         contention: Arc::new(|| (0, 0)),

@@ -44,6 +44,7 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
         is_shared: false,
         healthy: Default::default(),
         earlier_writes: Vec::new(),
+        warnings: Vec::new(),
         may_have_leftovers: true,
         control: Vec::new(),
         contention: crate::workload::host::of_this_computer(

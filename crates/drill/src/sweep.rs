@@ -1,7 +1,10 @@
 //! A sweep is a search whose schedules are single faults: every applicable one on every role. This plans them, and arranges the
 //! search's results as a matrix. No I/O.
 
+mod aim;
+
 use crate::access::pods::{view, view_among};
+use crate::check::coverage::Coverage;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::table::table;
@@ -9,6 +12,7 @@ use crate::roles::roles;
 use crate::search::draw::Schedule;
 use crate::search::result::RunResult;
 use crate::search::{Run, Search};
+use crate::sweep::aim::Aim;
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
@@ -25,48 +29,42 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One fault on one role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
-    /// The label selector of its pods, or "all workers".
+    /// The label selector of its pods, the name of one pod, "the pod that takes the writes" or "all workers".
     pub role: String,
     /// One of [`PRESETS`].
     pub fault: String,
-    /// That of its first run.
+    /// The schedule of its first run.
     pub schedule: Schedule,
+    /// The targets that its runs take in turn. Empty if they all have that of `schedule`.
+    #[serde(default)]
+    turns: Vec<FaultTarget>,
     /// Why the fault cannot affect this role. Such a cell is listed, but never run.
     not_applicable: Option<String>,
 }
 
-/// All cells of a drill. `pods`: those of its namespaces.
-pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
+/// All cells of a drill. `pods`: those of its namespaces. `write_pod`: the one that takes the writes, if that is known.
+pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView, write_pod: Option<&str>) -> Vec<Cell> {
     let roles = roles(pods);
     let nodes: BTreeSet<NodeName> = pods.iter().filter_map(|pod| view(pod, false)).map(|pod| pod.pod.node).collect();
     let mut cells = Vec::new();
     for (name, fault) in PRESETS {
         let fault = fault.or_stall(drill.derived_stall_ms());
-        let of_roles = roles.iter().map(|(role, own)| (role.as_str(), target(&fault, role.clone(), own.len()), own.as_slice()));
-        let of_all = (fault.is_cut() && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
-        for (nth, (role, target, own)) in of_roles.chain(of_all).enumerate() {
-            let cluster = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, own)).collect(), ..cluster.clone() };
+        let of_roles = roles.iter().flat_map(|(role, own)| Aim::at_role(drill, &fault, role, own, write_pod));
+        let of_all = (fault.is_cut() && nodes.len() > 1).then(Aim::at_all_workers);
+        for (nth, Aim { row, target, turns, matching }) in of_roles.chain(of_all).enumerate() {
+            let cluster =
+                ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, &matching)).collect(), ..cluster.clone() };
             let not_applicable = match choose(&drill.request(&fault, &target), &cluster, 0) {
                 Ok(chosen) => fault.kind().applies(&chosen, &cluster).err().map(|why| why.message),
                 Err(why) => Some(why.to_string()),
             };
             let action = Action::Fault { fault: fault.clone(), target, hold: hold(&fault, drill), is_optional: false };
             let steps = vec![Step { at: DurationExpr::seconds(0.0), action }];
-            let schedule =
-                Schedule { number: 1, suffix: format!("{name}-{}", nth + 1), origin: format!("{name}: {role}"), steps };
-            cells.push(Cell { role: role.to_owned(), fault: name.to_owned(), schedule, not_applicable });
+            let schedule = Schedule { number: 1, suffix: format!("{name}-{}", nth + 1), origin: format!("{name}: {row}"), steps };
+            cells.push(Cell { role: row, fault: name.to_owned(), schedule, turns, not_applicable });
         }
     }
     cells
-}
-
-/// One replica of the role or its node, or a majority if the fault forms a group.
-fn target(fault: &Fault, role: String, replicas: usize) -> FaultTarget {
-    match fault {
-        Fault::Partition { together: true, .. } => FaultTarget::Replicas { of: role, numbers: (0..=replicas / 2).collect() },
-        _ if fault.kind().accepts(&FaultTarget::Worker).is_ok() => FaultTarget::NodeOf(role),
-        _ => FaultTarget::OnePod(role),
-    }
 }
 
 /// The drill's own time, but at least long enough for someone to notice the fault.
@@ -128,6 +126,13 @@ impl<'a> Entry<'a> {
         }
     }
 
+    /// The tally, followed by the pods that its valid runs have hit, and by what their PASS does not show.
+    pub fn outcome(self) -> String {
+        let Some(coverage) = Coverage::together(self.results().flat_map(|run| &run.coverage)) else { return self.tally() };
+        let is_empty_pass = coverage.missed_claims.is_some() && self.worst_run().is_some_and(|run| run.caveat().is_some());
+        format!("{}{} · {}", self.tally(), if is_empty_pass { ", but reached no claim" } else { "" }, coverage.describe_hit())
+    }
+
     /// `wanted`: the number of runs for each cell.
     pub fn runs_left(self, wanted: usize) -> usize {
         if self.not_applicable().is_some() { 0 } else { wanted.saturating_sub(self.results().count()) }
@@ -135,7 +140,13 @@ impl<'a> Entry<'a> {
 
     /// The runs of a cell have consecutive numbers, and so consecutive seeds, which take the pods of a role in turn.
     pub fn next_schedule(self) -> Schedule {
-        Schedule { number: self.runs().count() as u64 + 1, ..self.cell.schedule.clone() }
+        let Cell { schedule, turns, .. } = self.cell;
+        let earlier_runs = self.runs().count();
+        let steps = match turns.iter().cycle().nth(earlier_runs) {
+            Some(target) => schedule.steps.iter().map(|step| step.clone().aimed_at(target.clone())).collect(),
+            None => schedule.steps.clone(),
+        };
+        Schedule { number: earlier_runs as u64 + 1, steps, ..schedule.clone() }
     }
 
     fn rank(self) -> Option<usize> {
@@ -160,7 +171,7 @@ pub fn matrix(entries: &[Entry]) -> String {
     for entry @ Entry { drill, cell, .. } in entries {
         rows.entry((&cell.role, entry.rank(), &cell.fault))
             .or_insert_with(BTreeMap::new)
-            .insert(drill.name.as_str(), entry.tally());
+            .insert(drill.name.as_str(), entry.outcome());
     }
     let lines = rows.iter().map(|((role, _, fault), tallies)| {
         let tallies = drills.iter().map(|name| tallies.get(name).map_or("–", String::as_str));

@@ -8,6 +8,7 @@
 
 use crate::check;
 use crate::check::availability::Availability;
+use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::etcd::EtcdResults;
 use crate::check::etcd::upgrade::v1_versions_changed;
 use crate::check::fault;
@@ -59,6 +60,9 @@ pub struct Judgement {
     pub availability: Vec<Availability>,
     /// What the client's final reads have shown.
     pub data: Option<Findings>,
+    /// Which pods the faults have hit. `None`: the run had no application, or no fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<Coverage>,
     /// The restarts that no fault has caused.
     pub restarts: Vec<Restart>,
     /// `None`: the run did not watch etcd.
@@ -75,6 +79,11 @@ impl Judgement {
     /// The IDs of the [`deciding_checks`](Self::deciding_checks).
     pub fn deciding_ids(&self) -> Vec<&str> {
         self.deciding_checks().map(|check| check.id.as_str()).collect()
+    }
+
+    /// Why a PASS says nothing about lost writes. `None`: it does, or the run has not passed.
+    pub fn caveat(&self) -> Option<MissedClaims> {
+        self.coverage.as_ref()?.missed_claims.filter(|_| self.result == DrillOutcome::Pass)
     }
 
     /// The probe, or the client, that was down for the longest time.
@@ -144,7 +153,8 @@ pub fn judge(record: &Record) -> Judgement {
     }
     let (result, causes) = decide(record, &mut checks);
     let (blame, reasons) = (causes.first().and_then(|(blame, _)| *blame), causes.into_iter().map(|(_, reason)| reason).collect());
-    Judgement { result, reasons, blame, checks, availability, data, restarts, etcd }
+    let coverage = record.application.as_ref().and_then(|application| Coverage::of(record, application));
+    Judgement { result, reasons, blame, checks, availability, data, coverage, restarts, etcd }
 }
 
 /// Returns the verdict, and its reasons with their blames. Marks the checks behind them.

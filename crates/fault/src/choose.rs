@@ -79,8 +79,10 @@ pub fn choose(drill: &TargetRequest, view: &ClusterView, seed: u64) -> Result<Ch
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
-        | FaultTarget::Replicas { .. } => {
-            pods = choose_pods(&drill.target, &view.pods, seed).map_err(|seen| missing("a pod", &seen.message))?;
+        | FaultTarget::Replicas { .. }
+        | FaultTarget::EachDataNode
+        | FaultTarget::PodTakingWrites => {
+            pods = choose_pods(drill, &view.pods, seed).map_err(|seen| missing("a pod", &seen.message))?;
             let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
             let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
             (nodes.into_iter().collect(), format!("with {}", names.join(", ")))
@@ -192,8 +194,29 @@ pub fn choose(drill: &TargetRequest, view: &ClusterView, seed: u64) -> Result<Ch
     Ok(Chosen { nodes, pods, why })
 }
 
+/// What the target `each-data-node` hits, one turn after another: the pods with claims, or else those that match.
+/// A fault for nodes hits all such pods of a node in one turn.
+pub fn data_turns(fault: &Fault, pods: &[PodView]) -> Vec<Vec<TargetPod>> {
+    let mut targets: Vec<&PodView> = pods.iter().filter(|pod| pod.keeps_data()).collect();
+    if targets.is_empty() {
+        targets = pods.iter().filter(|pod| pod.is_match && pod.owner.is_some()).collect();
+    }
+    // A pod that is replaced may get another name, but it keeps its claims, and so its turn.
+    targets.sort_by_key(|it| (fault.hits_nodes().then_some(&it.pod.node), it.claims(), &it.pod.name));
+    let turns = targets.chunk_by(|a, b| fault.hits_nodes() && a.pod.node == b.pod.node);
+    turns.map(|turn| turn.iter().map(|it| it.pod.clone()).collect()).collect()
+}
+
 /// The error says why there is none.
-fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<TargetPod>, FaultError> {
+fn choose_pods(
+    TargetRequest { fault, target, .. }: &TargetRequest,
+    pods: &[PodView],
+    seed: u64,
+) -> Result<Vec<TargetPod>, FaultError> {
+    if *target == FaultTarget::EachDataNode {
+        let none = || FaultError::unhealthy("no running pod has a claim, or is behind the client's URL");
+        return in_turn(data_turns(fault, pods), seed).ok_or_else(none);
+    }
     if let FaultTarget::Replicas { of, numbers } = target
         && let Some(missing) = numbers.iter().find(|number| pods.iter().all(|pod| pod.replica != Some(**number)))
     {
@@ -212,6 +235,9 @@ fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<
     match target {
         FaultTarget::Pod(name) if matching.is_empty() => {
             Err(FaultError::unhealthy(format!("no running pod has the name {name}")))
+        }
+        FaultTarget::PodTakingWrites if matching.is_empty() => {
+            Err(FaultError::unhealthy("the pod that took the writes has ended"))
         }
         _ if matching.is_empty() => {
             Err(FaultError::unhealthy(format!("no running pod matches {:?}", target.selector().unwrap_or_default())))

@@ -16,22 +16,50 @@ use ktcw_model::sanitize::one_line;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Warnings about what is installed now. They are advice, so one whose requests fail is left out.
+/// Warnings about what is installed now, and about the drill's target. They are advice, so one whose requests fail is left out.
 pub async fn find(api: &Api, plan: &Plan, drill: &Drill) -> Vec<Warning> {
-    let (scope, selector) = (Scope::of(drill), drill.target.as_ref().and_then(|target| target.selector()).unwrap_or_default());
-    let (pending, policies, pods) = tokio::join!(
-        pending_pods(api, plan, &scope),
-        scope.objects(api, "/apis/networking.k8s.io/v1", "networkpolicies"),
-        scope.views(api, selector)
-    );
-    let pods = pods.ok().filter(|_| drill.client.is_some()).unwrap_or_default();
+    let selector = drill.target.as_ref().and_then(|target| target.selector()).unwrap_or_default();
+    let installed = Installed::read(api, plan, drill, selector).await;
     let is_any_node = drill.rounds == 1 && matches!(&drill.target, Some(FaultTarget::NodeOf(of)) if of.starts_with("service/"));
     let others = [
-        policy_warning(plan, &policies.unwrap_or_default()),
-        storage_warning(&pods),
-        target_warning(&pods).filter(|_| is_any_node),
+        policy_warning(plan, &installed.policies),
+        storage_warning(&installed.pods),
+        target_warning(&installed.pods).filter(|_| is_any_node),
     ];
-    pending.into_iter().map(|pod| pod.warning).chain(others.into_iter().flatten()).collect()
+    installed.pending.into_iter().map(|pod| pod.warning).chain(others.into_iter().flatten()).collect()
+}
+
+/// Those warnings that limit what any verdict says, for a report. The report itself says what its target has missed.
+pub async fn limits_of_a_verdict(api: &Api, plan: &Plan, drill: &Drill) -> Vec<String> {
+    let installed = Installed::read(api, plan, drill, "").await;
+    // A policy that blocks the probes leaves no verdict to limit.
+    let others =
+        [policy_warning(plan, &installed.policies).filter(|_| !enforces_policies(plan)), storage_warning(&installed.pods)];
+    let warnings = installed.pending.into_iter().map(|pod| pod.warning).chain(others.into_iter().flatten());
+    warnings.map(|warning| warning.summary).collect()
+}
+
+struct Installed {
+    pending: Vec<PendingPod>,
+    policies: Vec<Value>,
+    /// Empty without a client, because only a client shows what happens to data.
+    pods: Vec<PodView>,
+}
+
+impl Installed {
+    async fn read(api: &Api, plan: &Plan, drill: &Drill, selector: &str) -> Installed {
+        let scope = Scope::of(drill);
+        let (pending, policies, pods) = tokio::join!(
+            pending_pods(api, plan, &scope),
+            scope.objects(api, "/apis/networking.k8s.io/v1", "networkpolicies"),
+            scope.views(api, selector)
+        );
+        Installed {
+            pending,
+            policies: policies.unwrap_or_default(),
+            pods: pods.ok().filter(|_| drill.client.is_some()).unwrap_or_default(),
+        }
+    }
 }
 
 /// Behind a Service with several pods, only a primary or one shard may have the client's data.
@@ -42,7 +70,7 @@ fn target_warning(pods: &[PodView]) -> Option<Warning> {
             "the Service has pods on {} nodes, and a run hits only one, which may have none of the client's data",
             nodes.len()
         ),
-        hint: format!("to hit them in turn, set rounds = {}; to hit all at once, set target = \"all-workers\"", nodes.len()),
+        hint: "to hit them in turn, set target = \"each-data-node\"; to hit all at once, set target = \"all-workers\"".to_owned(),
     })
 }
 
@@ -66,10 +94,14 @@ pub async fn pending_pods(api: &Api, plan: &Plan, scope: &Scope) -> Vec<PendingP
     pods
 }
 
+/// Most network plugins enforce policies themselves.
+fn enforces_policies(plan: &Plan) -> bool {
+    !plan.spec.network.cni.is_built_in() || plan.spec.settings.has_addon("network-policies")
+}
+
 fn policy_warning(plan: &Plan, policies: &[Value]) -> Option<Warning> {
     let name = |policy: &Value| one_line(policy["metadata"]["name"].as_str().unwrap_or_default());
-    // Most network plugins enforce policies themselves.
-    if plan.spec.network.cni.is_built_in() && !plan.spec.settings.has_addon("network-policies") {
+    if !enforces_policies(plan) {
         return Some(Warning {
             summary: format!(
                 "NetworkPolicy {} has no effect in this cluster, so the drill does not test it",
@@ -117,6 +149,16 @@ fn storage_warning(pods: &[PodView]) -> Option<Warning> {
     let volumes = || targets.iter().flat_map(|view| view.volumes.iter().map(|volume| (volume, &view.pod.name)));
     if targets.is_empty() || volumes().any(|(volume, _)| !volume.to_string().starts_with("emptyDir ")) {
         return None;
+    }
+    let with_claims: Vec<&str> = pods.iter().filter(|pod| pod.keeps_data()).map(|view| view.pod.name.as_str()).collect();
+    if !with_claims.is_empty() {
+        return Some(Warning {
+            summary: format!(
+                "the target pods have no volume claim, so they may be a proxy; the claims belong to {}",
+                examples(&with_claims)
+            ),
+            hint: "to hit the data, set target = \"each-data-node\"".to_owned(),
+        });
     }
     let places: Vec<String> = volumes().map(|(volume, pod): (&Volume, _)| format!("{volume} of {pod}")).collect();
     let place = if places.is_empty() { "their containers".to_owned() } else { examples(&places) };
@@ -185,5 +227,13 @@ mod tests {
         let scratch = json!({ "name": "data", "emptyDir": {} });
         assert!(says(json!([scratch])).is_some_and(|text| text.contains("emptyDir data of db-0")));
         assert_eq!(says(json!([scratch, { "name": "claim", "persistentVolumeClaim": { "claimName": "db" } }])), None);
+    }
+
+    #[test]
+    fn a_proxy_in_front_of_a_claim_gets_another_target_instead_of_persistence() {
+        let database = running("worker-0", &json!([{ "name": "claim", "persistentVolumeClaim": { "claimName": "db" } }]));
+        let pods = [running("worker-1", &Value::Null), PodView { is_match: false, ..database }];
+        let warning = storage_warning(&pods).expect("a warning").to_string();
+        assert!(warning.contains("belong to db-0") && warning.contains("each-data-node") && !warning.contains("persistence"));
     }
 }

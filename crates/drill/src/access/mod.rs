@@ -47,7 +47,7 @@ use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -261,6 +261,18 @@ impl Application for Access {
 
     fn url_endpoints(&self) -> Vec<String> {
         self.client_router.url_endpoints().into_iter().map(|ip| self.name_of(ip)).collect()
+    }
+
+    fn servers_since(&self, time: cluster_time::Instant) -> BTreeSet<SocketAddr> {
+        self.client_router.servers_since(time)
+    }
+
+    fn pods_at(&self, server: SocketAddr) -> BoxFuture<'_, Vec<String>> {
+        async move {
+            let SocketAddr::V4(server) = server else { return Vec::new() };
+            self.client_router.endpoints_at(server).await.into_iter().map(|ip| self.name_of(ip)).collect()
+        }
+        .boxed()
     }
 
     fn steer(&self, endpoint: Option<usize>) {

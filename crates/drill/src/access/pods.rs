@@ -81,6 +81,7 @@ pub(crate) fn state(pod: &Pod) -> PodState {
         active: !has_ended(pod) && terminating.is_none(),
         status: one_line(&terminating.or(status.reason).or(reasons.next()).or(status.phase).unwrap_or_default()),
         restarts: containers(pod).map(|container| container.restart_count).sum(),
+        claims: volumes(pod).iter().filter_map(Volume::claim).map(str::to_owned).collect(),
         exits: containers(pod).filter_map(|container| exit(pod, container)).collect(),
         containers: running
             .filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned()))

@@ -147,6 +147,7 @@ impl Scope {
         PodState {
             name: self.qualify(&state.name, namespace),
             owner: state.owner.as_ref().map(|owner| self.qualify(owner, namespace)),
+            claims: state.claims.iter().map(|claim| self.qualify(claim, namespace)).collect(),
             ready: state.ready || unready.contains(&state.uid) && pods::runs_completely(pod),
             ..state
         }

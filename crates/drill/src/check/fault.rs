@@ -112,7 +112,7 @@ pub(crate) fn missed_the_application(record: &Record, application: &ApplicationH
 /// A run with fewer rounds than it should have cannot pass. `others`: its checks so far, which decide whether the application is to
 /// blame. `None`: it has no rounds.
 pub(crate) fn rounds(record: &Record, application: &ApplicationHistory, others: &[Check]) -> Option<Check> {
-    let (begun, wanted) = (record.steps.iter().filter(|step| step.has_begun()).count(), usize::from(record.drill.rounds));
+    let (begun, wanted) = (record.steps.iter().filter(|step| step.has_begun()).count(), record.rounds());
     let is_down = |check: &Check| matches!(check.id, CheckId::Recovery | CheckId::Pods) && check.verdict == Verdict::Fail;
     let has_waited_in_vain = [application.probes_wait, application.pods_wait].contains(&Wait::TimedOut);
     let (verdict, seen) = if has_waited_in_vain && others.iter().any(is_down) {

@@ -4,7 +4,7 @@ use crate::file::application::Then;
 use crate::file::drill::{Drill, Expect};
 use ktcw_fault::choose::{TargetRequest, check_size};
 use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
-use ktcw_fault::model::target::{FaultTarget, NoTarget};
+use ktcw_fault::model::target::{FaultTarget, NoTarget, TargetPod};
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -60,6 +60,15 @@ impl Step {
     pub(crate) fn shifted(&self, seconds: f64) -> Step {
         let at = (self.at.of(&Timing::native()).as_secs_f64() + seconds).max(0.0);
         Step { at: DurationExpr::seconds((at * 1000.0).round() / 1000.0), action: self.action.clone() }
+    }
+
+    /// The same fault with another target, which it must not leave out.
+    pub(crate) fn aimed_at(mut self, new_target: FaultTarget) -> Step {
+        if let Action::Fault { target, is_optional, .. } = &mut self.action {
+            *target = new_target;
+            *is_optional = false;
+        }
+        self
     }
 
     fn to_then(&self) -> Then {
@@ -223,6 +232,11 @@ impl Drill {
             }
         }
         all
+    }
+
+    /// The name that reports have for a pod: `NAME` in the main namespace, and `NAME.NAMESPACE` in the others.
+    pub(crate) fn name_of(&self, pod: &TargetPod) -> String {
+        if pod.namespace == self.namespace() { pod.name.clone() } else { format!("{}.{}", pod.name, pod.namespace) }
     }
 
     /// Where commands run and relative paths start. The current directory, if none is set.

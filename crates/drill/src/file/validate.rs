@@ -27,6 +27,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     }
     problems.extend(first_fault_problem(drill));
     problems.extend(rounds_problem(drill));
+    problems.extend(data_target_problem(drill));
     problems.extend(size_problems(drill));
     problems.extend(load_problems(drill));
     for waived in &drill.expect.waive {
@@ -87,6 +88,29 @@ fn rounds_problem(drill: &Drill) -> Option<String> {
         _ => return None,
     };
     Some(format!("rounds: {problem}"))
+}
+
+/// `each-data-node` has the restrictions of rounds, and `pod-taking-writes` needs writes.
+fn data_target_problem(drill: &Drill) -> Option<String> {
+    let uses = |wanted| drill.faults().any(|(_, target)| *target == wanted);
+    if uses(FaultTarget::PodTakingWrites) && drill.client.is_none() {
+        return Some("target: pod-taking-writes needs a [client]".to_owned());
+    }
+    let conflict = if !drill.then.is_empty() {
+        "[[then]]"
+    } else if drill.watches_application() && drill.watches_etcd() {
+        "a drill that judges etcd"
+    } else {
+        return None;
+    };
+    let (fault, _) = drill.faults().find(|(_, target)| **target == FaultTarget::EachDataNode)?;
+    let of_writes = if drill.client.is_some() { "\"pod-taking-writes\", " } else { "" };
+    let others = if fault.hits_nodes() {
+        "{ node-of = \"app=db\" } or \"all-workers\""
+    } else {
+        "{ pod = \"db-0\" } or { pods = \"app=db\" }"
+    };
+    Some(format!("target: each-data-node repeats the fault, which does not work with {conflict}; use {of_writes}{others}"))
 }
 
 /// Faults that get in each other's way on a node or a pod that the file names. Other targets are only known during the run.
@@ -212,6 +236,7 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
 fn hits_workers(target: &FaultTarget) -> bool {
     target.is_worker()
         || matches!(target, FaultTarget::NodeOf(_) | FaultTarget::Replicas { .. } | FaultTarget::AllWorkers)
+        || target.needs_drill()
         || matches!(target, FaultTarget::Node(node) if node.role() == Role::Worker)
 }
 

@@ -5,6 +5,7 @@ use crate::history::contacts::Contacts;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
+use crate::history::writer::{Alternatives, WritePod, WriteTrace};
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::spec::NodeName;
@@ -30,6 +31,18 @@ pub struct ApplicationHistory {
     /// The values in Secrets that the client's URL or a probe refers to, and that have changed during the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) secret_changes: Vec<SecretChange>,
+    /// Where the latest writes have gone. Not part of the JSON report.
+    #[serde(skip)]
+    pub(crate) write_trace: WriteTrace,
+    /// Which other pods accept the client's writes. Not part of the JSON report.
+    #[serde(skip)]
+    pub(crate) alternatives: Alternatives,
+    /// The pod that took the writes in a control run. Other runs have one for each fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) write_pod: Option<WritePod>,
+    /// What the installation keeps this run from testing, such as a NetworkPolicy without effect. One sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
     /// One for each change.
     pub(crate) frames: Vec<Frame>,
     /// When the last request for a frame was sent that the API has answered. `None`: it has answered none.
@@ -158,6 +171,12 @@ impl ApplicationHistory {
             absent.extend(others);
         }
         absent
+    }
+
+    /// The pods as the API showed them at this moment, or else in the first frame.
+    pub(crate) fn pods_at(&self, moment: At) -> &[PodState] {
+        let frame = self.frames.iter().rfind(|frame| frame.at <= moment).or(self.frames.first());
+        frame.map_or(&[], |frame| &frame.pods)
     }
 
     /// How often the client's URL has changed so far.

@@ -13,4 +13,5 @@ pub mod record;
 #[cfg(any(test, feature = "testing"))]
 pub mod sample;
 pub mod upgrade;
+pub mod writer;
 pub mod writes;

@@ -58,6 +58,16 @@ pub struct PodState {
     pub(crate) exits: Vec<Exit>,
     /// The IDs of its running containers.
     pub(crate) containers: Vec<String>,
+    /// The claims that it can write to, named like pods.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) claims: Vec<String>,
+}
+
+impl PodState {
+    /// Whether it has a claim, and is neither ending nor part of a Job.
+    pub(crate) fn keeps_data(&self) -> bool {
+        self.active && self.owner.is_some() && !self.claims.is_empty()
+    }
 }
 
 /// How one run of a container has ended.

@@ -8,6 +8,7 @@ use crate::history::kube::KubeRecord;
 use crate::history::ops::{Change, Member, Op, Restored};
 use crate::history::pods::{Frame, PodHistory, boot_end};
 use crate::history::upgrade::UpgradeRecord;
+use crate::history::writer::WritePod;
 use ktcw_clients::etcd;
 use ktcw_clients::etcd::{Id, Status};
 use ktcw_fault::etcd::MemberUrls;
@@ -109,6 +110,9 @@ pub struct StepRecord {
     pub(crate) fault: Option<Fault>,
     /// The targets of the fault. Empty for a command.
     pub chosen: Chosen,
+    /// The pod that took the client's writes just before the fault. `None`: there is no client, or it is a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) write_pod: Option<WritePod>,
     pub(crate) script: Script,
     pub(crate) proofs: Vec<ClaimCheck>,
     /// When the injection, or the command, started.
@@ -371,6 +375,9 @@ pub struct Record {
     pub is_control: bool,
     /// In the order of their start.
     pub steps: Vec<StepRecord>,
+    /// How many rounds the target `each-data-node` needs to hit everything once. 0 for other targets.
+    #[serde(default)]
+    pub(crate) data_turns: usize,
     /// All controllers, and then all workers.
     pub nodes: Vec<NodeName>,
     /// The circumstances of the run, including the timers to which its limits refer.
@@ -427,6 +434,7 @@ impl Record {
             seed: 0,
             is_control: false,
             steps: Vec::new(),
+            data_turns: 0,
             nodes: Vec::new(),
             environment,
             members: Vec::new(),
@@ -456,8 +464,18 @@ impl Record {
         self.drill.watches_etcd() && !self.is_control
     }
 
+    /// How often the first fault should happen.
+    pub(crate) fn rounds(&self) -> usize {
+        self.data_turns.max(self.drill.rounds.into())
+    }
+
     /// Whether its steps are the rounds of one fault.
     pub(crate) fn has_rounds(&self) -> bool {
+        self.rounds() > 1 && !self.is_control
+    }
+
+    /// Whether the kubelets restart containers at once during the run. That falsifies its outages, so only the key `rounds` does it.
+    pub(crate) fn has_short_back_off(&self) -> bool {
         self.drill.rounds > 1 && !self.is_control
     }
 

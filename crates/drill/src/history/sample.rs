@@ -67,6 +67,7 @@ pub fn leader_kill() -> Record {
         db_bytes: 4096,
     };
     Record {
+        data_turns: 0,
         run: "sample".to_owned(),
         ktcw_vm: "1.2.3".to_owned(),
         started: "2026-01-02T03:04:05Z".to_owned(),

@@ -8,13 +8,13 @@ use crate::workload::lock;
 use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::FuturesOrdered;
-use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, Tunnel};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +27,8 @@ const PROXY_START: Duration = Duration::from_secs(45);
 /// kube-proxy opens its port before it reads the Services, and no endpoint reliably tells when it has replaced its old rules.
 /// Under emulation, that takes a little over 2 s.
 const FIRST_SYNC: Duration = Duration::from_secs(6);
+/// A fault waits for this lookup, so it must be short.
+const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(3);
 const PROXY_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Gateway {
@@ -185,6 +187,14 @@ impl Gateway {
                 None
             }
         }
+    }
+
+    /// The pods that kube-proxy has chosen for the lasting connections to a Service. `None`: the node has not answered.
+    pub(crate) async fn translated_addresses(&self, service: SocketAddrV4) -> Option<Vec<Ipv4Addr>> {
+        let line = format!("python3 -IS - {} {}", service.ip(), service.port());
+        let command = Cmd { stdin: Some(include_bytes!("conntrack.py").to_vec()), ..Cmd::new(line, CONNTRACK_TIMEOUT) };
+        let output = self.guest.run(&self.node(), command).await.ok().filter(|output| output.ok())?;
+        output.stdout_text().lines().map(|line| line.parse().ok()).collect()
     }
 
     pub(crate) async fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<Tunnel, Failure> {

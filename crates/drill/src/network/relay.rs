@@ -200,7 +200,7 @@ impl Relay {
         self.send_syn(flow, syn, Mark::Accepted)?;
         let client = host_time::timeout(HANDSHAKE_TIMEOUT, accepted).await.ok()?.ok()?;
         client.set_nodelay(true).ok()?;
-        closing.run_until_cancelled(server.splice(client)).await
+        closing.run_until_cancelled(server.splice(self.router.trace(client, flow.to))).await
     }
 
     /// Gives an accepted connection to the task that has its other half.

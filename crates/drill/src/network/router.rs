@@ -12,15 +12,18 @@ use crate::workload::lock;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
 use ktcw_clients::ssh::Tunnel;
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::plan::NetworkPlan;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Join};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 /// After this long, a connection without an answer is refused. Most programs give up sooner.
@@ -28,9 +31,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const API_PORT: u16 = 6443;
 
+/// Our end of a connection of one of the user's programs. It calls a function with each piece of data that the program sends.
+pub(crate) type ProgramSocket = Join<InspectReader<OwnedReadHalf, Box<dyn Fn(&[u8]) + Send>>, OwnedWriteHalf>;
+
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Copies in both directions until the connection ends.
-    fn splice(mut self: Box<Self>, mut socket: TcpStream) -> BoxFuture<'static, ()> {
+    fn splice(mut self: Box<Self>, mut socket: ProgramSocket) -> BoxFuture<'static, ()> {
         Box::pin(async move { drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) })
     }
 }
@@ -38,7 +44,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
 impl Stream for TcpStream {}
 impl Stream for DuplexStream {}
 impl Stream for Tunnel {
-    fn splice(self: Box<Self>, socket: TcpStream) -> BoxFuture<'static, ()> {
+    fn splice(self: Box<Self>, socket: ProgramSocket) -> BoxFuture<'static, ()> {
         Box::pin(Tunnel::splice(*self, socket))
     }
 }
@@ -53,6 +59,16 @@ pub(crate) struct Router {
     gateway: Arc<Gateway>,
     steering: Mutex<Steering>,
     contacts: Mutex<Contacts>,
+    traffic: Mutex<Traffic>,
+}
+
+/// Where the data of the programs has gone.
+#[derive(Default)]
+struct Traffic {
+    /// When they have last sent data to each Service or pod.
+    last_sent: BTreeMap<SocketAddr, Instant>,
+    /// A cluster IP → the endpoints that it had when any of their connections to it was opened.
+    past_endpoints: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
 }
 
 /// Which endpoint a Service that [hides its endpoints](Names::hides_endpoints) leads to.
@@ -79,6 +95,7 @@ impl Router {
             gateway,
             steering: Mutex::default(),
             contacts: Mutex::default(),
+            traffic: Mutex::default(),
         }
     }
 
@@ -114,6 +131,53 @@ impl Router {
         } else {
             contacts.application = true;
         }
+    }
+
+    /// Notes when the program sends data on this socket, which it has just connected to `to`.
+    pub(super) fn trace(self: &Arc<Self>, socket: TcpStream, to: SocketAddr) -> ProgramSocket {
+        let server = match to {
+            SocketAddr::V4(internal) if self.is_internal(to.ip()) && !self.is_name_server(to) => self.route(internal).ok(),
+            _ => None,
+        };
+        server.iter().for_each(|server| self.note_endpoints(*server.ip()));
+        let router = self.clone();
+        let on_data = move |data: &[u8]| {
+            if let Some(server) = server.filter(|_| !data.is_empty()) {
+                lock(&router.traffic).last_sent.insert(server.into(), Instant::now());
+            }
+        };
+        let (reader, writer) = socket.into_split();
+        tokio::io::join(InspectReader::new(reader, Box::new(on_data)), writer)
+    }
+
+    fn note_endpoints(&self, ip: Ipv4Addr) {
+        let names = self.names.borrow();
+        if let Some(service) = names.service_at(ip) {
+            lock(&self.traffic).past_endpoints.entry(ip).or_default().extend(names.serving_addresses(service));
+        }
+    }
+
+    /// The Services and pods to which the programs have sent data since this time.
+    pub(crate) fn servers_since(&self, time: Instant) -> BTreeSet<SocketAddr> {
+        lock(&self.traffic).last_sent.iter().filter(|(_, sent)| **sent >= time).map(|(server, _)| *server).collect()
+    }
+
+    /// The addresses of the pods that the open connections to `server` may lead to.
+    pub(crate) async fn endpoints_at(&self, server: SocketAddrV4) -> Vec<Ipv4Addr> {
+        let (candidates, is_service_of_url) = {
+            let names = self.names.borrow();
+            let Some(service) = names.service_at(*server.ip()) else { return vec![*server.ip()] };
+            // A connection can outlast the readiness or the label of its pod.
+            let mut candidates = lock(&self.traffic).past_endpoints.get(server.ip()).cloned().unwrap_or_default();
+            candidates.retain(|ip| names.pod_at(*ip).is_some());
+            candidates.extend(names.serving_addresses(service));
+            (Vec::from_iter(candidates), self.is_service_of_url(&names, service))
+        };
+        // Only the endpoints of the URL get trial writes, so it would not help to know more about those of another Service.
+        if candidates.len() <= 1 || !is_service_of_url {
+            return candidates;
+        }
+        self.gateway.translated_addresses(server).await.filter(|found| !found.is_empty()).unwrap_or(candidates)
     }
 
     /// How many turns reach every hidden endpoint of the Services that have been used.

@@ -5,7 +5,9 @@ use super::causes;
 use super::data::{Report, ReportError};
 use super::notes::notes;
 use super::svg;
-use super::text::{api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, title, upgrade_tables};
+use super::text::{
+    api_rows, availability_rows, describe_baseline, etcd_figures, headline, latency, targets, title, upgrade_tables,
+};
 use crate::check::restarts;
 use crate::check::result::Check;
 use crate::file::application::SeriesLimits;
@@ -62,12 +64,12 @@ struct CheckRow {
 pub fn html(report: &Report) -> Result<String, ReportError> {
     let (record, judgement) = (&report.record, &report.judgement);
     let Record { environment, drill, .. } = record;
-    let (chosen, timing) = (&record.first_step().chosen, &environment.timing);
+    let timing = &environment.timing;
     let etcd_version = judgement.etcd.as_ref().map(|etcd| format!("etcd {} · ", etcd.etcd_version)).unwrap_or_default();
     let mut facts = vec![
         ("run", format!("{} · {}", record.run, record.started)),
         ("cluster", format!("{} · {} etcd members", environment.cluster, record.members.len())),
-        ("target", if chosen.nodes.is_empty() { "none".to_owned() } else { format!("{} ({})", chosen.names(), chosen.why) }),
+        ("target", targets(record)),
         ("seed", record.seed.to_string()),
         (
             "versions",
@@ -81,7 +83,9 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     ];
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
+    facts.extend(judgement.coverage.iter().map(|coverage| ("hit", coverage.describe_hit())));
     facts.extend(notes(report).into_iter().map(|note| ("note", note)));
+    facts.extend(record.application.iter().flat_map(|history| &history.warnings).map(|warning| ("warning", warning.clone())));
     facts.extend(restarts::describe(&judgement.restarts).into_iter().map(|restart| ("restart that no fault caused", restart)));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {

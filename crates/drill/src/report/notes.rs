@@ -1,7 +1,9 @@
 //! The notes of a report: what the reader must know about a run, besides its checks.
 
 use super::data::Report;
+use crate::check::coverage::Coverage;
 use crate::history::record::{Record, StepRecord};
+use crate::history::writer::WritePod;
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
@@ -14,12 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note].map(|note| note(&report.record));
+    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note, write_pod_note]
+        .map(|note| note(&report.record));
     let mut notes: Vec<String> = of_run.into_iter().flatten().chain(of_steps).collect();
     if report.judgement.data.as_ref().is_some_and(|findings| !findings.duplicated.is_empty()) {
         notes.push("the retries of a driver can cause duplicates; the client must send each write only once".to_owned());
     }
     notes.extend(losses_in_stalls(report).into_iter().chain(losses_by_round(report)));
+    notes.extend(report.judgement.coverage.iter().flat_map(Coverage::gaps));
     let mut seen = BTreeSet::new();
     notes.retain(|note| seen.insert(note.clone()));
     notes
@@ -119,8 +123,15 @@ fn secret_note(record: &Record) -> Option<String> {
     (!changes.is_empty()).then(|| examples(&changes))
 }
 
+/// Only if no fault of the run has known that pod.
+fn write_pod_note(record: &Record) -> Option<String> {
+    let findings: Vec<&WritePod> = record.steps.iter().flat_map(|step| &step.write_pod).collect();
+    let why = findings.first()?.as_ref().err().filter(|_| findings.iter().all(|found| found.is_err()))?;
+    Some(format!("the pod that takes the writes is unknown: {why}"))
+}
+
 fn back_off_note(record: &Record) -> Option<String> {
-    if record.has_rounds() {
+    if record.has_short_back_off() {
         return Some("during this run, kubelets restarted containers within 1 s (maxContainerRestartPeriod); by default they wait up to 5 min".to_owned());
     }
     let nodes: Vec<String> = record.application.as_ref()?.back_off_reset.iter().map(ToString::to_string).collect();

@@ -1,5 +1,6 @@
 //! Statistics over several runs of one drill.
 
+use crate::check::coverage::Coverage;
 use crate::check::etcd::figures::Figures;
 use crate::check::etcd::windows::percentile;
 use crate::history::record::Record;
@@ -46,6 +47,9 @@ pub enum RunSummary {
         /// The longest outage of a probe or of the client, in microseconds of cluster time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outage_us: Option<u64>,
+        /// Which pods the faults have hit. Only if the run watched an application.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        coverage: Option<Coverage>,
         /// Only if the run watched etcd.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         figures: Option<Box<Figures>>,
@@ -72,6 +76,7 @@ impl RunSummary {
             result: judgement.result,
             reasons: judgement.reasons.clone(),
             outage_us: judgement.longest_outage().map(|series| micros(series.outage.length())),
+            coverage: judgement.coverage.clone(),
             figures: judgement.etcd.as_ref().map(|etcd| Box::new(etcd.figures.clone())),
             report,
         }

@@ -34,16 +34,19 @@ pub fn text(report: &Report, all: bool) -> String {
         && record.upgrade.is_none()
         && !record.steps.is_empty()
     {
-        let rounds = if record.has_rounds() { format!(" · {} rounds", record.drill.rounds) } else { String::new() };
+        let rounds = if record.has_rounds() { format!(" · {} rounds", record.rounds()) } else { String::new() };
         let _ = writeln!(out, "  fault     {} · hold {hold}{rounds}", record.first_step().title);
     }
     for (index, step) in record.steps.iter().enumerate() {
         let _ = match index {
             0 if record.drill.fault.is_none() => writeln!(out, "  first     {}", step.title),
-            0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
+            0 => writeln!(out, "  target    {} · seed {}", targets(record), record.seed),
             _ if record.has_rounds() => Ok(()),
             _ => writeln!(out, "  then      {}", step.title),
         };
+    }
+    if let Some(coverage) = &judgement.coverage {
+        let _ = writeln!(out, "  hit       {}", coverage.describe_hit());
     }
     let mut facts = vec![environment.cluster.clone(), environment.describe_acceleration()];
     if let Some(etcd) = &judgement.etcd {
@@ -62,6 +65,9 @@ pub fn text(report: &Report, all: bool) -> String {
     }
     for note in notes(report) {
         let _ = writeln!(out, "  note      {note}");
+    }
+    for warning in record.application.iter().flat_map(|application| &application.warnings) {
+        let _ = writeln!(out, "  warning   {warning}");
     }
     out.push('\n');
     let _ = writeln!(out, "  {}", headline(report));
@@ -142,6 +148,14 @@ fn culprit(blame: Blame, record: &Record) -> &'static str {
     }
 }
 
+/// The nodes of the first fault, and why they were chosen. For `each-data-node`, those of each turn.
+pub(crate) fn targets(record: &Record) -> String {
+    let turns = record.steps.iter().take(record.data_turns.max(1)).map(|step| &step.chosen);
+    let targets: Vec<String> =
+        turns.filter(|chosen| !chosen.nodes.is_empty()).map(|chosen| format!("{} ({})", chosen.names(), chosen.why)).collect();
+    if targets.is_empty() { "none".to_owned() } else { targets.join(", then ") }
+}
+
 pub(crate) fn title(record: &Record) -> &str {
     if record.is_control { "control run without a fault" } else { &record.drill.title }
 }
@@ -157,7 +171,8 @@ pub fn headline(report: &Report) -> String {
             )
         }
         (DrillOutcome::Pass, Some(series)) => {
-            format!("PASS · longest outage: {} ({})", human(series.outage.length()), series.name)
+            let caveat = judgement.caveat().map(|caveat| format!(", but {caveat}")).unwrap_or_default();
+            format!("PASS{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
         }
         (result, _) => result.as_str().to_owned(),
     }

@@ -4,6 +4,7 @@
 //! Ctrl-C) ends with a repair.
 
 mod baseline;
+mod data_targets;
 mod load_backoff;
 pub mod options;
 pub(crate) mod overlap;
@@ -57,7 +58,7 @@ pub async fn run(
         return Ok(phases.record);
     }
     if !phases.record.is_control {
-        if drill.fault.is_some() {
+        if !phases.record.first_step().chosen.nodes.is_empty() {
             phases.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
         }
         // Write the repair script to the journal before changing anything.

@@ -41,6 +41,8 @@ pub struct Options {
     pub control: Vec<Tally>,
     /// The values that a control run has written just before, with no restore since. They must stay too.
     pub earlier_writes: Vec<u64>,
+    /// What the installation keeps the run from testing, for its report. One sentence each.
+    pub warnings: Vec<String>,
     /// If not, the run saves the time to look for faults of earlier drills.
     pub may_have_leftovers: bool,
     /// Measures how overloaded the host is, which can excuse an exceeded limit.

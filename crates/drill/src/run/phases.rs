@@ -59,13 +59,18 @@ impl<'a> Phases<'a> {
         options: &'a Options,
         found: Prechecked,
     ) -> Phases<'a> {
-        let Prechecked { view, first, back_off_reset } = found;
+        let Prechecked { view, first, data_turns, back_off_reset } = found;
         let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
         // If the fault cannot have an effect, there is nothing to compare a control run with.
         let is_control = options.is_control && no_effect.is_none();
         let writes = Writes { existing: options.earlier_writes.iter().map(|value| (*value, 1)).collect(), ..Writes::default() };
-        let history =
-            ApplicationHistory { control: options.control.clone(), writes, back_off_reset, ..ApplicationHistory::default() };
+        let history = ApplicationHistory {
+            control: options.control.clone(),
+            warnings: options.warnings.clone(),
+            writes,
+            back_off_reset,
+            ..ApplicationHistory::default()
+        };
         let record = Record {
             run: options.run.clone(),
             started: options.started.to_string(),
@@ -75,6 +80,7 @@ impl<'a> Phases<'a> {
             members: etcd_cluster.members.clone(),
             before: view,
             steps: Vec::from_iter(first.filter(|_| !is_control)),
+            data_turns,
             application: options.application.as_ref().map(|_| history),
             aborted: no_effect,
             ..Record::new(drill, etcd_cluster.environment.clone())
@@ -142,7 +148,7 @@ impl<'a> Phases<'a> {
 
     /// The nodes whose kubelets restart containers at once during this run, so that later rounds are no slower than the first.
     pub(crate) fn nodes_with_short_back_off(&self) -> impl Iterator<Item = NodeName> {
-        self.record.before.kubelets().filter(|_| self.record.has_rounds()).cloned()
+        self.record.before.kubelets().filter(|_| self.record.has_short_back_off()).cloned()
     }
 
     /// The acts that undo the preparation of the run.

@@ -8,11 +8,12 @@ use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
 use crate::history::record::{CrashRecord, StallRecord, StallSample, StepRecord};
+use crate::run::data_targets::match_pods_behind_url;
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
 use crate::workload::world::Application;
 use futures::future::try_join_all;
-use ktcw_fault::choose::choose;
+use ktcw_fault::choose::{choose, data_turns};
 use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, statuses, views};
 use ktcw_fault::kinds::Scene;
 use ktcw_fault::kinds::disk::volumes_elsewhere;
@@ -43,6 +44,8 @@ pub(crate) struct Prechecked {
     pub view: ClusterView,
     /// The first fault, with a failure if it would have no effect. `None`: the drill has none.
     pub first: Option<StepRecord>,
+    /// See `Record`.
+    pub data_turns: usize,
     /// See `ApplicationHistory`.
     pub back_off_reset: Vec<NodeName>,
 }
@@ -84,6 +87,9 @@ pub(crate) async fn precheck(
             .pods(drill.target.as_ref().and_then(FaultTarget::selector).unwrap_or_default())
             .await
             .map_err(RunError::Unusable)?;
+        if drill.target == Some(FaultTarget::EachDataNode) {
+            match_pods_behind_url(application.as_ref(), drill, &mut view.pods);
+        }
     }
     // The pods and roles of later faults may not exist yet.
     for (fault, target) in drill.faults() {
@@ -92,7 +98,15 @@ pub(crate) async fn precheck(
         }
     }
     drill.check_size(view.members.len(), view.control_planes.len(), view.workers.len())?;
-    let Some((fault, target, hold)) = drill.first_fault() else { return Ok(Prechecked { view, first: None, back_off_reset }) };
+    let Some((fault, target, hold)) = drill.first_fault() else {
+        return Ok(Prechecked { view, first: None, data_turns: 0, back_off_reset });
+    };
+    if *target == FaultTarget::PodTakingWrites {
+        // The client has not written yet, so the timeline chooses the pod.
+        let first = StepRecord { title: "none yet".to_owned(), fault: Some(fault.clone()), ..StepRecord::default() };
+        return Ok(Prechecked { view, first: Some(first), data_turns: 0, back_off_reset });
+    }
+    let data_turns = if *target == FaultTarget::EachDataNode { data_turns(fault, &view.pods).len() } else { 0 };
     let mut first = plan(drill, (fault, target), &view, etcd_cluster, options, options.seed)?;
     ensure_fill_fits(&drill.name, fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(fault, Fault::Restore {}) {
@@ -103,7 +117,7 @@ pub(crate) async fn precheck(
     }
     let hold = hold.of(&etcd_cluster.environment.timing);
     first.failure = check_effect(&first, hold, &view, options).await.err().filter(|_| !options.is_shared);
-    Ok(Prechecked { view, first: Some(first), back_off_reset })
+    Ok(Prechecked { view, first: Some(first), data_turns, back_off_reset })
 }
 
 /// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset of these nodes,

@@ -79,9 +79,12 @@ impl Phases<'_> {
         let may_wait = target_role(target) != TargetRole::Nothing;
         let end = self.clock.now().plus(self.etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS);
         loop {
-            let view = self.view_for(fault, target).await?;
+            let mut view = self.view_for(fault, target).await?;
+            let write_pod = self.match_data_target(target, &mut view.pods).await?.map(Ok);
             match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options, seed) {
-                Ok(step) => return check_effect(&step, hold, &view, self.options).await.map(|()| step),
+                Ok(step) => {
+                    return check_effect(&step, hold, &view, self.options).await.map(|()| StepRecord { write_pod, ..step });
+                }
                 Err(_) if may_wait && self.clock.now() < end => sleep(Duration::from_millis(100)).await,
                 Err(no_target) => return Err(FaultError::unhealthy(no_target)),
             }

@@ -102,7 +102,7 @@ fn cut() -> (Drill, Chosen, Script) {
 
 fn before(chosen: Chosen, script: Script) -> Prechecked {
     let first = StepRecord { chosen, script, ..StepRecord::default() };
-    Prechecked { view: ClusterView::default(), first: Some(first), back_off_reset: Vec::new() }
+    Prechecked { view: ClusterView::default(), first: Some(first), data_turns: 0, back_off_reset: Vec::new() }
 }
 
 fn options() -> Options {

@@ -128,7 +128,10 @@ impl<'a> Timeline<'a> {
             let length = drill.length(self.timing());
             let wait = self.phases.in_real_time(length + drill.recovery.observe.of(self.timing()));
             self.phases.report_progress(&format!("control run: the same probes without a fault, for {wait}"));
-            sleep(length).await;
+            let (write_pod, ()) = tokio::join!(self.phases.await_write_pod(), sleep(length));
+            if let Some(load) = &self.phases.application {
+                load.history().write_pod = write_pod;
+            }
             return Ok(());
         }
         let later = try_join_all(drill.later_steps().map(|step| self.later(step))).map_ok(drop);
@@ -248,6 +251,7 @@ impl<'a> Timeline<'a> {
     async fn inject(&self, index: usize, hold: &DurationExpr) -> Result<(), Stop> {
         let script = self.steps.borrow()[index].script.clone();
         self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing())).await?;
+        self.note_write_pod(index).await;
         self.avoid_disturbed_nodes();
         self.stall(index, &script).await?;
         self.mark(index, |step| &mut step.inject);
@@ -273,6 +277,14 @@ impl<'a> Timeline<'a> {
         let is_proven = is_proven || self.fall_back_to_power_cut(index, hold).await?;
         self.mark(index, |step| &mut step.proven);
         if is_proven { Ok(()) } else { Err(Stop::Unproven) }
+    }
+
+    /// Unless the step has chosen its target by that pod, and so knows it already.
+    async fn note_write_pod(&self, index: usize) {
+        if self.steps.borrow()[index].write_pod.is_none() {
+            let write_pod = self.phases.write_pod().await;
+            self.steps.borrow_mut()[index].write_pod = write_pod;
+        }
     }
 
     /// Keeps our own connections away from the faults that are active or about to begin.

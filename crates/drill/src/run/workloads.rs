@@ -8,6 +8,7 @@ use crate::run::phases::{Phases, Running};
 use crate::run::settle::kube_timeout;
 use crate::workload::api::KubeLoad;
 use crate::workload::application::{ApplicationLoad, await_working};
+use crate::workload::client::trial_writes::trial_writes_limit;
 use crate::workload::etcd_keys::read_prefix;
 use crate::workload::etcd_load::Load;
 use crate::workload::telemetry::Telemetry;
@@ -102,7 +103,9 @@ impl Phases<'_> {
                 }
             }
         };
-        let waited = retry("a first write", client.start_timeout(timing) * 2 + client.timeout.of(timing), has_written).await;
+        let trials = trial_writes_limit(application.url_endpoints().len(), client.timeout.of(timing));
+        let waited =
+            retry("a first write", client.start_timeout(timing) * 2 + trials + client.timeout.of(timing), has_written).await;
         waited
             .unwrap_or_else(|late| Err(Failure::application(late)))
             .map_err(|failure| failure.during("the client, before any fault"))

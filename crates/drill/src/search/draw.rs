@@ -1,13 +1,15 @@
-//! Draws the schedule with a given number: two of three follow a pattern, and the third is random.
+//! Draws the schedule with a given number. The first few make sure that the search hits the data. Of the others, two of three follow a
+//! pattern, and the third is random.
 //!
-//! A schedule depends on the seed, the drill file and the roles, but not on where the pods run. So all shards of a search agree on it.
+//! A schedule depends on the seed, the drill file, the roles and the pod that takes the writes, but not on where the pods run. So all
+//! shards of a search agree on it.
 
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::file::search::UserAction;
 use crate::run::overlap::can_overlap;
-use crate::search::layout::{Layout, Role};
-use crate::search::patterns::{Move, PATTERNS, Pattern};
+use crate::search::layout::{Layout, Replica, Role};
+use crate::search::patterns::{FIRST_FAULTS, Move, PATTERNS, Pattern};
 use ktcw_fault::kinds::{CRASH, PRESETS};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::{Effect, Position, Profile};
@@ -40,6 +42,8 @@ pub struct Space {
     pub drill: Drill,
     /// The roles at which faults can aim.
     pub layout: Layout,
+    /// The pod that took the writes in the control run, by its name in reports. `None`: it is unknown.
+    pub write_pod: Option<String>,
     faults: Vec<(&'static str, Fault, Profile)>,
 }
 
@@ -86,7 +90,7 @@ impl Space {
             |name: &str| (only.is_empty() || only.iter().any(|it| it == name)) && drill.search.at_most.get(name) != Some(&0);
         let wanted = PRESETS.into_iter().filter(|(name, _)| is_wanted(name));
         let faults = wanted.filter_map(|(name, fault)| fault.kind().profile().map(|profile| (name, fault, profile))).collect();
-        Space { faults, drill, layout }
+        Space { faults, drill, layout, write_pod: None }
     }
 
     /// The names of its faults, and then of its actions.
@@ -97,21 +101,52 @@ impl Space {
 
     /// `number` starts at 1. `None`: this schedule does not fit the application, or exceeds what it promises to survive.
     pub(crate) fn draw(&self, seed: u64, number: u64) -> Option<Schedule> {
+        let data_replicas = self.layout.data_replicas();
+        // With a single claim, the first pattern hits the data anyway.
+        let openings = if data_replicas.len() > 1 { data_replicas.len() as u64 } else { 0 };
+        let (origin, steps) = if number <= openings {
+            self.opening(&data_replicas, usize::try_from(number - 1).ok()?)?
+        } else {
+            self.pattern_or_random(seed, number - openings)?
+        };
+        Some(Schedule { number, suffix: format!("schedule-{number}"), origin: origin.to_owned(), steps })
+    }
+
+    /// A single fault on the pod that takes the writes, or else on each pod with a claim. Chance alone could miss them for long.
+    /// `nth` counts from 0.
+    fn opening(&self, data_replicas: &[Replica], nth: usize) -> Option<(&'static str, Vec<Step>)> {
+        let write_replica = self.write_replica();
+        let replica = match write_replica {
+            Some(_) if nth > 0 => return None,
+            Some(replica) => replica,
+            None => *data_replicas.get(nth)?,
+        };
+        let preferred = FIRST_FAULTS.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name));
+        let mut candidates = preferred.chain(&self.faults).filter_map(|(_, fault, profile)| {
+            Some(fault_step(0, &self.with_stall(fault, true), replica.role, &[replica.number], *profile.holds_s.iter().min()?))
+        });
+        let step = candidates.find(|step| self.layout.admits(&self.drill, std::slice::from_ref(step)))?;
+        Some(match write_replica {
+            Some(_) => ("the pod that takes the writes is hit", vec![step.aimed_at(FaultTarget::PodTakingWrites)]),
+            None => ("a pod with a claim is hit", vec![step]),
+        })
+    }
+
+    fn write_replica(&self) -> Option<Replica<'_>> {
+        self.layout.replicas().find(|replica| Some(self.drill.name_of(&replica.view.pod)) == self.write_pod)
+    }
+
+    /// `number` counts these schedules from 1. Returns the origin and the steps.
+    fn pattern_or_random(&self, seed: u64, number: u64) -> Option<(&'static str, Vec<Step>)> {
         let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let schedule = if number.is_multiple_of(3) {
-            Schedule {
-                number,
-                suffix: format!("schedule-{number}"),
-                origin: "random faults".to_owned(),
-                steps: self.random_steps(&mut random)?,
-            }
+        let (origin, steps) = if number.is_multiple_of(3) {
+            ("random faults", self.random_steps(&mut random)?)
         } else {
             let nth = usize::try_from(number - number / 3 - 1).ok()?;
             let pattern = &PATTERNS[nth % PATTERNS.len()];
-            let steps = self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?;
-            Schedule { number, suffix: format!("schedule-{number}"), origin: pattern.name.to_owned(), steps }
+            (pattern.name, self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?)
         };
-        self.layout.admits(&self.drill, &schedule.steps).then_some(schedule)
+        self.layout.admits(&self.drill, &steps).then_some((origin, steps))
     }
 
     /// Roles that keep data are drawn more often, and so are large ones.
@@ -127,18 +162,23 @@ impl Space {
     }
 
     /// `round`: how often the pattern has been drawn before. The first two rounds use the first role and the first faults that fit,
-    /// because one run often misses a race. Power cuts have a stall in every second round.
+    /// because one run often misses a race. Power cuts have a stall in every second round. In the first round, a pattern for one
+    /// replica hits the pod that takes the writes.
     fn pattern_steps(&self, pattern: &Pattern, round: usize, random: &mut StdRng) -> Option<Vec<Step>> {
         let (is_plain, stalls) = (round < 2, pattern.tests_flushes == round.is_multiple_of(2));
-        let role = match is_plain {
-            true => self.layout.roles.iter().find(|role| role.replicas >= pattern.min_replicas)?,
-            false => self.random_role(pattern.min_replicas, random)?,
+        let write_replica =
+            self.write_replica().filter(|it| round == 0 && pattern.hits_only_one() && it.role.replicas >= pattern.min_replicas);
+        let role = match write_replica {
+            Some(replica) => replica.role,
+            None if is_plain => self.layout.roles.iter().find(|role| role.replicas >= pattern.min_replicas)?,
+            None => self.random_role(pattern.min_replicas, random)?,
         };
         if pattern.tests_flushes && role.replicas == 1 && (!role.has_volumes || self.drill.client.is_none()) {
             // It would be the same as "one forgets".
             return None;
         }
-        let (order, mut steps) = (shuffled(role, random), Vec::new());
+        let order = write_replica.map_or_else(|| shuffled(role, random), |replica| vec![replica.number]);
+        let mut steps = Vec::new();
         for &Move(at, names, who, hold) in pattern.moves {
             let mut faults: Vec<_> =
                 names.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name)).collect();

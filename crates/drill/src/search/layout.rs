@@ -10,7 +10,7 @@ use ktcw_fault::choose::choose;
 use ktcw_fault::kinds::POWER_OFF;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
-use ktcw_fault::model::view::ClusterView;
+use ktcw_fault::model::view::{ClusterView, PodView};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +26,14 @@ pub struct Role {
     can_move: bool,
     /// In which the role's pods match.
     view: ClusterView,
+}
+
+/// A running pod, as the target `replicas` names it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replica<'a> {
+    pub role: &'a Role,
+    pub number: usize,
+    pub view: &'a PodView,
 }
 
 /// The roles of an application. A pod can have several.
@@ -102,6 +110,19 @@ impl Layout {
         Layout { roles }
     }
 
+    /// The pods of all roles, in the order of the roles.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = Replica<'_>> {
+        self.roles
+            .iter()
+            .flat_map(|role| role.view.pods.iter().filter_map(move |view| Some(Replica { role, number: view.replica?, view })))
+    }
+
+    /// Each pod with a claim, as a replica of the first role that has it.
+    pub(crate) fn data_replicas(&self) -> Vec<Replica<'_>> {
+        let mut seen = BTreeSet::new();
+        self.replicas().filter(|replica| replica.view.keeps_data() && seen.insert(&replica.view.pod.uid)).collect()
+    }
+
     /// Whether each fault has an effect where the pods run, and all of them together stay within `search.at_most`.
     pub(crate) fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
         let (mut counts, mut fixed): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
@@ -135,8 +156,7 @@ impl Layout {
     ) -> Option<Vec<&'a str>> {
         let chosen = choose(&drill.request(fault, target), &aimed_at.view, 0).ok()?;
         fault.kind().applies(&chosen, &aimed_at.view).ok()?;
-        let hits_nodes = fault.kind().accepts(&FaultTarget::Worker).is_ok();
-        self.roles.iter().chain([aimed_at]).map(|role| role.pods_among(&chosen, hits_nodes)).max_by_key(Vec::len)
+        self.roles.iter().chain([aimed_at]).map(|role| role.pods_among(&chosen, fault.hits_nodes())).max_by_key(Vec::len)
     }
 }
 

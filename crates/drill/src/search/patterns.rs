@@ -36,10 +36,19 @@ pub(crate) struct Pattern {
     pub action_at: Option<u16>,
 }
 
+impl Pattern {
+    /// Whether all its faults hit the same single replica.
+    pub(crate) fn hits_only_one(&self) -> bool {
+        self.moves.iter().all(|Move(_, _, who, _)| matches!(who, Nth(0)))
+    }
+}
+
 const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]) -> Pattern {
     Pattern { name, min_replicas, moves, tests_flushes: false, action_at: None }
 }
 
+/// A search begins with one of these on the data, the most telling one first.
+pub(crate) const FIRST_FAULTS: &[&str] = &["crash", "power-off", "kill-pod"];
 const CRASHES: &[&str] = &["kill-pod", "crash", "power-off"];
 /// Only these lose what a program has written but not flushed. A crash is much faster, but needs volumes.
 const FORGETS: &[&str] = &["crash", "power-off"];

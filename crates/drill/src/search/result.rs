@@ -1,5 +1,6 @@
 //! What a search or a shrinker keeps of a run.
 
+use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::id::CheckId;
 use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
@@ -46,6 +47,12 @@ pub struct RunResult {
     pub(crate) not_applicable: Option<String>,
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
+    /// Which pods the faults have hit. `None` for an invalid run.
+    #[serde(default)]
+    pub coverage: Option<Coverage>,
+    /// What the installation has kept the run from testing; one sentence each.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// What the runs with faults need to know about a control run that has passed.
@@ -60,6 +67,9 @@ pub struct Control {
     /// The length of the schedule that it has waited for, in cluster time. Zero if its file does not say.
     #[serde(default)]
     pub(crate) length: Duration,
+    /// The pod that took the client's writes, by its name in reports. `None`: it is unknown, or there is no client.
+    #[serde(default)]
+    pub write_pod: Option<String>,
 }
 
 impl Control {
@@ -70,6 +80,7 @@ impl Control {
             run: report.record.run.clone(),
             tallies: report.tallies(),
             healthy: last_frame.map(Frame::healthy).unwrap_or_default(),
+            write_pod: report.record.application.as_ref().and_then(|history| history.write_pod.clone()?.ok()),
             length: report.record.drill.length(&Timing::native()),
         })
     }
@@ -116,7 +127,14 @@ impl RunResult {
                 .filter(|_| judgement.result == DrillOutcome::Invalid)
                 .map(str::to_owned),
             restarts: judgement.restarts.clone(),
+            coverage: judgement.coverage.clone().filter(|_| judgement.result != DrillOutcome::Invalid),
+            warnings: record.application.iter().flat_map(|history| history.warnings.clone()).collect(),
         }
+    }
+
+    /// Why its PASS says nothing about lost writes. `None`: it does, or the run has not passed.
+    pub fn caveat(&self) -> Option<MissedClaims> {
+        self.coverage.as_ref()?.missed_claims.filter(|_| self.verdict == DrillOutcome::Pass)
     }
 
     /// For a run that has ended without a verdict.
@@ -132,8 +150,17 @@ impl RunResult {
             target,
             not_applicable,
             restarts,
+            coverage: None,
+            warnings: Vec::new(),
         }
     }
+}
+
+/// What these runs together leave open: the pods that they have not hit, and the warnings about the installation. One sentence each.
+pub fn limits<'a>(runs: impl Iterator<Item = &'a RunResult> + Clone) -> Vec<String> {
+    let coverage = Coverage::together(runs.clone().flat_map(|run| &run.coverage));
+    let warnings: BTreeSet<&String> = runs.flat_map(|run| &run.warnings).collect();
+    coverage.iter().flat_map(Coverage::gaps).chain(warnings.into_iter().cloned()).collect()
 }
 
 /// Why a search or a shrinker cannot go on.

@@ -1,11 +1,12 @@
 //! The result of a search: what failed, and how often each fault and each pair was tried. It never says "safe".
 
+use crate::check::coverage::{self, MissedClaims};
 use crate::check::restarts::{self, Restart};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::ReportError;
 use crate::report::table::table;
-use crate::search::result::FailedCheck;
+use crate::search::result::{FailedCheck, limits};
 use crate::search::{Run, Search, Shard};
 use crate::verdict::DrillOutcome;
 use askama::Template;
@@ -36,6 +37,10 @@ pub struct Summary {
     pub runs: Vec<RunRow>,
     /// The number of each schedule that has turned out not to apply → why.
     pub(crate) not_applicable: BTreeMap<u64, String>,
+    /// Which pods the valid runs have hit together. `None`: there is no such run.
+    pub pods: Option<coverage::Coverage>,
+    /// What the runs leave open, such as pods with claims that they have not hit; one sentence each.
+    pub limits: Vec<String>,
 }
 
 /// All runs that have failed the same check.
@@ -68,6 +73,10 @@ pub struct RunRow {
     pub reasons: Vec<String>,
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
+    /// Which pods its faults have hit. `None` for an invalid run.
+    pub coverage: Option<coverage::Coverage>,
+    /// Why its PASS says nothing about lost writes.
+    pub caveat: Option<MissedClaims>,
     /// The drill file that repeats a failed run.
     pub file: Option<String>,
 }
@@ -93,6 +102,7 @@ pub fn describe(Step { at, action }: &Step) -> String {
                     let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
                     format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
                 }
+                FaultTarget::PodTakingWrites => "the pod that takes the writes".to_owned(),
                 FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
                 FaultTarget::NodeOf(selector) => format!("the node of {selector}"),
                 other => json!(other).to_string().replace(['{', '}', '"'], "").replacen(':', " ", 1),
@@ -120,6 +130,8 @@ impl Summary {
             result: result.verdict,
             reasons: result.reasons.clone(),
             restarts: result.restarts.clone(),
+            coverage: result.coverage.clone(),
+            caveat: result.caveat(),
             file: search.repetition(drill, run).map(|repetition| failure_file(directory, &repetition).display().to_string()),
         };
         let (applied, skipped): (Vec<&Run>, Vec<_>) = search.runs.iter().partition(|run| run.result.not_applicable.is_none());
@@ -146,7 +158,20 @@ impl Summary {
         let (drill, shard) = (drill.name.clone(), search.shard.to_string());
         let not_applicable =
             skipped.iter().filter_map(|it| Some((it.schedule.number, it.result.not_applicable.clone()?))).collect();
-        Summary { drill, seed: search.seed, shard, headline, failures, coverage: coverage(search), runs, not_applicable }
+        let results = search.runs.iter().map(|run| &run.result);
+        let pods = coverage::Coverage::together(results.clone().flat_map(|result| &result.coverage));
+        Summary {
+            drill,
+            seed: search.seed,
+            shard,
+            headline,
+            failures,
+            coverage: coverage(search),
+            runs,
+            not_applicable,
+            pods,
+            limits: limits(results),
+        }
     }
 
     fn options(&self) -> String {
@@ -172,6 +197,7 @@ impl Summary {
         for FailureGroup { check, schedules, smallest, .. } in &self.failures {
             let _ = writeln!(out, "\nFAIL: {}\n  found by schedule {}:", smallest.reasons.join("; "), smallest.schedule);
             out.extend(smallest.steps.iter().map(|line| format!("    {line}\n")));
+            out.extend(smallest.coverage.iter().map(|coverage| format!("  it hit {}\n", coverage.describe_hit())));
             let others: Vec<_> = schedules.iter().filter(|number| **number != smallest.schedule).map(u64::to_string).collect();
             if !others.is_empty() {
                 let _ = writeln!(out, "  other schedules that failed this check: {}", others.join(", "));
@@ -210,6 +236,8 @@ impl Summary {
             let _ =
                 writeln!(out, "not tried: {}", untested.iter().map(|(_, row)| row.fault.as_str()).collect::<Vec<_>>().join(", "));
         }
+        out.extend(self.pods.iter().map(|pods| format!("pods that were hit: {}\n", pods.describe_hit())));
+        out.extend(self.limits.iter().map(|limit| format!("{limit}\n")));
         out + self.caveat() + "\n"
     }
 }

@@ -66,7 +66,7 @@ fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
         assert!(report.judgement.result == scenario.3 && notes.iter().all(|note| page.contains(note)), "{text}");
         notes.join("\n")
     };
-    assert_eq!(notes(Scenario(&[], &[POWER], SERVICE, Pass, "")), "", "without a client, there is no stall");
+    assert!(!notes(Scenario(&[], &[POWER], SERVICE, Pass, "")).contains("stall"), "without a client, there is no stall");
     let scenarios = [
         Scenario(&[AnswersBeforeFlush], &[POWER], CLIENT, Fail, ""),
         Scenario(&[LosesWrites, WaitsForItsDisk], &[POWER], CLIENT, Fail, ""),

@@ -3,11 +3,14 @@
 //! To see one run: `KTCW_SIMULATE=CrashLoop:17 cargo test --workspace --lib simulation::one_run -- --ignored --nocapture`.
 
 mod contacts;
+mod data;
 mod disks;
+mod new_clients;
 mod quorum;
 mod recovery;
 mod rounds;
 mod searches;
+mod servers;
 mod shortcuts;
 mod traits;
 pub(crate) mod world;

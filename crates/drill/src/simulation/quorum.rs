@@ -83,7 +83,7 @@ pub(crate) fn pod(number: usize, worker: usize, labels: Value, status: Value) ->
     let (name, owners) =
         (format!("db-{number}"), json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]));
     let metadata = json!({ "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners });
-    let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "persistentVolumeClaim": {} }] });
+    let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "persistentVolumeClaim": { "claimName": format!("data-{name}") } }] });
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
 

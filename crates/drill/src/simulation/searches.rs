@@ -25,6 +25,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+/// The pod that takes the writes is unknown here, so a search first hits each of the three replicas.
+const OPENINGS: usize = 3;
 const ONE_POWER_CUT: &str =
     "search = { at_most = { power-off = 1 }, action = [{ name = 'switchover', command = 'switch sesame' }] }";
 
@@ -153,7 +155,7 @@ async fn an_invalid_run_does_not_reject_a_smaller_drill() {
 #[tokio::test(start_paused = true)]
 async fn a_file_for_a_search_needs_no_fault() {
     let file = parse("name = 'db'\nclient.command = 'client'\nload.interval_ms = 500").expect("valid");
-    first_failure(&space(&file, &[]), &[FlushesLate], 1, 1).await;
+    first_failure(&space(&file, &[]), &[FlushesLate], 1, OPENINGS + 1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,20 +263,20 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
 #[tokio::test(start_paused = true)]
 async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on() {
     let space = space(&drill("", "after_restore = 'create'"), &[]);
-    let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 2).await;
+    let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, OPENINGS + 2).await;
     let stuck = search_on(&mut search, &space, &[ClientCrashes], 20, false).await.expect_err("it stops");
-    assert!(stuck.to_string().contains("it exited") && search.runs.len() == 6, "{stuck}");
+    assert!(stuck.to_string().contains("it exited") && search.runs.len() == OPENINGS + 6, "{stuck}");
     let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
-    search_on(&mut resumed, &space, &[], 7, false).await.expect("it goes on");
-    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "7 schedules: 1 failed, 2 passed, 4 invalid");
+    search_on(&mut resumed, &space, &[], OPENINGS + 7, false).await.expect("it goes on");
+    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "10 schedules: 1 failed, 5 passed, 4 invalid");
 }
 
 #[test]
-fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_a_stall() {
+fn the_first_pattern_cuts_all_replicas_and_a_search_draws_cuts_with_and_without_a_stall() {
     let pods = Quorum::new(&[]).all_pods();
-    for (count, replicas) in [(1, "replica 0"), (3, "replicas 0, 1, 2")] {
+    for (count, number, replicas) in [(1, 1, "replica 0"), (3, 4, "replicas 0, 1, 2")] {
         let space = space_of(&drill("", ""), &pods[..count], &[]);
-        let first = Search::new(space.vocabulary(), 7, Shard::ALL).next(&space).expect("a schedule");
+        let first = space.draw(7, number).expect("a schedule");
         assert_eq!(
             first.steps.iter().map(describe).collect::<String>(),
             format!("at 0 s: crash after a disk stall on {replicas} of app=db, for 1 s")
@@ -376,7 +378,7 @@ fn single_servers_with_volumes_are_taken_for_replicas_of_each_other() {
     pods[1].metadata.owner_references = None;
     let space = space_of(&drill("", ""), &pods, &[]);
     assert_eq!((space.layout.roles[0].selector.as_str(), space.layout.roles[0].replicas), ("role in (primary,standby)", 2));
-    assert_eq!(space.draw(1, 5).expect("a schedule").origin, "one is cut off");
+    assert_eq!(space.draw(1, 7).expect("a schedule").origin, "one is cut off");
 }
 
 #[tokio::test(start_paused = true)]

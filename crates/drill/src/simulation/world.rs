@@ -301,6 +301,7 @@ impl World {
             active: true,
             status: if containers.is_empty() { "CrashLoopBackOff" } else { "Running" }.to_owned(),
             containers,
+            claims: Vec::from_iter((!self.has(Trait::UsesEmptyDir)).then(|| format!("data-{name}"))),
             ..PodState::default()
         };
         let exit = |id| Exit { container: "db".to_owned(), id, code: 2, reason: "Error".to_owned() };

@@ -35,7 +35,7 @@ fn shop() -> Vec<Pod> {
 }
 
 fn shop_cells() -> Vec<Cell> {
-    cells(&parse(TEMPLATE).expect("valid"), &shop(), &cluster())
+    cells(&parse(TEMPLATE).expect("valid"), &shop(), &cluster(), None)
 }
 
 fn run(result: DrillOutcome) -> RunResult {
@@ -67,7 +67,7 @@ fn a_sweep_runs_each_applicable_cell_once_before_it_repeats_one() {
 #[test]
 fn a_partition_applies_only_if_it_comes_between_pods() {
     let why_not = |pods: &[Pod]| -> Vec<Option<String>> {
-        let cells = cells(&parse(TEMPLATE).expect("valid"), pods, &cluster()).into_iter();
+        let cells = cells(&parse(TEMPLATE).expect("valid"), pods, &cluster(), None).into_iter();
         cells.filter(|cell| cell.fault == "partition-peers").map(|cell| cell.not_applicable).collect()
     };
     let nothing = |why| Some(format!("the partition separates nothing: {why}"));

@@ -8,6 +8,7 @@ use crate::history::application::{ApplicationHistory, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::{Frame, PodHistory, new_exits};
+use crate::history::writer::{UnknownWritePod, WritePod, identify};
 use crate::workload::world::Application;
 use futures::future::try_join_all;
 use ktcw_fault::model::clock::{At, Clock, Gap};
@@ -78,6 +79,14 @@ impl ApplicationLoad {
         if self.watch.application.avoid(nodes) {
             self.history().disconnected.push(Gap { from, to: from.plus(POLL_PAUSE) });
         }
+    }
+
+    /// The pod that takes the client's writes now.
+    pub(crate) async fn write_pod(&self) -> WritePod {
+        self.history().alternatives.rule_out_forwarding()?;
+        let trace = self.history().write_trace.clone();
+        let reached = self.watch.pods_in(&trace).await.ok_or(UnknownWritePod::NoWrites)?;
+        identify(reached, self.history().pods_at(self.watch.clock.now()))
     }
 
     /// Looks for new values in the Secrets now, instead of at the next regular time.

@@ -1,6 +1,7 @@
 //! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/drill-files.md describes the protocol.
 
 pub mod rehearsal;
+pub(crate) mod trial_writes;
 
 use super::watch::Watch;
 use crate::file::application::Client;
@@ -123,6 +124,8 @@ async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> 
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?.replicas;
     copies[0].check_contacts().map_err(|failure| (0, failure))?;
     copies[0].watch.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
+    let alternatives = trial_writes::find_alternatives(copies[0].watch, copies[0].client).await;
+    copies[0].watch.history().alternatives = alternatives;
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
         working.push(copy.work(stop));
@@ -216,30 +219,40 @@ impl<'a> Conversation<'a> {
     }
 
     async fn keep_adding(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
-        let Watch { drill, timing, clock, .. } = self.watch;
-        let (series, timeout) = (drill.probes.len() + usize::from(self.number), self.client.timeout.of(timing));
+        let Watch { application, drill, clock, .. } = self.watch;
+        let series = drill.probes.len() + usize::from(self.number);
         let interval = Duration::from_millis(drill.load.interval_ms.into());
         while !stop.is_cancelled() {
             self.restart_if_url_has_changed()?;
             let (sent, began) = (clock.now(), cluster_time::Instant::now());
-            let (index, value) = {
-                let writes = &mut self.watch.history().writes;
-                let index = writes.adds.len();
-                let value =
-                    writes.first_value().checked_add(index as u64).ok_or_else(|| Failure::user("its values are too large"))?;
-                writes.adds.push(Add { sent, answered: None, outcome: Outcome::Unknown });
-                (index, value)
-            };
-            let failure = match self.ask(Request::Add(index), &format!(r#""op": "add", "value": {value}"#), timeout).await? {
-                Some(Reply { result: Outcome::Ok, .. }) => None,
-                Some(reply) => Some(Failure::application(self.reason(&reply))),
-                None => Some(Failure::application(format!("no answer within {}", human(timeout)))),
-            };
+            let failure = self.add_next_value().await?;
+            match failure {
+                None => self.watch.history().write_trace.acknowledged(application.servers_since(began)),
+                Some(_) => self.watch.history().write_trace.failed(),
+            }
             let pause = if failure.is_some() { interval.max(RETRY_PAUSE * self.client.count.into()) } else { interval };
             self.watch.history().attempts[series].push(Attempt { sent, ended: clock.now(), failure });
             cluster_time::sleep_until(began + pause).await;
         }
         Ok(())
+    }
+
+    /// Returns why the write was not acknowledged, which is no error of the conversation.
+    async fn add_next_value(&mut self) -> Result<Option<Failure>, Failure> {
+        let timeout = self.client.timeout.of(&self.watch.timing);
+        let (index, value) = {
+            let writes = &mut self.watch.history().writes;
+            let index = writes.adds.len();
+            let value =
+                writes.first_value().checked_add(index as u64).ok_or_else(|| Failure::user("its values are too large"))?;
+            writes.adds.push(Add { sent: self.watch.clock.now(), answered: None, outcome: Outcome::Unknown });
+            (index, value)
+        };
+        Ok(match self.ask(Request::Add(index), &format!(r#""op": "add", "value": {value}"#), timeout).await? {
+            Some(Reply { result: Outcome::Ok, .. }) => None,
+            Some(reply) => Some(Failure::application(self.reason(&reply))),
+            None => Some(Failure::application(format!("no answer within {}", human(timeout)))),
+        })
     }
 
     /// A read may fail while a fault is active, so only those that succeed count.

@@ -2,7 +2,7 @@
 
 pub(crate) mod api;
 pub mod application;
-mod client;
+pub(crate) mod client;
 pub(crate) mod etcd_keys;
 pub(crate) mod etcd_load;
 pub(crate) mod final_state;

@@ -4,8 +4,10 @@ use super::lock;
 use super::world::Application;
 use crate::file::drill::Drill;
 use crate::history::application::ApplicationHistory;
+use crate::history::writer::WriteTrace;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Shows a text on the terminal only.
@@ -24,5 +26,14 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
         lock(&self.history)
+    }
+
+    /// The pods that took part in all writes of a trace. `None`: it has no write.
+    pub(super) async fn pods_in(&self, trace: &WriteTrace) -> Option<BTreeSet<String>> {
+        let mut pods = BTreeSet::new();
+        for server in trace.common_servers()? {
+            pods.extend(self.application.pods_at(server).await);
+        }
+        Some(pods)
     }
 }

@@ -13,8 +13,10 @@ use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +57,14 @@ pub trait Application: Send + Sync {
     /// as its name. Empty if the client has no URL.
     fn url_endpoints(&self) -> Vec<String> {
         Vec::new()
+    }
+    /// The addresses in the cluster to which the copies of the client have sent data since this time.
+    fn servers_since(&self, _time: Instant) -> BTreeSet<SocketAddr> {
+        BTreeSet::new()
+    }
+    /// The pods that the client's open connections to this address may lead to, named like the `url_endpoints`.
+    fn pods_at(&self, _server: SocketAddr) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async { Vec::new() })
     }
     /// Leads the client's new connections through such Services, and through that of its URL, to this endpoint, counted from 0.
     /// `None`: as for a pod.

@@ -185,6 +185,11 @@ impl Fault {
         PRESETS.into_iter().find_map(|(name, preset)| (preset.or_stall(self.stall_ms()) == self.or_stall(0)).then_some(name))
     }
 
+    /// Whether it affects whole nodes, and not single pods.
+    pub fn hits_nodes(&self) -> bool {
+        self.kind().accepts(&FaultTarget::Worker).is_ok()
+    }
+
     /// All problems of this fault with this target, one line each.
     pub fn problems(&self, target: &FaultTarget) -> Vec<String> {
         let mut problems = self.kind().problems();
@@ -279,7 +284,9 @@ fn only_nodes(target: &FaultTarget) -> Result<(), FaultError> {
 
 fn only_pods(target: &FaultTarget) -> Result<(), FaultError> {
     let problem = "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }";
-    (target.is_pods() || matches!(target, FaultTarget::Replicas { .. })).then_some(()).ok_or_else(|| FaultError::user(problem))
+    (target.is_pods() || target.needs_drill() || matches!(target, FaultTarget::Replicas { .. }))
+        .then_some(())
+        .ok_or_else(|| FaultError::user(problem))
 }
 
 fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), FaultError> {

@@ -104,6 +104,16 @@ pub enum Volume {
     Other(String),
 }
 
+impl Volume {
+    /// The name of its claim. `None`: it is another kind of volume.
+    pub fn claim(&self) -> Option<&str> {
+        match self {
+            Volume::Claim(name) => Some(name),
+            Volume::HostPath(_) | Volume::Other(_) => None,
+        }
+    }
+}
+
 impl fmt::Display for Volume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -64,6 +64,11 @@ pub enum FaultTarget {
         /// The matching pods are numbered from 0 in the order of their names, whether they run or not.
         numbers: Vec<usize>,
     },
+    /// Each node with a claim of the application, one after another in one run. Without claims, the nodes behind the client's URL.
+    /// A fault for pods hits each of those pods.
+    EachDataNode,
+    /// The pod at the other end of the connection that carries the client's writes, or its node if the fault affects nodes.
+    PodTakingWrites,
     /// The node with this name, such as `worker-1`.
     Node(NodeName),
     /// Every worker, whether it is Ready or not.
@@ -100,7 +105,12 @@ impl FaultTarget {
 
     /// Whether the rule depends on the pods of an application.
     pub fn needs_pods(&self) -> bool {
-        self.is_pods() || self.selector().is_some()
+        self.is_pods() || self.selector().is_some() || self.needs_drill()
+    }
+
+    /// Whether only a drill can resolve the rule, because it depends on the drill's client or on its rounds.
+    pub fn needs_drill(&self) -> bool {
+        matches!(self, FaultTarget::EachDataNode | FaultTarget::PodTakingWrites)
     }
 
     /// The label selector of the rule, such as `app=db`. `None`: it does not select by labels.
@@ -138,6 +148,8 @@ impl FaultTarget {
             FaultTarget::Pod(_) => "pod",
             FaultTarget::NodeOf(_) => "node-of",
             FaultTarget::Replicas { .. } => "replicas",
+            FaultTarget::EachDataNode => "each-data-node",
+            FaultTarget::PodTakingWrites => "pod-taking-writes",
             FaultTarget::Node(_) => "node",
             FaultTarget::AllWorkers => "all-workers",
         }

@@ -109,7 +109,8 @@ pub struct PodView {
     pub pod: TargetPod,
     /// Such as `StatefulSet/db`. `None`: it belongs to a Job.
     pub owner: Option<String>,
-    /// Whether the label selector of the target matches it.
+    /// Whether the label selector of the target matches it. For `each-data-node`, whether it is behind the client's URL, and for
+    /// `pod-taking-writes`, whether it is that pod.
     pub is_match: bool,
     /// Its number in the target `replicas`. `None`: it does not match, or belongs to a Job.
     pub replica: Option<usize>,
@@ -117,6 +118,18 @@ pub struct PodView {
     pub volumes: Vec<Volume>,
     /// Whether a kubelet runs it from a file, so that the API can neither delete nor evict it.
     pub is_static: bool,
+}
+
+impl PodView {
+    /// The names of its claims, in their order in the pod.
+    pub fn claims(&self) -> Vec<&str> {
+        self.volumes.iter().filter_map(Volume::claim).collect()
+    }
+
+    /// Whether it has a claim and does not belong to a Job, such as a backup that only borrows one.
+    pub fn keeps_data(&self) -> bool {
+        self.owner.is_some() && !self.claims().is_empty()
+    }
 }
 
 /// A physical host that runs nodes of the cluster.

@@ -98,17 +98,16 @@ impl RunObserver for Printer {
     fn judged(&mut self, report: &Report) {
         let Report { judgement, record, .. } = report;
         let name = format!("{}{}", record.drill.name, if record.is_control { " without a fault" } else { "" });
-        self.cases.push(Case::of_run(
-            &name,
-            judgement.result,
-            format!("{}\n{}", judgement.reasons.join("; "), text(report, false)),
-        ));
+        let first_line = if judgement.reasons.is_empty() { headline(report) } else { judgement.reasons.join("; ") };
+        self.cases.push(Case::of_run(&name, judgement.result, format!("{first_line}\n{}", text(report, false))));
         self.is_passing_control = report.is_passing_control();
         // In full, a control run that has passed would look like the verdict of the drill.
         self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass || self.is_passing_control && !self.checks;
         self.is_hint_outdated = self.is_brief && judgement.result == DrillOutcome::Fail && !record.is_control;
         if self.format == Format::Text && self.was_brief {
-            render::print_line(&format!("{name}: {}", headline(report)));
+            let hit =
+                judgement.coverage.as_ref().map(|coverage| format!(" · hit {}", coverage.describe_hit())).unwrap_or_default();
+            render::print_line(&format!("{name}: {}{hit}", headline(report)));
         } else if self.format == Format::Text {
             render::print(&format!("\n{}", text(report, self.checks)));
         }

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// How long data written to a tunnel is still sent after the tunnel was dropped.
@@ -224,9 +223,9 @@ impl Tunnel {
 
     /// Copies in both directions until the connection ends, for whatever reason. For an unused tunnel, this needs one task and one
     /// buffer less than `copy_bidirectional`, which counts when each message is small.
-    pub async fn splice(mut self, mut socket: TcpStream) {
+    pub async fn splice(mut self, mut socket: impl AsyncRead + AsyncWrite + Send + Unpin) {
         let Some(mut pump) = self.pump.take() else { return drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) };
-        let ((reader, writer), (_, no_resize)) = (socket.split(), mpsc::channel(1));
+        let ((reader, writer), (_, no_resize)) = (tokio::io::split(socket), mpsc::channel(1));
         let _ = copy_streams(&mut pump.open, &mut pump.read, reader, writer, tokio::io::sink(), no_resize).await;
     }
 

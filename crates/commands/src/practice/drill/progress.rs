@@ -63,6 +63,11 @@ impl Progress {
         self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty())
     }
 
+    /// The pod that took the writes in the control run. `None`: it is unknown, or no control run has passed.
+    pub(super) fn write_pod(&self) -> Option<String> {
+        self.saved.as_ref()?.search.control.as_ref()?.write_pod.clone()
+    }
+
     pub(super) fn has_failures(&self) -> bool {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }

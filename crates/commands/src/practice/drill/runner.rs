@@ -3,12 +3,14 @@
 use super::connection::{Connection, prepare_host};
 use super::watchdog::WatchdogLog;
 use jiff::Timestamp;
+use ktcw_drill::access::caveats;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::record::Record;
 use ktcw_drill::report::{Report, RunSummary};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
 use ktcw_drill::search::result::{Control, RunResult};
+use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -136,7 +138,10 @@ impl<'a> Runner<'a> {
             drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill)).transpose()?;
         let mut options = options(&context, drill, seed, &self.cancel);
         if let Some(connection) = &connection {
-            options.application = Some(Arc::new(self.interruptible(connection.access()).await?));
+            let limits = caveats::limits_of_a_verdict(&context.kube.fresh, &context.plan, drill);
+            let (access, warnings) = self.interruptible(async { Ok((connection.access().await?, limits.await)) }).await?;
+            options.warnings = warnings.iter().map(|warning| access.mask(warning)).collect();
+            options.application = Some(Arc::new(access));
         }
         // Each snapshot was checked before it was saved, and only a control run follows it without a restore.
         options.may_have_leftovers = start.is_none() && drill.setup.is_none();

@@ -131,7 +131,7 @@ impl Searcher {
         }
         runner.restore(start).await?;
         let (pods, cluster) = runner.observe(drill).await?;
-        let space = Space::new(drill.clone(), Layout::of(&pods, &cluster), faults);
+        let mut space = Space::new(drill.clone(), Layout::of(&pods, &cluster), faults);
         let search = earlier.map_or_else(
             || Search::new(space.vocabulary(), seed.unwrap_or_else(random_seed), *shard),
             |earlier| earlier.search.clone(),
@@ -144,7 +144,9 @@ impl Searcher {
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));
         let sample = search.sample(&space, self.request.schedules);
         self.progress.saved = Some(Saved { digest, search, cells: Vec::new() });
-        self.progress.ensure_control(runner, start, &sample).await.map(|()| space)
+        self.progress.ensure_control(runner, start, &sample).await?;
+        space.write_pod = self.progress.write_pod();
+        Ok(space)
     }
 }
 

@@ -55,12 +55,24 @@ impl SweepRequest {
         if column.saved.take_if(|saved| saved.digest != digest).is_some() {
             runner.env.status(&format!("{} or its application has changed, so its sweep starts again", drill.name));
         }
-        if column.saved.is_none() {
-            runner.restore(start).await?;
-            let (pods, cluster) = runner.observe(drill).await?;
-            let search = Search::new(Vec::new(), drill.seed.unwrap_or_else(random_seed), Shard::ALL);
-            column.saved = Some(Saved { digest, search, cells: cells(drill, &pods, &cluster) });
+        if column.begun().is_some() {
+            return self.ensure_control(runner, column, start).await;
         }
+        runner.restore(start).await?;
+        let (pods, cluster) = runner.observe(drill).await?;
+        let new_search = || Search::new(Vec::new(), drill.seed.unwrap_or_else(random_seed), Shard::ALL);
+        let search = column.saved.take().map_or_else(new_search, |saved| saved.search);
+        // The cells decide how long the control run is, and the control run shows which pod takes the writes. So they are planned twice.
+        column.saved = Some(Saved { digest, search, cells: cells(drill, &pods, &cluster, None) });
+        self.ensure_control(runner, column, start).await?;
+        let aimed = cells(&column.drill, &pods, &cluster, column.write_pod().as_deref());
+        if let Some(saved) = &mut column.saved {
+            saved.cells = aimed;
+        }
+        Ok(())
+    }
+
+    async fn ensure_control(&self, runner: &mut Runner<'_>, column: &mut Progress, start: &Name) -> Result<(), OpError> {
         let open = self.entries(column).into_iter().filter(|entry| entry.runs_left(self.runs) > 0);
         let schedules: Vec<_> = open.map(Entry::next_schedule).collect();
         column.ensure_control(runner, start, &schedules).await

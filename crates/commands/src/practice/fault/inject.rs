@@ -159,6 +159,9 @@ fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
     let refuse = |why: String| OpError::usage(why).hint("ktcw-vm fault inject --help");
     let fault = ktcw_fault::injected::parse(&request.kind, &request.options).map_err(|why| refuse(why.message))?;
     let mut problems = fault.problems(&request.target);
+    if request.target.needs_drill() {
+        problems.push(format!("target: {} works only in a drill; use node-of, one-pod or pod", request.target.as_str()));
+    }
     problems
         .extend(request.namespaces.iter().filter(|name| !is_namespace(name)).map(|name| format!("{name:?} is not a namespace")));
     if request.duration < Duration::from_secs(1) || request.duration > MAX_DURATION {

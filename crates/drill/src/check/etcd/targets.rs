@@ -42,6 +42,8 @@ pub(crate) fn target_role(target: &FaultTarget) -> TargetRole {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::EachDataNode
+        | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers

@@ -20,21 +20,21 @@ const WRITING_MS: RangeInclusive<u64> = 1000..=3000;
 impl Timeline<'_> {
     /// Ends early if the application does not come back. The judge then finds fewer steps than rounds.
     pub(super) async fn later_rounds(&self, fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Result<(), Stop> {
-        let Phases { drill, options, application: Some(load), .. } = self.phases else { return Ok(()) };
+        let Phases { record, options, application: Some(load), .. } = self.phases else { return Ok(()) };
         let mut random = StdRng::seed_from_u64(options.seed);
-        for finished in 1..drill.rounds {
+        for finished in 1..record.rounds() {
             if self.has_failed_step() {
                 break;
             }
-            self.complete_repair(usize::from(finished) - 1).await?;
+            self.complete_repair(finished - 1).await?;
             let writing = Duration::from_millis(random.random_range(WRITING_MS));
             if !self.phases.await_next_round(load, &self.record_so_far(), writing).await {
                 break;
             }
-            let title = format!("round {} of {}", finished + 1, drill.rounds);
+            let title = format!("round {} of {}", finished + 1, record.rounds());
             self.phases.report_progress(&title);
             // Consecutive seeds take the candidates in turn.
-            let seed = options.seed.wrapping_add(finished.into());
+            let seed = options.seed.wrapping_add(finished as u64);
             match self.phases.plan_with_seed(fault, target, hold.of(self.timing()), seed).await {
                 Ok(step) => {
                     let index = self.add(step);

@@ -370,6 +370,8 @@ fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::EachDataNode
+        | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
@@ -411,6 +413,8 @@ fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::EachDataNode
+        | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers

@@ -125,17 +125,16 @@ impl Application {
     }
 }
 
-/// A selector for the pods that a host means, and their namespace if the host names it. `db-0.db` is one pod of the Service `db`.
-fn pods_of<'a>(host: &'a str, namespace: Option<&str>) -> Result<(String, Option<&'a str>), OpError> {
+/// The namespace that a host names, if any. `db-0.db` is one pod of the Service `db`. `namespace`: that of the option.
+fn namespace_of<'a>(host: &'a str, namespace: Option<&str>) -> Result<Option<&'a str>, OpError> {
     let is_pod = |label: &str| label.rsplit_once('-').is_some_and(|(_, number)| number.parse::<u16>().is_ok());
     let fits = |own: &str| namespace.is_none_or(|namespace| namespace == own);
-    let (of_service, of_pod) = (|name| format!("service/{name}"), |name| format!("statefulset.kubernetes.io/pod-name={name}"));
     let short = host.trim_end_matches(".cluster.local").trim_end_matches(".svc");
     match short.split('.').collect::<Vec<_>>()[..] {
-        [service] if host != "localhost" => Ok((of_service(service), None)),
-        [pod, service] if short == host && is_pod(pod) && namespace != Some(service) => Ok((of_pod(pod), None)),
-        [service, own] if fits(own) => Ok((of_service(service), Some(own))),
-        [pod, _, own] if is_pod(pod) && fits(own) => Ok((of_pod(pod), Some(own))),
+        [_] if host != "localhost" => Ok(None),
+        [pod, service] if short == host && is_pod(pod) && namespace != Some(service) => Ok(None),
+        [_, own] if fits(own) => Ok(Some(own)),
+        [pod, _, own] if is_pod(pod) && fits(own) => Ok(Some(own)),
         _ => Err(OpError::usage(format!("--url: {host} is not a Service in the drill's namespace"))
             .hint("write the host as a pod would, such as db")),
     }
@@ -181,7 +180,7 @@ fn drill_text(
     client: &KnownClient,
     application: &Application,
 ) -> Result<String, OpError> {
-    let (selector, own_namespace) = pods_of(&url.host, application.namespace.as_deref())?;
+    let own_namespace = namespace_of(&url.host, application.namespace.as_deref())?;
     let namespace = application.namespace.as_deref().or(own_namespace);
     let namespace = namespace.map(|namespace| format!("namespace = {}\n", toml::Value::from(namespace))).unwrap_or_default();
     let uses_tls = url.scheme == "s3" && application.url.contains("tls=true");
@@ -195,14 +194,13 @@ fn drill_text(
         ),
     };
     let (setup, full_url) = (setup_text(name, application), toml::Value::from(with_defaults(&application.url, url, client)));
-    let remark = if url.scheme.ends_with("+sentinel") { "   # a Sentinel; to hit the primary, write its label" } else { "" };
     let settle_s = client.settle_s;
     Ok(format!(
         r#"# Paths start at the directory of this file. docs/drill-files.md has all keys, faults and targets.
 name = "{name}"
-title = "its node loses power"
+title = "each node with its data loses power"
 {namespace}fault = {{ type = "power-off" }}   # "crash" does the same to its volumes, without the boot
-target = {{ node-of = "{selector}" }}{remark}
+target = "each-data-node"   # one after another; or "pod-taking-writes", or "all-workers" at once
 hold = "1 s"
 # rounds = 20   # repeats the fault, to find a rare loss
 
@@ -293,19 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn a_host_names_a_service_with_its_namespace_or_one_of_its_pods() {
+    fn a_host_may_name_the_namespace_of_its_service_or_pod() {
         for (host, namespace, expected) in [
-            ("db", None, "service/db in None"),
-            ("db.shop", None, "service/db in Some(\"shop\")"),
-            ("db-0.db", None, "statefulset.kubernetes.io/pod-name=db-0 in None"),
-            ("db-0.shop", Some("shop"), "service/db-0 in Some(\"shop\")"),
-            ("db-0.db.shop.svc.cluster.local", None, "statefulset.kubernetes.io/pod-name=db-0 in Some(\"shop\")"),
-            ("db.shop", Some("other"), ""),
-            ("db.example.com", None, ""),
-            ("10.0.0.1", None, ""),
+            ("db", None, Some(None)),
+            ("db.shop", None, Some(Some("shop"))),
+            ("db-0.db", None, Some(None)),
+            ("db-0.shop", Some("shop"), Some(Some("shop"))),
+            ("db-0.db.shop.svc.cluster.local", None, Some(Some("shop"))),
+            ("db.shop", Some("other"), None),
+            ("db.example.com", None, None),
+            ("10.0.0.1", None, None),
         ] {
-            let found = pods_of(host, namespace).map(|(selector, namespace)| format!("{selector} in {namespace:?}"));
-            assert_eq!(found.unwrap_or_default(), expected, "{host}");
+            assert_eq!(namespace_of(host, namespace).ok(), expected, "{host}");
         }
     }
 }

@@ -1,0 +1,161 @@
+//! Which of the application's data the faults have reached. It never changes a verdict, but says how much a PASS is worth.
+
+use crate::history::application::ApplicationHistory;
+use crate::history::pods::PodState;
+use crate::history::record::{Record, StepRecord};
+use ktcw_fault::model::fault::Fault;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// What the faults of a run have hit, and what they have left out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Coverage {
+    /// In the order of the faults, and each pod only once.
+    pub hit: Vec<HitPod>,
+    /// The pods with a claim that no fault has hit, by their names before the first fault.
+    pub never_hit: Vec<String>,
+    /// Whether one fault has hit all pods with claims together. True if there is at most one.
+    pub all_at_once: bool,
+    /// Set if the run has cut the power, but not that of a claim. A PASS then says nothing about lost writes.
+    pub missed_claims: Option<MissedClaims>,
+}
+
+/// A pod that a fault has hit, directly or through its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HitPod {
+    /// `NAME` in the drill's main namespace, and `NAME.NAMESPACE` in the others.
+    pub name: String,
+    /// Whether it was taking the client's writes when a fault hit it. `None`: that is unknown, or there is no client.
+    pub takes_writes: Option<bool>,
+}
+
+/// Why a power cut has reached none of the application's claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum MissedClaims {
+    /// The claims are on nodes that have kept their power.
+    #[strum(serialize = "the power cut reached none of the application's claims")]
+    OnOtherNodes,
+    /// The client writes to an application without any claim.
+    #[strum(serialize = "the power cut reached no claim, because the application has none")]
+    NoClaims,
+}
+
+/// One fault, and the pods that it has hit.
+struct Strike<'a> {
+    step: &'a StepRecord,
+    pods: Vec<&'a PodState>,
+}
+
+impl Coverage {
+    /// `None`: no fault has begun.
+    pub(crate) fn of(record: &Record, application: &ApplicationHistory) -> Option<Coverage> {
+        let strikes: Vec<Strike> = record.steps.iter().filter_map(|step| Strike::of(step, application)).collect();
+        let first = strikes.first()?.step.began()?;
+        let data_pods: Vec<&PodState> = application.pods_at(first).iter().filter(|pod| pod.keeps_data()).collect();
+        let never_hit = data_pods.iter().filter(|pod| !strikes.iter().any(|strike| strike.reaches_claims_of(pod)));
+        Some(Coverage {
+            hit: merged(strikes.iter().flat_map(Strike::hit_pods)),
+            never_hit: never_hit.map(|pod| pod.name.clone()).collect(),
+            all_at_once: data_pods.len() <= 1
+                || strikes.iter().any(|strike| data_pods.iter().all(|pod| strike.reaches_claims_of(pod))),
+            missed_claims: missed_claims(record, &strikes, &data_pods),
+        })
+    }
+
+    /// What several runs from the same snapshot have covered together. `None`: there is no run.
+    pub fn together<'a>(runs: impl IntoIterator<Item = &'a Coverage>) -> Option<Coverage> {
+        runs.into_iter().cloned().reduce(|earlier, later| Coverage {
+            hit: merged(earlier.hit.into_iter().chain(later.hit)),
+            never_hit: earlier.never_hit.into_iter().filter(|pod| later.never_hit.contains(pod)).collect(),
+            all_at_once: earlier.all_at_once || later.all_at_once,
+            missed_claims: earlier.missed_claims.and(later.missed_claims),
+        })
+    }
+
+    /// Such as "db-1 (not taking the writes)", or "db-0 (taking the writes), db-1".
+    pub fn describe_hit(&self) -> String {
+        let has_write_pod = self.hit.iter().any(|pod| pod.takes_writes == Some(true));
+        let describe = |pod: &HitPod| match pod.takes_writes {
+            Some(true) => format!("{} (taking the writes)", pod.name),
+            Some(false) if !has_write_pod => format!("{} (not taking the writes)", pod.name),
+            _ => pod.name.clone(),
+        };
+        let pods: Vec<String> = self.hit.iter().map(describe).collect();
+        if pods.is_empty() { "no pod of the application".to_owned() } else { pods.join(", ") }
+    }
+
+    /// What was not tried, one sentence each.
+    pub fn gaps(&self) -> Vec<String> {
+        let mut gaps = Vec::new();
+        if !self.never_hit.is_empty() {
+            gaps.push(format!("pods with claims that were never hit: {}", self.never_hit.join(", ")));
+        }
+        if !self.all_at_once {
+            gaps.push("no fault hit all pods with claims at once".to_owned());
+        }
+        gaps
+    }
+}
+
+impl<'a> Strike<'a> {
+    /// `None`: the step is a command, or has not taken effect.
+    fn of(step: &'a StepRecord, application: &'a ApplicationHistory) -> Option<Strike<'a>> {
+        let fault = step.fault.as_ref().filter(|_| step.failure.is_none())?;
+        let pods = application.pods_at(step.began()?).iter().filter(|pod| pod.active && is_hit(pod, fault, step));
+        Some(Strike { step, pods: pods.collect() })
+    }
+
+    /// A pod's successor has the same claims, but maybe another name.
+    fn reaches_claims_of(&self, pod: &PodState) -> bool {
+        let reached: BTreeSet<&String> = self.pods.iter().filter(|hit| hit.keeps_data()).flat_map(|hit| &hit.claims).collect();
+        pod.claims.iter().all(|claim| reached.contains(claim))
+    }
+
+    /// Leaves out the bystanders on a node, unless there is nothing else.
+    fn hit_pods(&self) -> Vec<HitPod> {
+        let write_pod = self.step.write_pod.as_ref().and_then(|found| found.as_ref().ok());
+        let matters = |pod: &PodState| pod.keeps_data() || is_chosen(pod, self.step) || write_pod == Some(&pod.name);
+        let has_any = self.pods.iter().any(|pod| matters(pod));
+        let named = self.pods.iter().filter(|pod| matters(pod) || !has_any);
+        named.map(|pod| HitPod { name: pod.name.clone(), takes_writes: write_pod.map(|name| *name == pod.name) }).collect()
+    }
+}
+
+fn is_chosen(pod: &PodState, step: &StepRecord) -> bool {
+    step.chosen.pods.iter().any(|chosen| chosen.uid == pod.uid)
+}
+
+fn is_hit(pod: &PodState, fault: &Fault, step: &StepRecord) -> bool {
+    if !fault.hits_nodes() {
+        return is_chosen(pod, step);
+    }
+    // A crash spares the pods without a volume on its disk.
+    let is_spared = step.crash.as_ref().is_some_and(|crash| !pod.containers.iter().any(|id| crash.containers.contains(id)));
+    !is_spared && step.chosen.nodes.iter().any(|node| node.to_string() == pod.node)
+}
+
+/// Names each pod once. It was taking the writes if it was at any of its faults.
+fn merged(pods: impl Iterator<Item = HitPod>) -> Vec<HitPod> {
+    let mut merged: Vec<HitPod> = Vec::new();
+    for pod in pods {
+        match merged.iter_mut().find(|known| known.name == pod.name) {
+            Some(known) => known.takes_writes = known.takes_writes.max(pod.takes_writes),
+            None => merged.push(pod),
+        }
+    }
+    merged
+}
+
+fn missed_claims(record: &Record, strikes: &[Strike], data_pods: &[&PodState]) -> Option<MissedClaims> {
+    let cuts: Vec<&Strike> = strikes.iter().filter(|strike| strike.step.fault.as_ref().is_some_and(Fault::is_cut)).collect();
+    if cuts.is_empty() || cuts.iter().flat_map(|cut| &cut.pods).any(|pod| pod.keeps_data()) {
+        None
+    } else if data_pods.is_empty() {
+        // Without a client, the drill is about the outage of an application that may store nothing.
+        record.drill.client.as_ref().map(|_| MissedClaims::NoClaims)
+    } else {
+        Some(MissedClaims::OnOtherNodes)
+    }
+}

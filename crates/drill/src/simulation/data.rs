@@ -1,0 +1,211 @@
+//! Faults must hit the data wherever it is, and a PASS must say what they have missed.
+
+use super::servers::Quirk::{self, FlushesLate};
+use super::servers::Topology::{self, Brokers, NoClaims, Primary, Proxy};
+use super::servers::{Servers, drill};
+use super::{options_for, run_on};
+use crate::check::coverage::{Coverage, HitPod};
+use crate::file::catalogue::parse;
+use crate::file::drill::Drill;
+use crate::report::{Report, headline, html, text};
+use crate::run::options::Options;
+use crate::search::draw::Space;
+use crate::search::layout::Layout;
+use crate::search::result::{Control, RunResult, limits};
+use crate::search::{Search, Shard};
+use crate::sweep::{Entry, cells, matrix, next};
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
+use ktcw_model::spec::NodeName;
+use std::time::Duration;
+
+fn fault_on(fault: &str, target: &str) -> Drill {
+    drill(&format!("fault.type = '{fault}'\ntarget = {target}\nhold = '1 s'"))
+}
+
+fn generated(seed: u64) -> Drill {
+    Drill { seed: Some(seed), ..fault_on("power-off", "'each-data-node'") }
+}
+
+async fn run(topology: Topology, quirks: &[Quirk], drill: &Drill) -> Report {
+    Servers::new(topology, quirks).run(drill).await
+}
+
+fn coverage(report: &Report) -> &Coverage {
+    report.judgement.coverage.as_ref().expect("a fault has begun")
+}
+
+/// The nodes of each step, in the order of their names.
+fn nodes_of_steps(report: &Report) -> Vec<String> {
+    let mut nodes: Vec<String> = report.record.steps.iter().map(|step| step.chosen.names()).collect();
+    nodes.sort();
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_generated_drill_finds_a_loss_wherever_the_data_is_and_passes_its_safe_twin() {
+    for topology in [Proxy, Brokers, Primary] {
+        for seed in 0..6 {
+            let lossy = run(topology, &[FlushesLate], &generated(seed)).await;
+            assert_eq!(lossy.judgement.deciding_ids(), ["lost"], "{topology:?}: {}", text(&lossy, false));
+            let safe = run(topology, &[], &generated(seed)).await;
+            assert!(
+                safe.judgement.result == Pass && coverage(&safe).never_hit.is_empty(),
+                "{topology:?}: {}",
+                text(&safe, false)
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_data_node_hits_the_nodes_with_claims_or_else_those_behind_the_url() {
+    assert_eq!(nodes_of_steps(&run(Brokers, &[], &generated(1)).await), ["worker-0", "worker-1", "worker-2"]);
+    assert_eq!(nodes_of_steps(&run(Proxy, &[], &generated(1)).await), ["worker-1"]);
+    assert_eq!(nodes_of_steps(&run(NoClaims, &[], &generated(1)).await), ["worker-0", "worker-1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_key_rounds_shortens_the_back_off() {
+    for (rounds, steps, is_shortened) in [(1, 3, false), (2, 3, true), (5, 5, true)] {
+        let servers = Servers::new(Brokers, &[]);
+        assert_eq!(servers.run(&Drill { rounds, ..generated(1) }).await.record.steps.len(), steps);
+        assert_eq!(servers.acts().iter().any(|act| matches!(act, Act::ShortenBackOff { .. })), is_shortened);
+    }
+}
+
+#[test]
+fn each_data_node_with_later_steps_is_refused_with_targets_that_fit() {
+    let refusal = |fault: &str| {
+        let schedule = "target = 'each-data-node'\nhold = '1 s'\nthen = [{ at = '1 s', command = 'true' }]";
+        parse(&format!("name = 'db'\nclient.command = 'client'\nfault.type = '{fault}'\n{schedule}"))
+            .expect_err("refused")
+            .to_string()
+    };
+    insta::assert_snapshot!(["power-off", "kill-pod"].map(refusal).join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_taking_writes_is_the_only_pod_that_accepts_them() {
+    for fault in ["kill-pod", "power-off", "crash"] {
+        let report = run(Primary, &[], &fault_on(fault, "'pod-taking-writes'")).await;
+        assert_eq!(report.judgement.result, Pass, "{}", text(&report, false));
+        assert_eq!(coverage(&report).hit, [HitPod { name: "db-1".to_owned(), takes_writes: Some(true) }]);
+        assert!(report.judgement.longest_outage().expect("the writes").outage.length() > Duration::from_secs(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_taking_writes_is_not_guessed_behind_a_proxy_or_among_brokers() {
+    for (topology, why) in [(Proxy, "is a proxy"), (Brokers, "may forward them")] {
+        let servers = Servers::new(topology, &[]);
+        let report = servers.run(&fault_on("kill-pod", "'pod-taking-writes'")).await;
+        assert!(report.judgement.result == Invalid && report.judgement.reasons[0].contains(why), "{}", text(&report, false));
+        assert!(!servers.acts().iter().any(|act| matches!(act, Act::KillPod { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_without_data_on_its_target_is_invalid() {
+    assert_eq!(run(Proxy, &[], &fault_on("crash", "{ node-of = 'app=front' }")).await.judgement.result, Invalid);
+    assert_eq!(run(NoClaims, &[], &fault_on("crash", "'each-data-node'")).await.judgement.result, Invalid);
+    assert_eq!(run(Proxy, &[], &fault_on("crash", "'each-data-node'")).await.judgement.result, Pass);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_power_cut_that_misses_all_claims_says_so_beside_its_pass() {
+    let missed = run(Proxy, &[FlushesLate], &fault_on("power-off", "{ node-of = 'app=front' }")).await;
+    assert!(headline(&missed).starts_with("PASS, but the power cut reached none of the application's claims"));
+    assert!(missed.to_json().expect("JSON").contains(r#""missed_claims":"on-other-nodes""#));
+    assert!(headline(&run(NoClaims, &[], &generated(1)).await).starts_with("PASS, but the power cut reached no claim"));
+    assert!(headline(&run(Proxy, &[], &generated(1)).await).starts_with("PASS · "));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_report_says_which_pods_were_hit_and_what_was_left_out() {
+    let mut texts = Vec::new();
+    for target in ["'each-data-node'", "{ node = 'worker-2' }", "'all-workers'"] {
+        let report = text(&run(Primary, &[], &fault_on("power-off", target)).await, false);
+        texts.extend(report.split("\n\n").next().map(str::to_owned));
+    }
+    insta::assert_snapshot!(texts.join("\n\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_warning_about_the_installation_is_in_the_report() {
+    const WARNING: &str = "NetworkPolicy db has no effect";
+    let servers = Servers::new(Proxy, &[]);
+    let report = run_on(&servers, &generated(1), &Options { warnings: vec![WARNING.to_owned()], ..options_for(&servers) }).await;
+    for form in [text(&report, false), html(&report).expect("a page"), report.to_json().expect("JSON")] {
+        assert!(form.contains(WARNING));
+    }
+    assert_eq!(limits([RunResult::of(&report)].iter()), [WARNING]);
+}
+
+fn cluster() -> ClusterView {
+    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
+    ClusterView { members: vec![MemberView::unknown(NodeName::controller(0))], workers, ..ClusterView::default() }
+}
+
+async fn write_pod_of_control_run(topology: Topology) -> Option<String> {
+    let servers = Servers::new(topology, &[]);
+    let report = run_on(&servers, &generated(1), &Options { is_control: true, ..options_for(&servers) }).await;
+    Control::of(&report).expect("it has passed").write_pod
+}
+
+/// The matrix of a sweep of `kill-pod` and `power-off` on an application that loses writes.
+async fn sweep(topology: Topology, runs: usize) -> String {
+    let file = generated(1);
+    let write_pod = write_pod_of_control_run(topology).await;
+    let mut cells = cells(&file, &Servers::new(topology, &[]).all_pods(), &cluster(), write_pod.as_deref());
+    cells.retain(|cell| ["kill-pod", "power-off"].contains(&cell.fault.as_str()));
+    let mut search = Search::new(Vec::new(), 1, Shard::ALL);
+    loop {
+        let entries: Vec<Entry> = cells.iter().map(|cell| Entry { drill: &file, cell, search: &search }).collect();
+        let Some(schedule) = next(&entries, runs).map(Entry::next_schedule) else { return matrix(&entries) };
+        let report = run(topology, &[FlushesLate], &search.drill(&file, &schedule).expect("a drill")).await;
+        search.record(schedule, RunResult::of(&report)).expect("it goes on");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_with_one_run_hits_the_pod_that_takes_the_writes_or_else_each_claim() {
+    insta::assert_snapshot!([sweep(Primary, 1).await, sweep(Brokers, 1).await, sweep(Proxy, 1).await].join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_runs_of_a_sweep_take_the_other_replicas_in_turn() {
+    let matrix = sweep(Primary, 2).await;
+    assert!(matrix.contains("db-0 (not taking the writes), db-2 (not taking the writes)"), "{matrix}");
+}
+
+/// The results of the first schedules of a search.
+async fn search(topology: Topology, seed: u64, schedules: usize) -> Vec<RunResult> {
+    let mut space = Space::new(generated(seed), Layout::of(&Servers::new(topology, &[]).all_pods(), &cluster()), &[]);
+    space.write_pod = write_pod_of_control_run(topology).await;
+    let mut search = Search::new(space.vocabulary(), seed, Shard::ALL);
+    for _ in 0..schedules {
+        let schedule = search.next(&space).expect("a schedule");
+        let report = run(topology, &[FlushesLate], &search.drill(&space.drill, &schedule).expect("a drill")).await;
+        search.record(schedule, RunResult::of(&report)).expect("it goes on");
+    }
+    search.runs.into_iter().map(|run| run.result).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_begins_with_the_pod_that_takes_the_writes() {
+    for seed in 0..3 {
+        let first = search(Primary, seed, 1).await.remove(0);
+        assert_eq!(first.verdict, Fail);
+        assert_eq!(first.coverage.expect("a valid run").describe_hit(), "db-1 (taking the writes)");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_begins_with_each_claim_if_that_pod_is_unknown() {
+    let results = search(Brokers, 1, 3).await;
+    let hit: Vec<String> = results.iter().flat_map(|result| &result.coverage).map(Coverage::describe_hit).collect();
+    assert_eq!(hit, ["db-0", "db-1", "db-2"]);
+    assert_eq!(limits(results.iter()), ["no fault hit all pods with claims at once"]);
+}

@@ -1,0 +1,57 @@
+//! Finds out which pods behind the client's URL accept writes, by writing a few values through each of them.
+//!
+//! These values must survive like any others. But they are no attempts of the run, because a standby is right to refuse them.
+
+use super::Conversation;
+use crate::file::application::Client;
+use crate::history::writer::{Alternatives, WriteTrace};
+use crate::workload::watch::Watch;
+use ktcw_model::cluster_time::Instant;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The first write also opens the connections, so it takes a few to tell which of them carries writes.
+const WRITES_PER_ENDPOINT: u32 = 4;
+
+/// The longest time that [`find_alternatives`] takes. `timeout`: that of one write.
+pub(crate) fn trial_writes_limit(endpoints: usize, timeout: Duration) -> Duration {
+    if endpoints > 1 { timeout.mul_f64(endpoints as f64) * WRITES_PER_ENDPOINT } else { Duration::ZERO }
+}
+
+/// No other copy of the client may write meanwhile.
+pub(super) async fn find_alternatives(watch: &Watch, client: &Client) -> Alternatives {
+    if client.url.is_none() {
+        return if watch.application.hidden_endpoints() > 1 { Alternatives::Untested } else { Alternatives::None };
+    }
+    let endpoints = watch.application.url_endpoints();
+    if endpoints.len() <= 1 {
+        return Alternatives::None;
+    }
+    let mut accepting = BTreeSet::new();
+    for (turn, endpoint) in endpoints.into_iter().enumerate() {
+        watch.application.steer(Some(turn));
+        // The driver may have gone on to another pod, as it does after asking a Sentinel.
+        match watch.pods_in(&write_with_new_process(watch, client).await).await {
+            Some(pods) if pods.len() == 1 => accepting.extend(pods),
+            Some(_) => accepting.extend([endpoint]),
+            None => {}
+        }
+        if accepting.len() > 1 {
+            break;
+        }
+    }
+    watch.application.steer(None);
+    Alternatives::Accepting(accepting)
+}
+
+/// Stops at the first write that fails. If the client itself is broken, its other copies report that.
+async fn write_with_new_process(watch: &Watch, client: &Client) -> WriteTrace {
+    let mut trace = WriteTrace::default();
+    let Ok(mut copy) = Conversation::start(watch, client, 0) else { return trace };
+    for _ in 0..WRITES_PER_ENDPOINT {
+        let began = Instant::now();
+        let Ok(None) = copy.add_next_value().await else { break };
+        trace.acknowledged(watch.application.servers_since(began));
+    }
+    trace
+}
