@@ -51,8 +51,7 @@ pub(crate) fn a_sweep_is_continued_and_writes_a_file_for_its_failure(rig: &Rig) 
     let cells = sweep(rig, place.path(), &[&lossy, &safe, "--faults", "power-off"], 2);
     assert_eq!((count(&cells[0], "fail"), count(&cells[1], "pass")), (1, 1), "{cells:?}");
     let report = run_expecting(Fail, rig, cells[0]["file"].as_str().expect("a drill file"), &[]);
-    // If its file ends in zeros, Redis does not start again.
-    assert!(has_lost_writes(&report) || text(&report, false).contains("Bad file format"));
+    assert!(has_lost_writes(&report));
 }
 
 pub(crate) fn a_rollout_drops_requests_only_without_its_hook(rig: &Rig) {

@@ -125,7 +125,8 @@ pub(crate) fn a_killed_run_with_rounds_leaves_a_working_node_with_its_usual_back
 }
 
 pub(crate) fn a_hundred_thousand_files_do_not_delay_the_cut(rig: &Rig) {
-    let application = Application::with_claims(rig, "files", 1, "serve");
+    // The sample begins with the open files, so it must have this one, even if it has no time for all the others.
+    let application = Application::with_claims(rig, "files", 1, "sleep 9999 3>>/data/values & serve");
     let create = "cd /data; for d in $(busybox seq 100); do mkdir $d; (cd $d; busybox touch $(busybox seq 1000)); done";
     rig.run(&["kubectl", "-n", &application.namespace, "exec", "db-0", "--", "sh", "-ec", create]).exits(0);
     // Only a drill with a client takes a sample.
@@ -137,7 +138,9 @@ pub(crate) fn a_hundred_thousand_files_do_not_delay_the_cut(rig: &Rig) {
     let at = |time: &Value| At(time.as_u64().expect("a time"));
     let planned = Duration::from_millis(stall["plan"]["ms"].as_u64().expect("a length"));
     assert!(at(&crash["inject"]).since(at(&stall["began"])) < planned + Duration::from_secs(1));
-    assert!(sample["seen"].to_string().contains("/data/values") || sample["seen"]["is_complete"] == false);
+    assert!(sample["at"].is_u64(), "the sample has not arrived before the cut: {sample}");
+    let unflushed = sample["seen"]["unflushed"].as_array().expect("files");
+    assert!(unflushed.contains(&json!({ "pod": "db-0", "path": "/data/values" })), "{sample}");
 }
 
 fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> Report {
@@ -148,9 +151,9 @@ fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> R
 }
 
 pub(crate) fn redis_loses_writes_only_if_it_flushes_once_a_second_and_the_report_names_its_file(rig: &Rig) {
-    // If its file ends in zeros, Redis does not start again, and its log says so.
-    let report = text(&crash_example(Fail, rig, "redis/everysec", 2), false);
-    assert!(report.contains("/data/appendonlydir/appendonly.aof.1.incr.aof") || report.contains("Bad file format"), "{report}");
+    let report = crash_example(Fail, rig, "redis/everysec", 2);
+    assert!(has_lost_writes(&report));
+    assert!(text(&report, false).contains("/data/appendonlydir/appendonly.aof.1.incr.aof"));
     crash_example(Pass, rig, "redis/always", 2);
 }
 

@@ -19,7 +19,6 @@ pub(crate) fn redis_loses_data_only_if_it_flushes_once_a_second(rig: &Rig) {
     let (summary, _) = search_until_it_fails(rig, &example("redis/everysec"), directory.path(), &["--faults", "power-off"], 1);
     let failure = &summary["failures"][0];
     let report = rig.run(&["drill", "report", failure["smallest"]["run"].as_str().expect("a run")]).exits(0).out;
-    // If its file ends in zeros, Redis does not start again.
-    assert!(failure["check"]["id"] == "lost" || report.contains("Bad file format"), "{report}");
+    assert_eq!(failure["check"]["id"], "lost", "{report}");
     rig.run(&["drill", "list", failure["smallest"]["file"].as_str().expect("a file")]).exits(0);
 }
