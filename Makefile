@@ -15,7 +15,7 @@ export MIRROR ?=
 VERSIONS ?=
 
 ktcw := bin/ktcw-vm
-scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/image.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
 target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)

@@ -42,6 +42,7 @@ jobs:
           - verdicts
           - setups
           - databases
+          - data
           - searches
           - nats-searches
           - upgrades
@@ -53,7 +54,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
-      - if: matrix.part == 'searches' || matrix.part == 'databases'
+      - if: matrix.part == 'searches' || matrix.part == 'databases' || matrix.part == 'data'
         uses: mamba-org/setup-micromamba@v2
       # The budget ends before the job is cancelled, which would lose the logs.
       - run: sudo --preserve-env env "PATH=$PATH" make e2e-full PARTS=${{ matrix.part }} SINCE=now BUDGET=220m

@@ -19,6 +19,12 @@ spec:
   template:
     metadata: {labels: {app: nats}}
     spec:
+      # Each broker gets a worker of its own, if there are enough.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {labelSelector: {matchLabels: {app: nats}}, topologyKey: kubernetes.io/hostname}
       volumes: [{name: config, configMap: {name: nats}}]
       containers:
         - name: nats

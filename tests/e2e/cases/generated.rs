@@ -1,9 +1,10 @@
 //! Drills that `drill new` has written run unedited. Each that must lose writes has a twin that must not.
 
 use crate::support::deployments::busybox;
-use crate::support::examples::{has_lost_writes, run_expecting};
+use crate::support::examples::{Generated, has_lost_writes, run_expecting};
 use crate::support::rig::{ROOT, Rig, host_time, step};
-use ktcw_drill::report::text;
+use ktcw_drill::history::ops::Outcome;
+use ktcw_drill::report::{Report, text};
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::json;
 use std::path::Path;
@@ -26,9 +27,7 @@ pub(crate) fn the_three_commands_of_the_tutorial_find_a_loss(rig: &Rig) {
         (tempfile::tempdir().expect("a directory"), [("--manifest", "everysec.yaml"), ("--manifest", "redis.yaml")]);
     let file = generate(rig, place.path(), "db", "redis", "redis://redis", &inputs);
     rig.run(&["drill", "try", &file]).exits(0).mentions("RPUSH has returned");
-    let report = run_expecting(Fail, rig, &file, &[]);
-    // If its file ends in zeros, Redis does not start again.
-    assert!(has_lost_writes(&report) || text(&report, false).contains("Bad file format"));
+    assert!(has_lost_writes(&run_expecting(Fail, rig, &file, &[])));
 }
 
 pub(crate) fn a_setup_ends_early_if_a_pod_can_never_start(rig: &Rig) {
@@ -72,4 +71,57 @@ pub(crate) fn rabbitmq_loses_writes_only_from_a_classic_queue(rig: &Rig) {
     };
     assert!(has_lost_writes(&run_expecting(Fail, rig, &drill("classic"), &[])));
     run_expecting(Pass, rig, &drill("quorum"), &[]);
+}
+
+/// A PASS says something about a client only if it has written before and after the cut, and has read those values again.
+#[track_caller]
+fn assert_writes_were_checked(report: &Report) {
+    let writes = &report.record.application.as_ref().expect("an application").writes;
+    let cut = report.record.steps.last().and_then(|step| step.inject).expect("a cut");
+    let acknowledged: Vec<_> = writes.adds.iter().filter(|add| add.outcome == Outcome::Ok).collect();
+    assert!(acknowledged.iter().any(|add| add.sent < cut), "no write was acknowledged before the cut");
+    assert!(acknowledged.iter().any(|add| add.sent > cut), "no write was acknowledged after the cut");
+    let last_read = writes.reads.last().expect("a final read");
+    let found = last_read.replicas.values().map(Vec::len).min().expect("a replica");
+    assert!(found >= acknowledged.len(), "the last read has {found} of {} values", acknowledged.len());
+}
+
+/// `flushing`: the manifest that says when Kafka flushes.
+fn kafka(rig: &Rig, flushing: &str) -> Generated {
+    Generated::new(rig, "kafka://kafka", &[flushing, "kafka/kafka.yaml", "kafka/image.tar"])
+}
+
+pub(crate) fn a_single_kafka_broker_loses_writes_with_its_default_settings(rig: &Rig) {
+    let drill = kafka(rig, "kafka/default.yaml");
+    assert!(has_lost_writes(&run_expecting(Fail, rig, &drill.file, &[])));
+}
+
+pub(crate) fn a_single_kafka_broker_that_flushes_each_message_loses_none(rig: &Rig) {
+    let drill = kafka(rig, "kafka/always.yaml");
+    assert_writes_were_checked(&run_expecting(Pass, rig, &drill.file, &[]));
+}
+
+pub(crate) fn minio_loses_no_object_if_it_syncs_after_each_rename(rig: &Rig) {
+    let url = "s3://app:${secret:minio/password}@minio:9000/drill";
+    let drill = Generated::new(rig, url, &["minio/minio.yaml", "minio/image.tar"]);
+    assert_writes_were_checked(&run_expecting(Pass, rig, &drill.file, &[]));
+}
+
+/// `flushing`: the manifest that says when Redis flushes.
+fn redis_with_sentinels(rig: &Rig, flushing: &str) -> Generated {
+    let inputs = [flushing, "redis/replicas.yaml", "redis/sentinels.yaml", "redis/image.tar"];
+    Generated::new(rig, "redis+sentinel://sentinel/main", &inputs)
+}
+
+/// The primary returns before the Sentinels replace it, and its replicas then drop what it has lost.
+pub(crate) fn a_primary_that_sentinels_name_loses_writes_if_it_flushes_once_a_second(rig: &Rig) {
+    let drill = redis_with_sentinels(rig, "redis/everysec.yaml");
+    assert!(has_lost_writes(&run_expecting(Fail, rig, &drill.file, &[])));
+}
+
+pub(crate) fn a_primary_that_sentinels_name_loses_nothing_if_it_always_flushes(rig: &Rig) {
+    let drill = redis_with_sentinels(rig, "redis/always.yaml");
+    let report = run_expecting(Pass, rig, &drill.file, &[]);
+    assert_eq!(report.record.steps.len(), 3, "each node has a claim");
+    assert_writes_were_checked(&report);
 }

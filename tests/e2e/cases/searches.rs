@@ -5,6 +5,9 @@ use crate::support::rig::{Rig, step};
 use std::path::Path;
 use std::time::Instant;
 
+/// A search of three replicas that all take writes begins with a single fault for each of them.
+const SINGLE_FAULTS: usize = 3;
+
 /// `check`: the ID of the check that must fail. Returns the file that repeats it.
 fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], flags: &[&str], check: &str, within: usize) -> String {
     let began = Instant::now();
@@ -19,7 +22,7 @@ fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], flags: &[&st
 pub(crate) fn the_stale_reads_of_etcd_are_found(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    is_found(rig, directory, ["etcd/serializable", "etcd/default"], &[], "stale", 20);
+    is_found(rig, directory, ["etcd/serializable", "etcd/default"], &[], "stale", SINGLE_FAULTS + 20);
 }
 
 pub(crate) fn the_lost_writes_of_valkey_are_found(rig: &Rig) {
@@ -34,13 +37,13 @@ pub(crate) fn the_lost_writes_of_valkey_are_found(rig: &Rig) {
 pub(crate) fn the_young_stream_that_nats_loses_is_found(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &[], "lost", 20);
+    is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &[], "lost", SINGLE_FAULTS + 20);
 }
 
 pub(crate) fn the_loss_of_nats_that_needs_three_faults_is_found(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], &[], "lost", 40);
+    is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], &[], "lost", SINGLE_FAULTS + 40);
 }
 
 /// The first schedule that fails in a search may be one that rarely does, and a shrink would repeat it only by luck. This one forces the loss.

@@ -5,10 +5,10 @@ use super::{ADDON_IMAGES, ADDONS, ETCD, OLD_VERSIONS, PAIR, REDIS, REPLICAS, alo
 use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    application, applications, backups, clients, conformance, crashes, creation, disks, docs, drills, etcd_verdicts, faults,
-    forks, generated, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports, power,
-    recovery, repairs, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools, upgrades, verdicts,
-    workloads,
+    application, applications, backups, clients, conformance, crashes, creation, data, disks, docs, drills, etcd_verdicts,
+    faults, forks, generated, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports,
+    power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools,
+    upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -21,6 +21,9 @@ const SHOP: &str = "setup/container-images.sh tests/shop";
 const NATS: &str = "setup/container-images.sh examples/nats";
 const NATS_RELEASES: &str = "setup/container-images.sh examples/nats-releases";
 const MONGODB: &str = "setup/container-images.sh examples/mongodb";
+const HAPROXY: &str = "setup/container-images.sh examples/haproxy";
+const KAFKA: &str = "setup/container-images.sh examples/kafka";
+const MINIO: &str = "setup/container-images.sh examples/minio";
 const POSTGRESQL: &str = "setup/container-images.sh examples/postgresql";
 
 pub(super) fn parts() -> Vec<Part> {
@@ -35,6 +38,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("verdicts", verdicts()),
         ("setups", setups()),
         ("databases", databases()),
+        ("data", data()),
         ("searches", searches()),
         ("nats-searches", nats_searches()),
         ("upgrades", upgrades()),
@@ -214,6 +218,30 @@ fn databases() -> Vec<Test> {
         on(REPLICAS, 50.0, applications::mongodb_fails_over_with_its_own_driver_and_loses_writes_only_without_a_majority)
             .needs(&[MONGODB]),
     ]
+}
+
+fn data() -> Vec<Test> {
+    let mut tests = vec![
+        on(PAIR, 8.0, rotations::a_new_password_that_the_server_does_not_know_fails).needs(&[REDIS]),
+        on(PAIR, 8.0, rotations::a_new_password_in_both_the_secret_and_the_server_passes).needs(&[REDIS]),
+        on(PAIR, 15.0, generated::a_single_kafka_broker_loses_writes_with_its_default_settings).needs(&[KAFKA]),
+        on(PAIR, 15.0, generated::a_single_kafka_broker_that_flushes_each_message_loses_none).needs(&[KAFKA]),
+        on(PAIR, 12.0, generated::minio_loses_no_object_if_it_syncs_after_each_rename).needs(&[MINIO]),
+        on(REPLICAS, 20.0, data::a_redis_that_loses_writes_behind_a_proxy_fails_for_three_seeds).needs(&[REDIS, HAPROXY]),
+        on(REPLICAS, 10.0, data::a_safe_redis_behind_a_proxy_passes_a_cut_of_its_own_node).needs(&[REDIS, HAPROXY]),
+        on(REPLICAS, 25.0, data::a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary).needs(&[REDIS]),
+        on(REPLICAS, 8.0, data::the_target_pod_taking_writes_is_the_primary_behind_its_service).needs(&[REDIS]),
+        on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_writes_if_it_flushes_once_a_second).needs(&[REDIS]),
+        on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_nothing_if_it_always_flushes).needs(&[REDIS]),
+        on(REPLICAS, 18.0, data::a_single_copy_that_is_always_flushed_passes_a_cut_of_each_broker).needs(&[NATS]),
+    ];
+    tests.extend(data::SEEDS.map(single_copy_with_seed));
+    tests
+}
+
+fn single_copy_with_seed(seed: u64) -> Test {
+    let body = data::a_single_copy_on_one_of_three_brokers_loses_writes;
+    named(format!("{}::seed_{seed}", name_of(&body)), REPLICAS, 18.0, move |rig| body(rig, seed)).needs(&[NATS])
 }
 
 fn searches() -> Vec<Test> {

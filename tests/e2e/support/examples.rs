@@ -6,6 +6,7 @@ use ktcw_drill::report::{Report, text};
 use ktcw_drill::verdict::DrillOutcome;
 use serde_json::Value;
 use std::path::Path;
+use tempfile::TempDir;
 
 pub(crate) fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", ROOT)
@@ -23,6 +24,41 @@ pub(crate) fn copy_with_crashes(name: &str, directory: &Path, rounds: u16) -> St
     let copy = directory.join("crash.toml");
     copy_example(name, &copy, |drill| format!("rounds = {rounds}\n{}", drill.replace(r#""power-off""#, r#""crash""#)));
     copy.display().to_string()
+}
+
+/// A drill that `drill new` has written into a temporary directory, together with its client.
+pub(crate) struct Generated {
+    pub directory: TempDir,
+    pub file: String,
+}
+
+impl Generated {
+    /// `inputs`: the manifests, in their order, and the archives of the images. Their paths start at `examples/`.
+    pub(crate) fn new(rig: &Rig, url: &str, inputs: &[&str]) -> Generated {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("db.toml").display().to_string();
+        let mut options = Vec::new();
+        for input in inputs {
+            let is_image = Path::new(input).extension().is_some_and(|extension| extension == "tar");
+            let option = if is_image { "--image" } else { "--manifest" };
+            options.push(format!("{option}={ROOT}/examples/{input}"));
+        }
+        let mut words = vec!["drill", "new", file.as_str(), "--url", url];
+        words.extend(options.iter().map(String::as_str));
+        rig.run(&words).exits(0);
+        Generated { directory, file }
+    }
+
+    pub(crate) fn edit(&self, change: impl FnOnce(&str) -> String) {
+        let old = std::fs::read_to_string(&self.file).expect("the drill");
+        std::fs::write(&self.file, change(&old)).expect("written");
+    }
+
+    /// Removes the lines that set these keys.
+    pub(crate) fn remove_keys(&self, keys: &[&str]) {
+        let is_kept = |line: &&str| line.split_once(" = ").is_none_or(|(key, _)| !keys.contains(&key));
+        self.edit(|old| old.split_inclusive('\n').filter(is_kept).collect());
+    }
 }
 
 /// The report of a run that must have this verdict, after a control run that has passed.

@@ -1,0 +1,4 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: kafka}
+data: {FLUSH_INTERVAL_MESSAGES: "1"}
