@@ -101,7 +101,7 @@ pub struct Writes {
     pub first_replicas: BTreeSet<String>,
     /// The replicas that a final read has found to be the primary now. Their values are in that read, under another name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) promoted: BTreeSet<String>,
+    pub promoted: BTreeSet<String>,
     /// What the client has waited for before each `ok`, in its own words, such as "the commit has returned".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledgement: Option<String>,
