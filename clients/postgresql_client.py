@@ -115,9 +115,9 @@ def read_all():
         host, _, port = standby.partition(":")
         with contextlib.closing(connect(host=host, port=port or None)) as connection:
             if ask(connection, "pg_is_in_recovery()"):
-                replicas[host] = select(connection)
+                replicas[standby] = select(connection)
             elif ask(connection, START_TIME) == start_time:
-                promoted.append(host)
+                promoted.append(standby)
     return reply | {"replicas": replicas, "promoted": promoted}
 
 

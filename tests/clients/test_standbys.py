@@ -59,7 +59,7 @@ def test_a_former_standby_that_the_url_leads_to_is_promoted(port):
 def test_a_former_standby_that_the_url_leads_to_through_pgbouncer_is_promoted(port, tmp_path):
     assert ask(STANDBY, port, "SELECT pg_promote()")
     with pgbouncer(tmp_path, port, "postgres", "", STANDBY) as pooled_port:
-        assert read("127.0.0.1", pooled_port, f"{PRIMARY}:{port},{STANDBY}:{port}") == ({"127.0.0.1": [1]}, [STANDBY])
+        assert read("127.0.0.1", pooled_port, f"{PRIMARY}:{port},{STANDBY}:{port}") == ({"127.0.0.1": [1]}, [f"{STANDBY}:{port}"])
 
 
 def test_a_former_standby_that_is_a_second_primary_is_left_out(port):
