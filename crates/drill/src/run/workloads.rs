@@ -103,7 +103,7 @@ impl Phases<'_> {
                 }
             }
         };
-        let trials = trial_writes_limit(application.url_endpoints().len(), client.timeout.of(timing));
+        let trials = trial_writes_limit(application.url_endpoints().len(), client, timing);
         let waited =
             retry("a first write", client.start_timeout(timing) * 2 + trials + client.timeout.of(timing), has_written).await;
         waited

@@ -34,6 +34,12 @@ async fn a_correct_rotation_passes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_correct_rotation_needs_no_failed_write() {
+    let report = run(&[], "then = [{ at = '0 s', command = 'rotate' }]\nclient.max_failures = 0").await;
+    assert_verdict(&report, Pass, "the client restarted");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_report_has_either_password() {
     let report = run_command(&[], "upgrade").await;
     let all = [text(&report, true), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();

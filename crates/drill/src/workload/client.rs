@@ -98,8 +98,6 @@ struct Conversation<'a> {
     secrets: Secrets,
     /// How often the URL had changed when this process started.
     url_changes: usize,
-    /// When this process was started in the middle of the run. `None` once it has answered.
-    starting_since: Option<At>,
 }
 
 /// Runs all copies of the client. Notes in the history why they could not finish.
@@ -161,7 +159,6 @@ impl<'a> Conversation<'a> {
     fn restart_if_url_has_changed(&mut self) -> Result<(), Failure> {
         if self.watch.history().url_changes() != self.url_changes {
             self.restart()?;
-            self.starting_since = Some(self.watch.clock.now());
         }
         Ok(())
     }
@@ -187,7 +184,6 @@ impl<'a> Conversation<'a> {
             requests: Vec::new(),
             secrets,
             url_changes: 0,
-            starting_since: None,
         }
     }
 
@@ -239,7 +235,10 @@ impl<'a> Conversation<'a> {
 
     /// Returns why the write was not acknowledged, which is no error of the conversation.
     async fn add_next_value(&mut self) -> Result<Option<Failure>, Failure> {
-        let timeout = self.client.timeout.of(&self.watch.timing);
+        let timing = &self.watch.timing;
+        // A new process must first load its driver and log in.
+        let start = if self.requests.is_empty() { self.client.start_timeout(timing) } else { Duration::ZERO };
+        let timeout = self.client.timeout.of(timing).max(start);
         let (index, value) = {
             let writes = &mut self.watch.history().writes;
             let index = writes.adds.len();
@@ -417,10 +416,6 @@ impl<'a> Conversation<'a> {
             Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
                 .with_output(printed.as_bytes())
         })?;
-        // The start of a process is no outage of the application.
-        if let Some(from) = self.starting_since.take() {
-            self.watch.history().disconnected.push(Gap { from, to: self.watch.clock.now() });
-        }
         if let Some(meaning) = &reply.acknowledged {
             self.watch.history().writes.acknowledgement.get_or_insert_with(|| one_line(&self.watch.application.mask(meaning)));
         }

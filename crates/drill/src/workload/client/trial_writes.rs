@@ -6,16 +6,20 @@ use super::Conversation;
 use crate::file::application::Client;
 use crate::history::writer::{Alternatives, WriteTrace};
 use crate::workload::watch::Watch;
+use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The first write also opens the connections, so it takes a few to tell which of them carries writes.
 const WRITES_PER_ENDPOINT: u32 = 4;
+/// One failure may be chance, and the endpoint would then be taken for a standby.
+const FAILURES_PER_ENDPOINT: u32 = 2;
 
-/// The longest time that [`find_alternatives`] takes. `timeout`: that of one write.
-pub(crate) fn trial_writes_limit(endpoints: usize, timeout: Duration) -> Duration {
-    if endpoints > 1 { timeout.mul_f64(endpoints as f64) * WRITES_PER_ENDPOINT } else { Duration::ZERO }
+/// The longest time that [`find_alternatives`] takes.
+pub(crate) fn trial_writes_limit(endpoints: usize, client: &Client, timing: &Timing) -> Duration {
+    let for_each = client.start_timeout(timing) + client.timeout.of(timing) * WRITES_PER_ENDPOINT;
+    if endpoints > 1 { for_each.mul_f64(endpoints as f64) } else { Duration::ZERO }
 }
 
 /// No other copy of the client may write meanwhile.
@@ -44,14 +48,18 @@ pub(super) async fn find_alternatives(watch: &Watch, client: &Client) -> Alterna
     Alternatives::Accepting(accepting)
 }
 
-/// Stops at the first write that fails. If the client itself is broken, its other copies report that.
+/// If the client itself is broken, its other copies report that.
 async fn write_with_new_process(watch: &Watch, client: &Client) -> WriteTrace {
     let mut trace = WriteTrace::default();
     let Ok(mut copy) = Conversation::start(watch, client, 0) else { return trace };
+    let mut failures = 0;
     for _ in 0..WRITES_PER_ENDPOINT {
         let began = Instant::now();
-        let Ok(None) = copy.add_next_value().await else { break };
-        trace.acknowledged(watch.application.servers_since(began));
+        match copy.add_next_value().await {
+            Ok(None) => trace.acknowledged(watch.application.servers_since(began)),
+            Ok(Some(_)) if failures + 1 < FAILURES_PER_ENDPOINT => failures += 1,
+            Ok(Some(_)) | Err(_) => break,
+        }
     }
     trace
 }
