@@ -112,7 +112,8 @@ pub struct Client {
     /// stops before its first write unless the client has connected to a pod, a Service or a node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) through_api: bool,
-    /// Whether the final reads reach each ready endpoint of the URL's Service. Turn it off if only some of them serve reads.
+    /// Whether the final reads reach each ready endpoint of the URL's Service, and of sticky or headless Services. Turn it off if only
+    /// some of them serve reads.
     #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
     pub(crate) read_each_endpoint: bool,
     /// A client with a `url` cannot connect outside the cluster, except to these addresses, each written as `HOST:PORT`.

@@ -307,19 +307,23 @@ impl<'a> Conversation<'a> {
 
     /// Describes each endpoint behind the URL. A node may have returned as a cluster of its own, which the others know nothing about.
     fn endpoints_of_url(&self) -> Vec<String> {
-        let endpoints = if self.client.read_each_endpoint { self.watch.application.url_endpoints() } else { Vec::new() };
-        endpoints.iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
+        self.watch.application.url_endpoints().iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
     }
 
     /// Like `final_reads`, with one read by a new process for each of these endpoints.
     async fn read_endpoints(&mut self, endpoints: Vec<String>, is_settled: bool) -> Result<bool, Failure> {
         let Watch { application, timing, .. } = self.watch;
+        if !self.client.read_each_endpoint {
+            return Ok(true);
+        }
+        let remedy =
+            if endpoints.len() > 1 { " (if that never serves reads, set client.read_each_endpoint = false)" } else { "" };
         for (turn, endpoint) in endpoints.iter().enumerate() {
             application.steer(Some(turn));
             self.restart()?;
             let answer = self.read("final", self.client.start_timeout(timing)).await;
             application.steer(None);
-            if !self.record_final_read(answer.map_err(|failure| failure.during(endpoint))?, is_settled) {
+            if !self.record_final_read(answer.map_err(|failure| failure.during(format!("{endpoint}{remedy}")))?, is_settled) {
                 return Ok(false);
             }
         }
