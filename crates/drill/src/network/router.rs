@@ -29,6 +29,8 @@ use tokio_util::sync::CancellationToken;
 /// After this long, a connection without an answer is refused. Most programs give up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A connection without data for this long does not carry the writes, which come at least once a second.
+const IDLE: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 6443;
 
 /// Our end of a connection of one of the user's programs. It calls a function with each piece of data that the program sends.
@@ -67,8 +69,22 @@ pub(crate) struct Router {
 struct Traffic {
     /// When they have last sent data to each Service or pod.
     last_sent: BTreeMap<SocketAddr, Instant>,
-    /// A cluster IP → the endpoints that it had when any of their connections to it was opened.
-    past_endpoints: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
+    /// A cluster IP and an endpoint that it had when a connection was opened → when such a connection has last carried data.
+    possible_endpoints: BTreeMap<(Ipv4Addr, Ipv4Addr), Instant>,
+}
+
+impl Traffic {
+    /// `endpoints`: those that `server` had when the connection was opened, if it is a Service.
+    fn note(&mut self, server: SocketAddrV4, endpoints: &[Ipv4Addr]) {
+        self.last_sent.insert(server.into(), Instant::now());
+        self.possible_endpoints.extend(endpoints.iter().map(|endpoint| ((*server.ip(), *endpoint), Instant::now())));
+    }
+
+    /// The pods that the connections in use may lead to. A connection can outlast the readiness or the label of its pod.
+    fn endpoints_in_use(&self, cluster_ip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+        let in_use = self.possible_endpoints.iter().filter(move |((ip, _), sent)| *ip == cluster_ip && sent.elapsed() < IDLE);
+        in_use.map(|((_, endpoint), _)| *endpoint)
+    }
 }
 
 /// Which endpoint a Service that [hides its endpoints](Names::hides_endpoints) leads to.
@@ -139,22 +155,21 @@ impl Router {
             SocketAddr::V4(internal) if self.is_internal(to.ip()) && !self.is_name_server(to) => self.route(internal).ok(),
             _ => None,
         };
-        server.iter().for_each(|server| self.note_endpoints(*server.ip()));
+        let endpoints = server.map(|server| self.endpoints_of(*server.ip())).unwrap_or_default();
         let router = self.clone();
         let on_data = move |data: &[u8]| {
             if let Some(server) = server.filter(|_| !data.is_empty()) {
-                lock(&router.traffic).last_sent.insert(server.into(), Instant::now());
+                lock(&router.traffic).note(server, &endpoints);
             }
         };
         let (reader, writer) = socket.into_split();
         tokio::io::join(InspectReader::new(reader, Box::new(on_data)), writer)
     }
 
-    fn note_endpoints(&self, ip: Ipv4Addr) {
+    /// Empty unless it is a cluster IP.
+    fn endpoints_of(&self, ip: Ipv4Addr) -> Vec<Ipv4Addr> {
         let names = self.names.borrow();
-        if let Some(service) = names.service_at(ip) {
-            lock(&self.traffic).past_endpoints.entry(ip).or_default().extend(names.serving_addresses(service));
-        }
+        names.service_at(ip).map(|service| names.serving_addresses(service)).unwrap_or_default()
     }
 
     /// The Services and pods to which the programs have sent data since this time.
@@ -167,8 +182,7 @@ impl Router {
         let (candidates, is_service_of_url) = {
             let names = self.names.borrow();
             let Some(service) = names.service_at(*server.ip()) else { return vec![*server.ip()] };
-            // A connection can outlast the readiness or the label of its pod.
-            let mut candidates = lock(&self.traffic).past_endpoints.get(server.ip()).cloned().unwrap_or_default();
+            let mut candidates: BTreeSet<Ipv4Addr> = lock(&self.traffic).endpoints_in_use(*server.ip()).collect();
             candidates.retain(|ip| names.pod_at(*ip).is_some());
             candidates.extend(names.serving_addresses(service));
             (Vec::from_iter(candidates), self.is_service_of_url(&names, service))

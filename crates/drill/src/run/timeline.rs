@@ -250,8 +250,10 @@ impl<'a> Timeline<'a> {
 
     async fn inject(&self, index: usize, hold: &DurationExpr) -> Result<(), Stop> {
         let script = self.steps.borrow()[index].script.clone();
-        self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing())).await?;
-        self.note_write_pod(index).await;
+        let arming = self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing()));
+        // Both may wait for a node, and the fault is due now.
+        let (armed, ()) = tokio::join!(arming, self.note_write_pod(index));
+        armed?;
         self.avoid_disturbed_nodes();
         self.stall(index, &script).await?;
         self.mark(index, |step| &mut step.inject);
