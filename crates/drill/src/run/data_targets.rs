@@ -53,7 +53,7 @@ impl Phases<'_> {
             }
             (FaultTarget::PodTakingWrites, _) => {
                 let name = self.await_write_pod().await.unwrap_or(Err(UnknownWritePod::NoWrites)).map_err(|why| {
-                    FaultError::not_applicable(format!(
+                    FaultError::user(format!(
                         "the pod that takes the writes is unknown: {why}; use the target each-data-node, or name a pod"
                     ))
                 })?;

@@ -138,7 +138,12 @@ impl<'a> Timeline<'a> {
         let Some((fault, target, hold)) = drill.first_fault() else { return later.await };
         // Containers may have restarted during the baseline. Other targets have just been confirmed.
         if target.needs_pods() || self.phases.depends_on_volumes(fault) && !drill.watches_etcd() {
-            self.steps.replace(vec![self.phases.plan_now(fault, target, hold.of(self.timing())).await?]);
+            let planned = self.phases.plan_now(fault, target, hold.of(self.timing())).await;
+            // A sweep skips such a fault. For `pod-taking-writes`, the checks before the run could not find that out.
+            if let Some(error) = planned.as_ref().err().filter(|error| error.cause == Cause::NotApplicable) {
+                self.steps.borrow_mut()[0].failure = Some(error.clone());
+            }
+            self.steps.replace(vec![planned?]);
         }
         self.inject(0, hold).await?;
         tokio::try_join!(biased; self.hold(0, hold), later)?;

@@ -107,6 +107,12 @@ async fn pod_taking_writes_is_not_guessed_behind_a_proxy_or_among_brokers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unknown_pod_is_no_reason_for_a_sweep_to_skip_a_fault() {
+    let report = run(Brokers, &[], &fault_on("kill-pod", "'pod-taking-writes'")).await;
+    assert_eq!(RunResult::of(&report).not_applicable, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_crash_without_data_on_its_target_is_invalid() {
     assert_eq!(run(Proxy, &[], &fault_on("crash", "{ node-of = 'app=front' }")).await.judgement.result, Invalid);
     assert_eq!(run(NoClaims, &[], &fault_on("crash", "'each-data-node'")).await.judgement.result, Invalid);

@@ -37,7 +37,8 @@ impl FaultError {
     }
 
     /// See [`Cause::User`].
-    pub(crate) fn user(message: impl Display) -> FaultError {
+    /// The drill asks for something impossible; see [`Cause::User`].
+    pub fn user(message: impl Display) -> FaultError {
         FaultError { cause: Cause::User, message: message.to_string() }
     }
 
