@@ -4,8 +4,10 @@ use crate::file::drill::Drill;
 use crate::history::writer::{UnknownWritePod, WritePod};
 use crate::run::phases::Phases;
 use crate::workload::world::Application;
+use ktcw_fault::choose::data_turns;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::{FaultTarget, TargetPod};
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
@@ -20,6 +22,15 @@ pub(super) fn match_pods_behind_url(application: &dyn Application, drill: &Drill
     for view in pods {
         view.is_match = drill.client_url().is_none() || endpoints.contains(&drill.name_of(&view.pod));
     }
+}
+
+/// The seed that chooses among the pods of `now` what `seed` would have chosen `before` the first fault.
+/// Without this, a pod that is replaced or moves would shift the turns, and another one would never be hit.
+pub(super) fn same_turn(fault: &Fault, before: &[PodView], now: &[PodView], seed: u64) -> u64 {
+    let planned = data_turns(fault, before);
+    let Some(wanted) = seed.checked_rem(planned.len() as u64).map(|turn| &planned[turn as usize][0]) else { return seed };
+    let is_wanted = |pod: &TargetPod| if fault.hits_nodes() { pod.node == wanted.node } else { pod.uid == wanted.uid };
+    data_turns(fault, now).iter().position(|pods| pods.iter().any(is_wanted)).map_or(seed, |turn| turn as u64)
 }
 
 impl Phases<'_> {
@@ -62,5 +73,32 @@ impl Phases<'_> {
             }
             _ => Ok(None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::spec::NodeName;
+
+    fn web(name: &str) -> PodView {
+        let node = NodeName::worker(0);
+        let pod = TargetPod { namespace: "default".into(), name: name.into(), uid: name.into(), node, containers: Vec::new() };
+        PodView {
+            pod,
+            owner: Some("Deployment/web".into()),
+            is_match: true,
+            replica: None,
+            volumes: Vec::new(),
+            is_static: false,
+        }
+    }
+
+    #[test]
+    fn a_pod_keeps_its_turn_when_another_returns_with_a_new_name() {
+        let fault = Fault::DeletePod { force: false };
+        let before = ["web-a", "web-b", "web-c"].map(web);
+        let now = ["web-b", "web-c", "web-x"].map(web);
+        assert_eq!([1, 2].map(|seed| same_turn(&fault, &before, &now, seed)), [0, 1]);
     }
 }

@@ -5,6 +5,7 @@
 use crate::check::etcd::figures::silence;
 use crate::check::etcd::targets::{TargetChange, TargetRole, members_between, target_changed, target_role};
 use crate::history::record::StepRecord;
+use crate::run::data_targets::same_turn;
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
@@ -81,6 +82,10 @@ impl Phases<'_> {
         loop {
             let mut view = self.view_for(fault, target).await?;
             let write_pod = self.match_data_target(target, &mut view.pods).await?.map(Ok);
+            let seed = match target {
+                FaultTarget::EachDataNode => same_turn(fault, &self.record.before.pods, &view.pods, seed),
+                _ => seed,
+            };
             match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options, seed) {
                 Ok(step) => {
                     return check_effect(&step, hold, &view, self.options).await.map(|()| StepRecord { write_pod, ..step });
