@@ -26,7 +26,7 @@ pub(crate) enum UnknownWritePod {
     SeveralAccept(Vec<String>),
     #[error("the client's Service has several endpoints, which may forward writes")]
     OthersMayAccept,
-    #[error("the client writes to {0}, which has no claim of the application and so is a proxy")]
+    #[error("the client writes to {0}, which has no claim of the application and so counts as a proxy")]
     Proxy(String),
 }
 

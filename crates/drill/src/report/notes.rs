@@ -3,7 +3,7 @@
 use super::data::Report;
 use crate::check::coverage::Coverage;
 use crate::history::record::{Record, StepRecord};
-use crate::history::writer::WritePod;
+use crate::history::writer::{UnknownWritePod, WritePod};
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
@@ -16,9 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note, write_pod_note]
-        .map(|note| note(&report.record));
-    let mut notes: Vec<String> = of_run.into_iter().flatten().chain(of_steps).collect();
+    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note].map(|note| note(&report.record));
+    let mut notes: Vec<String> = of_run.into_iter().flatten().chain(write_pod_note(report)).chain(of_steps).collect();
     if report.judgement.data.as_ref().is_some_and(|findings| !findings.duplicated.is_empty()) {
         notes.push("the retries of a driver can cause duplicates; the client must send each write only once".to_owned());
     }
@@ -124,10 +123,15 @@ fn secret_note(record: &Record) -> Option<String> {
 }
 
 /// Only if no fault of the run has known that pod.
-fn write_pod_note(record: &Record) -> Option<String> {
+fn write_pod_note(Report { record, judgement, .. }: &Report) -> Option<String> {
     let findings: Vec<&WritePod> = record.steps.iter().flat_map(|step| &step.write_pod).collect();
     let why = findings.first()?.as_ref().err().filter(|_| findings.iter().all(|found| found.is_err()))?;
-    Some(format!("the pod that takes the writes is unknown: {why}"))
+    let is_hit = |name: &str| judgement.coverage.iter().flat_map(|coverage| &coverage.hit).any(|pod| pod.name == name);
+    let limit = match why {
+        UnknownWritePod::Proxy(name) if !is_hit(name) => "; no fault hit it, so any data of its own is untested",
+        _ => "",
+    };
+    Some(format!("the pod that takes the writes is unknown: {why}{limit}"))
 }
 
 fn back_off_note(record: &Record) -> Option<String> {

@@ -98,7 +98,7 @@ async fn pod_taking_writes_is_the_only_pod_that_accepts_them() {
 
 #[tokio::test(start_paused = true)]
 async fn pod_taking_writes_is_not_guessed_behind_a_proxy_or_among_brokers() {
-    for (topology, why) in [(Proxy, "is a proxy"), (Brokers, "may forward them")] {
+    for (topology, why) in [(Proxy, "counts as a proxy"), (Brokers, "may forward them")] {
         let servers = Servers::new(topology, &[]);
         let report = servers.run(&fault_on("kill-pod", "'pod-taking-writes'")).await;
         assert!(report.judgement.result == Invalid && report.judgement.reasons[0].contains(why), "{}", text(&report, false));
