@@ -3,33 +3,29 @@
 
 mod aim;
 
-use crate::access::pods::{view, view_among};
 use crate::check::coverage::Coverage;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::table::table;
-use crate::roles::roles;
 use crate::search::draw::Schedule;
 use crate::search::result::RunResult;
 use crate::search::{Run, Search};
-use crate::sweep::aim::Aim;
+use crate::sweep::aim::{Aim, Planner};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_fault::choose::choose;
 use ktcw_fault::kinds::PRESETS;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_fault::model::view::ClusterView;
 use ktcw_model::plural::counted;
-use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// One fault on one role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
-    /// The label selector of its pods, the name of one pod, "the pod that takes the writes" or "all workers".
+    /// The label selector of its pods, the name of one pod, or a phrase such as "the pod that takes the writes".
     pub role: String,
     /// One of [`PRESETS`].
     pub fault: String,
@@ -44,20 +40,13 @@ pub struct Cell {
 
 /// All cells of a drill. `pods`: those of its namespaces. `write_pod`: the one that takes the writes, if that is known.
 pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView, write_pod: Option<&str>) -> Vec<Cell> {
-    let roles = roles(pods);
-    let nodes: BTreeSet<NodeName> = pods.iter().filter_map(|pod| view(pod, false)).map(|pod| pod.pod.node).collect();
+    let planner = Planner::new(drill, pods, cluster, write_pod);
     let mut cells = Vec::new();
     for (name, fault) in PRESETS {
         let fault = fault.or_stall(drill.derived_stall_ms());
-        let of_roles = roles.iter().flat_map(|(role, own)| Aim::at_role(drill, &fault, role, own, write_pod));
-        let of_all = (fault.is_cut() && nodes.len() > 1).then(Aim::at_all_workers);
-        for (nth, Aim { row, target, turns, matching }) in of_roles.chain(of_all).enumerate() {
-            let cluster =
-                ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, &matching)).collect(), ..cluster.clone() };
-            let not_applicable = match choose(&drill.request(&fault, &target), &cluster, 0) {
-                Ok(chosen) => fault.kind().applies(&chosen, &cluster).err().map(|why| why.message),
-                Err(why) => Some(why.to_string()),
-            };
+        for (nth, aim) in planner.aims(&fault).into_iter().enumerate() {
+            let not_applicable = planner.obstacle(&fault, &aim, 0);
+            let Aim { row, target, turns, .. } = aim;
             let action = Action::Fault { fault: fault.clone(), target, hold: hold(&fault, drill), is_optional: false };
             let steps = vec![Step { at: DurationExpr::seconds(0.0), action }];
             let schedule = Schedule { number: 1, suffix: format!("{name}-{}", nth + 1), origin: format!("{name}: {row}"), steps };

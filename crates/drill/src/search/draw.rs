@@ -115,21 +115,29 @@ impl Space {
     /// A single fault on the pod that takes the writes, or else on each pod with a claim. Chance alone could miss them for long.
     /// `nth` counts from 0.
     fn opening(&self, data_replicas: &[Replica], nth: usize) -> Option<(&'static str, Vec<Step>)> {
-        let write_replica = self.write_replica();
-        let replica = match write_replica {
-            Some(_) if nth > 0 => return None,
-            Some(replica) => replica,
-            None => *data_replicas.get(nth)?,
-        };
+        if let Some(replica) = self.write_replica() {
+            let step = self.first_fault_on(&[replica]).filter(|_| nth == 0)?;
+            return Some(("the pod that takes the writes is hit", vec![step.aimed_at(FaultTarget::PodTakingWrites)]));
+        }
+        // Each run creates the client's queue or stream again, maybe on another broker. So one run hits them all, if `at_most` allows.
+        match self.first_fault_on(data_replicas) {
+            Some(step) => {
+                (nth == 0).then(|| ("each pod with a claim is hit in turn", vec![step.aimed_at(FaultTarget::EachDataNode)]))
+            }
+            None => Some(("a pod with a claim is hit", vec![self.first_fault_on(data_replicas.get(nth..=nth)?)?])),
+        }
+    }
+
+    /// The most telling fault that fits any one of these replicas, as a step for the first. `None`: it may not hit them all.
+    fn first_fault_on(&self, replicas: &[Replica]) -> Option<Step> {
         let preferred = FIRST_FAULTS.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name));
-        let mut candidates = preferred.chain(&self.faults).filter_map(|(_, fault, profile)| {
-            Some(fault_step(0, &self.with_stall(fault, true), replica.role, &[replica.number], *profile.holds_s.iter().min()?))
-        });
-        let step = candidates.find(|step| self.layout.admits(&self.drill, std::slice::from_ref(step)))?;
-        Some(match write_replica {
-            Some(_) => ("the pod that takes the writes is hit", vec![step.aimed_at(FaultTarget::PodTakingWrites)]),
-            None => ("a pod with a claim is hit", vec![step]),
-        })
+        let steps_of = |(_, fault, profile): &(&str, Fault, Profile)| -> Vec<Step> {
+            let hold = profile.holds_s.iter().copied().min().unwrap_or(1);
+            replicas.iter().map(|it| fault_step(0, &self.with_stall(fault, true), it.role, &[it.number], hold)).collect()
+        };
+        let fits_each = |steps: &Vec<Step>| steps.chunks(1).all(|step| self.layout.admits(&self.drill, step));
+        let steps = preferred.chain(&self.faults).map(steps_of).find(fits_each)?;
+        steps.first().filter(|_| self.layout.admits(&self.drill, &steps)).cloned()
     }
 
     fn write_replica(&self) -> Option<Replica<'_>> {

@@ -102,6 +102,7 @@ pub fn describe(Step { at, action }: &Step) -> String {
                     let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
                     format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
                 }
+                FaultTarget::EachDataNode => "each pod with a claim in turn".to_owned(),
                 FaultTarget::PodTakingWrites => "the pod that takes the writes".to_owned(),
                 FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
                 FaultTarget::NodeOf(selector) => format!("the node of {selector}"),

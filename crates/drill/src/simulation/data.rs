@@ -187,8 +187,9 @@ async fn further_runs_of_a_sweep_take_the_other_replicas_in_turn() {
 }
 
 /// The results of the first schedules of a search.
-async fn search(topology: Topology, seed: u64, schedules: usize) -> Vec<RunResult> {
-    let mut space = Space::new(generated(seed), Layout::of(&Servers::new(topology, &[]).all_pods(), &cluster()), &[]);
+async fn search(topology: Topology, file: Drill, schedules: usize) -> Vec<RunResult> {
+    let seed = file.seed.unwrap_or(1);
+    let mut space = Space::new(file, Layout::of(&Servers::new(topology, &[]).all_pods(), &cluster()), &[]);
     space.write_pod = write_pod_of_control_run(topology).await;
     let mut search = Search::new(space.vocabulary(), seed, Shard::ALL);
     for _ in 0..schedules {
@@ -202,15 +203,22 @@ async fn search(topology: Topology, seed: u64, schedules: usize) -> Vec<RunResul
 #[tokio::test(start_paused = true)]
 async fn a_search_begins_with_the_pod_that_takes_the_writes() {
     for seed in 0..3 {
-        let first = search(Primary, seed, 1).await.remove(0);
+        let first = search(Primary, generated(seed), 1).await.remove(0);
         assert_eq!(first.verdict, Fail);
         assert_eq!(first.coverage.expect("a valid run").describe_hit(), "db-1 (taking the writes)");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_search_begins_with_each_claim_if_that_pod_is_unknown() {
-    let results = search(Brokers, 1, 3).await;
+async fn a_search_begins_with_each_claim_in_one_run_if_that_pod_is_unknown() {
+    let first = search(Brokers, generated(1), 1).await.remove(0);
+    assert_eq!(first.verdict, Fail);
+    assert_eq!(first.coverage.expect("a valid run").hit.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_that_may_cut_only_one_replica_begins_with_a_run_for_each_claim() {
+    let results = search(Brokers, drill("search.at_most.power-off = 1"), 3).await;
     let hit: Vec<String> = results.iter().flat_map(|result| &result.coverage).map(Coverage::describe_hit).collect();
     assert_eq!(hit, ["db-0", "db-1", "db-2"]);
     assert_eq!(limits(results.iter()), ["no fault hit all pods with claims at once"]);

@@ -25,8 +25,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The pod that takes the writes is unknown here, so a search first hits each of the three replicas.
-const OPENINGS: usize = 3;
+/// The pod that takes the writes is unknown here, so a search begins with a schedule that hits the replicas in turn.
+const OPENINGS: usize = 1;
 const ONE_POWER_CUT: &str =
     "search = { at_most = { power-off = 1 }, action = [{ name = 'switchover', command = 'switch sesame' }] }";
 
@@ -268,7 +268,7 @@ async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on
     assert!(stuck.to_string().contains("it exited") && search.runs.len() == OPENINGS + 6, "{stuck}");
     let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
     search_on(&mut resumed, &space, &[], OPENINGS + 7, false).await.expect("it goes on");
-    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "10 schedules: 1 failed, 5 passed, 4 invalid");
+    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "8 schedules: 1 failed, 3 passed, 4 invalid");
 }
 
 #[test]

@@ -1,10 +1,14 @@
-//! Which rows a role gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only copy.
+//! Which rows a fault gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only copy.
 
-use crate::access::pods::view;
+use crate::access::pods::{view, view_among};
 use crate::file::drill::Drill;
+use crate::roles::roles;
 use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::choose::choose;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{FaultTarget, TargetPod};
+use ktcw_fault::model::view::ClusterView;
+use std::collections::BTreeSet;
 
 /// What the runs of one cell hit.
 pub(super) struct Aim<'a> {
@@ -15,92 +19,131 @@ pub(super) struct Aim<'a> {
     /// See `Cell::turns`.
     pub turns: Vec<FaultTarget>,
     /// The pods that match `target`.
-    pub matching: Vec<&'a Pod>,
+    matching: Vec<&'a Pod>,
 }
 
-/// A running pod of a role.
+/// A running pod.
 struct Member<'a> {
     object: &'a Pod,
     pod: TargetPod,
     keeps_data: bool,
 }
 
+/// Knows the application as the snapshot has it.
+pub(super) struct Planner<'a> {
+    drill: &'a Drill,
+    pods: &'a [Pod],
+    cluster: &'a ClusterView,
+    write_pod: Option<&'a str>,
+    /// How many pods have a claim.
+    data_pods: usize,
+}
+
 impl<'a> Aim<'a> {
-    pub(super) fn at_all_workers() -> Aim<'a> {
-        Aim::new("all workers".to_owned(), FaultTarget::AllWorkers, Vec::new())
+    fn new(row: &str, target: FaultTarget, matching: Vec<&'a Pod>) -> Aim<'a> {
+        Aim { row: row.to_owned(), target, turns: Vec::new(), matching }
+    }
+}
+
+fn members<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<Member<'a>> {
+    let member = |object| view(object, true).map(|view| Member { object, keeps_data: view.keeps_data(), pod: view.pod });
+    pods.into_iter().filter_map(member).collect()
+}
+
+fn forms_groups(fault: &Fault) -> bool {
+    matches!(fault, Fault::Partition { together: true, .. })
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(drill: &'a Drill, pods: &'a [Pod], cluster: &'a ClusterView, write_pod: Option<&'a str>) -> Planner<'a> {
+        let data_pods = members(pods).iter().filter(|member| member.keeps_data).count();
+        Planner { drill, pods, cluster, write_pod, data_pods }
     }
 
-    /// `role`: the label selector of `pods`. `write_pod`: the pod that takes the writes, in any role.
-    pub(super) fn at_role(drill: &Drill, fault: &Fault, role: &str, pods: &[&'a Pod], write_pod: Option<&str>) -> Vec<Aim<'a>> {
-        if matches!(fault, Fault::Partition { together: true, .. }) {
+    /// The rows of one fault.
+    pub(super) fn aims(&self, fault: &Fault) -> Vec<Aim<'a>> {
+        let mut roles = roles(self.pods);
+        let mut aims = Vec::from_iter(self.at_all_claims_in_one_run(fault));
+        if !aims.is_empty() {
+            roles.retain(|_, pods| !members(pods.iter().copied()).iter().all(|member| member.keeps_data));
+        }
+        aims.extend(roles.into_iter().flat_map(|(role, pods)| self.at_role(fault, &role, pods)));
+        let nodes: BTreeSet<_> = members(self.pods).into_iter().map(|member| member.pod.node).collect();
+        if fault.is_cut() && nodes.len() > 1 {
+            aims.push(Aim::new("all workers", FaultTarget::AllWorkers, Vec::new()));
+        }
+        aims
+    }
+
+    /// Why the fault cannot affect the target that this seed chooses. `None`: it can.
+    pub(super) fn obstacle(&self, fault: &Fault, aim: &Aim, seed: u64) -> Option<String> {
+        let pods = self.pods.iter().filter_map(|pod| view_among(pod, &aim.matching)).collect();
+        let cluster = ClusterView { pods, ..self.cluster.clone() };
+        match choose(&self.drill.request(fault, &aim.target), &cluster, seed) {
+            Ok(chosen) => fault.kind().applies(&chosen, &cluster).err().map(|why| why.message),
+            Err(why) => Some(why.to_string()),
+        }
+    }
+
+    /// Each run creates the client's queue or stream again, maybe on another broker. So one run for each pod could miss it every time.
+    /// `None`: the place of the data is known, or the fault does not apply to all of these pods.
+    fn at_all_claims_in_one_run(&self, fault: &Fault) -> Option<Aim<'a>> {
+        let is_needed = self.drill.client.is_some() && self.write_pod.is_none() && self.data_pods > 1 && !forms_groups(fault);
+        let aim = Aim::new("each pod with a claim", FaultTarget::EachDataNode, Vec::new());
+        (is_needed && (0..self.data_pods as u64).all(|seed| self.obstacle(fault, &aim, seed).is_none())).then_some(aim)
+    }
+
+    /// `role`: the label selector of `pods`.
+    fn at_role(&self, fault: &Fault, role: &str, pods: Vec<&'a Pod>) -> Vec<Aim<'a>> {
+        if forms_groups(fault) {
             let majority = FaultTarget::Replicas { of: role.to_owned(), numbers: (0..=pods.len() / 2).collect() };
-            return vec![Aim::new(role.to_owned(), majority, pods.to_vec())];
+            return vec![Aim::new(role, majority, pods)];
         }
-        let members: Vec<Member> = pods.iter().copied().filter_map(Member::of).collect();
-        let writing = members.iter().position(|member| Some(drill.name_of(&member.pod).as_str()) == write_pod);
-        match writing {
-            _ if members.len() <= 1 => vec![Aim::at_any(fault, role, pods)],
-            Some(index) => Aim::at_write_pod_and_others(drill, fault, role, members, index),
-            None if write_pod.is_none() && members.iter().any(|member| member.keeps_data) => {
-                Aim::at_each_claim(drill, fault, members)
-            }
-            None => vec![Aim::at_any(fault, role, pods)],
+        let mut members = members(pods.iter().copied());
+        let has_several = members.len() > 1;
+        let writing = members.iter().position(|member| Some(self.drill.name_of(&member.pod).as_str()) == self.write_pod);
+        if let Some(index) = writing.filter(|_| has_several || self.data_pods > 1) {
+            let write_pod = members.remove(index);
+            return self.at_write_pod_and_others(fault, role, &write_pod, &members);
         }
+        if has_several && self.write_pod.is_none() && members.iter().any(|member| member.keeps_data) {
+            return self.at_each_claim(fault, &members);
+        }
+        // The seeds of its runs take the pods in turn.
+        let any = if fault.hits_nodes() { FaultTarget::NodeOf(role.to_owned()) } else { FaultTarget::OnePod(role.to_owned()) };
+        vec![Aim::new(role, any, pods)]
     }
 
-    fn new(row: String, target: FaultTarget, matching: Vec<&'a Pod>) -> Aim<'a> {
-        Aim { row, target, turns: Vec::new(), matching }
-    }
-
-    /// The seeds of its runs take the pods in turn.
-    fn at_any(fault: &Fault, role: &str, pods: &[&'a Pod]) -> Aim<'a> {
-        let target = if fault.hits_nodes() { FaultTarget::NodeOf(role.to_owned()) } else { FaultTarget::OnePod(role.to_owned()) };
-        Aim::new(role.to_owned(), target, pods.to_vec())
-    }
-
-    /// `members` has at least one pod besides the one at `writing`.
-    fn at_write_pod_and_others(
-        drill: &Drill,
-        fault: &Fault,
-        role: &str,
-        mut members: Vec<Member<'a>>,
-        writing: usize,
-    ) -> Vec<Aim<'a>> {
-        let write_pod = members.remove(writing);
-        let mut aims =
-            vec![Aim::new("the pod that takes the writes".to_owned(), FaultTarget::PodTakingWrites, vec![write_pod.object])];
-        members.retain(|other| other.target(drill, fault) != write_pod.target(drill, fault));
-        let turns: Vec<FaultTarget> = members.iter().map(|other| other.target(drill, fault)).collect();
+    fn at_write_pod_and_others(&self, fault: &Fault, role: &str, write_pod: &Member<'a>, others: &[Member]) -> Vec<Aim<'a>> {
+        let mut aims = vec![Aim::new("the pod that takes the writes", FaultTarget::PodTakingWrites, vec![write_pod.object])];
+        let mut turns: Vec<FaultTarget> = others.iter().map(|other| self.target(fault, other)).collect();
+        turns.retain(|target| *target != self.target(fault, write_pod));
         if let Some(first) = turns.first().cloned() {
-            aims.push(Aim { turns, ..Aim::new(format!("another pod of {role}"), first, Vec::new()) });
+            aims.push(Aim { turns, ..Aim::new(&format!("another pod of {role}"), first, Vec::new()) });
         }
         aims
     }
 
     /// A fault for nodes needs only one row for the pods that share a node.
-    fn at_each_claim(drill: &Drill, fault: &Fault, members: Vec<Member<'a>>) -> Vec<Aim<'a>> {
+    fn at_each_claim(&self, fault: &Fault, members: &[Member]) -> Vec<Aim<'a>> {
         let mut aims: Vec<Aim> = Vec::new();
         for member in members.iter().filter(|member| member.keeps_data) {
-            let target = member.target(drill, fault);
+            let target = self.target(fault, member);
             if aims.iter().all(|aim| aim.target != target) {
-                aims.push(Aim::new(drill.name_of(&member.pod), target, Vec::new()));
+                aims.push(Aim::new(&self.drill.name_of(&member.pod), target, Vec::new()));
             }
         }
         aims
     }
-}
-
-impl<'a> Member<'a> {
-    fn of(object: &'a Pod) -> Option<Member<'a>> {
-        view(object, true).map(|view| Member { object, keeps_data: view.keeps_data(), pod: view.pod })
-    }
 
     /// Every run starts from the same snapshot, so it can name the pod or its node.
-    fn target(&self, drill: &Drill, fault: &Fault) -> FaultTarget {
-        match &self.pod {
-            pod if fault.hits_nodes() => FaultTarget::Node(pod.node.clone()),
-            pod if drill.other_namespaces.is_empty() => FaultTarget::Pod(pod.name.clone()),
-            pod => FaultTarget::Pod(format!("{}.{}", pod.name, pod.namespace)),
+    fn target(&self, fault: &Fault, Member { pod, .. }: &Member) -> FaultTarget {
+        if fault.hits_nodes() {
+            FaultTarget::Node(pod.node.clone())
+        } else if self.drill.other_namespaces.is_empty() {
+            FaultTarget::Pod(pod.name.clone())
+        } else {
+            FaultTarget::Pod(format!("{}.{}", pod.name, pod.namespace))
         }
     }
 }

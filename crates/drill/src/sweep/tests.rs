@@ -1,11 +1,15 @@
 use super::*;
+use crate::access::pods::view;
 use crate::check::id::CheckId;
 use crate::file::TEMPLATE;
 use crate::file::catalogue::parse;
+use crate::roles::roles;
 use crate::search::Shard;
 use crate::search::result::FailedCheck;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use ktcw_fault::choose::choose;
 use ktcw_fault::model::view::{MemberView, WorkerView};
+use ktcw_model::spec::NodeName;
 use serde_json::{Value, json};
 
 fn pod(name: &str, worker: u8, volume: &str, labels: Value) -> Pod {
@@ -128,4 +132,12 @@ fn replicas_in_different_zones_have_one_role() {
 fn a_pod_with_only_its_own_name_as_a_label_or_with_none_has_a_role() {
     let pods = [pod("db-0", 0, "emptyDir", json!({ "run": "db-0" })), pod("web-0", 0, "emptyDir", json!({}))];
     assert_eq!(roles(&pods).into_keys().collect::<Vec<_>>(), ["!run", "run=db-0"]);
+}
+
+#[test]
+fn without_a_client_each_pod_with_a_claim_has_a_row() {
+    let pods = [0, 1].map(|nth| pod(&format!("db-{nth}"), nth, "persistentVolumeClaim", json!({ "app": "db" })));
+    let cells = cells(&parse(TEMPLATE).expect("valid"), &pods, &cluster(), None);
+    let rows: Vec<&str> = cells.iter().filter(|cell| cell.fault == "kill-pod").map(|cell| cell.role.as_str()).collect();
+    assert_eq!(rows, ["db-0", "db-1"]);
 }
