@@ -104,3 +104,24 @@ pub(crate) fn a_base_snapshot_from_before_a_new_worker_is_replaced_without_the_a
     rig.run(&["snapshot", "restore", "before-drills", "--yes"]).exits(0);
     assert_eq!((rig.workers().len(), rig.kubectl("get deployments -o name").trim()), (2, ""));
 }
+
+pub(crate) fn a_failed_setup_masks_the_secrets_of_another_namespace(rig: &Rig) {
+    const PASSWORD: &str = "zyxw-open-sesame-zyxw";
+    let place = tempfile::tempdir().expect("a directory");
+    // The termination message is so long that it is shortened in the middle of a password.
+    let script =
+        "echo login $PASSWORD; for n in $(busybox seq 40); do echo -n \"$PASSWORD \"; done >/dev/termination-log; exit 1";
+    let mut container = busybox(script);
+    container["env"] = json!([{ "name": "PASSWORD", "valueFrom": { "secretKeyRef": { "name": "login", "key": "password" } } }]);
+    let mut operator = workload("Deployment", "operator", 1, json!({ "containers": [container] }));
+    operator["metadata"]["namespace"] = "operators".into();
+    let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "operators" } });
+    let metadata = json!({ "name": "login", "namespace": "operators" });
+    let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": { "password": PASSWORD } });
+    write(place.path(), "operator.json", json!({ "apiVersion": "v1", "kind": "List", "items": [namespace, secret, operator] }));
+    let drill = "name = 'db'\nsetup = { manifests = ['operator.json'], timeout = '30 s' }\nprobe = [{ tcp = 'db:80' }]";
+
+    let tried = rig.run(&["drill", "try", &write(place.path(), "db.toml", drill), "--yes"]).exits(1);
+    let tried = tried.mentions("login ***").mentions("Error: *** ***");
+    assert!(!tried.err.contains("zyxw") && !tried.err.contains("sesame"), "{}", tried.err);
+}

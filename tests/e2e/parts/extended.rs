@@ -222,6 +222,7 @@ fn databases() -> Vec<Test> {
 
 fn data() -> Vec<Test> {
     let mut tests = vec![
+        on(PAIR, 4.0, setups::a_failed_setup_masks_the_secrets_of_another_namespace),
         on(PAIR, 8.0, rotations::a_new_password_that_the_server_does_not_know_fails).needs(&[REDIS]),
         on(PAIR, 8.0, rotations::a_new_password_in_both_the_secret_and_the_server_passes).needs(&[REDIS]),
         on(PAIR, 15.0, generated::a_single_kafka_broker_loses_writes_with_its_default_settings).needs(&[KAFKA]),
