@@ -101,6 +101,9 @@ pub(crate) async fn precheck(
     let Some((fault, target, hold)) = drill.first_fault() else {
         return Ok(Prechecked { view, first: None, data_turns: 0, back_off_reset });
     };
+    if drill.watches_etcd() {
+        injector.begin().await?;
+    }
     if *target == FaultTarget::PodTakingWrites {
         // The client has not written yet, so the timeline chooses the pod.
         let first = StepRecord { title: "none yet".to_owned(), fault: Some(fault.clone()), ..StepRecord::default() };
@@ -111,9 +114,6 @@ pub(crate) async fn precheck(
     ensure_fill_fits(&drill.name, fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(fault, Fault::Restore {}) {
         ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&first.chosen.nodes).await?)?;
-    }
-    if drill.watches_etcd() {
-        injector.begin().await?;
     }
     let hold = hold.of(&etcd_cluster.environment.timing);
     first.failure = check_effect(&first, hold, &view, options).await.err().filter(|_| !options.is_shared);
