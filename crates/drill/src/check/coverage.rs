@@ -15,9 +15,11 @@ pub struct Coverage {
     pub hit: Vec<HitPod>,
     /// The pods with a claim that no fault has hit, by their names before the first fault.
     pub never_hit: Vec<String>,
-    /// Whether one fault has hit all pods with claims together. True if there is at most one.
+    /// How many pods had a claim before the first fault.
+    pub pods_with_claims: usize,
+    /// Whether one fault has hit all of those pods together.
     pub all_at_once: bool,
-    /// Set if the run has cut the power, but not that of a claim. A PASS then says nothing about lost writes.
+    /// Set if the power cuts of the run, or else all its faults, have reached no claim. A PASS then says nothing about lost writes.
     pub missed_claims: Option<MissedClaims>,
 }
 
@@ -30,13 +32,16 @@ pub struct HitPod {
     pub takes_writes: Option<bool>,
 }
 
-/// Why a power cut has reached none of the application's claims.
+/// Why a run has reached none of the application's claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum MissedClaims {
     /// The claims are on nodes that have kept their power.
     #[strum(serialize = "the power cut reached none of the application's claims")]
     OnOtherNodes,
+    /// The drill has a client and no power cut, and its faults have hit only pods without a claim.
+    #[strum(serialize = "no fault reached a pod with a claim")]
+    OtherPods,
     /// The client writes to an application without any claim.
     #[strum(serialize = "the power cut reached no claim, because the application has none")]
     NoClaims,
@@ -58,8 +63,9 @@ impl Coverage {
         Some(Coverage {
             hit: merged(strikes.iter().flat_map(Strike::hit_pods)),
             never_hit: never_hit.map(|pod| pod.name.clone()).collect(),
-            all_at_once: data_pods.len() <= 1
-                || strikes.iter().any(|strike| data_pods.iter().all(|pod| strike.reaches_claims_of(pod))),
+            pods_with_claims: data_pods.len(),
+            all_at_once: !data_pods.is_empty()
+                && strikes.iter().any(|strike| data_pods.iter().all(|pod| strike.reaches_claims_of(pod))),
             missed_claims: missed_claims(record, &strikes, &data_pods),
         })
     }
@@ -69,6 +75,7 @@ impl Coverage {
         runs.into_iter().cloned().reduce(|earlier, later| Coverage {
             hit: merged(earlier.hit.into_iter().chain(later.hit)),
             never_hit: earlier.never_hit.into_iter().filter(|pod| later.never_hit.contains(pod)).collect(),
+            pods_with_claims: earlier.pods_with_claims.max(later.pods_with_claims),
             all_at_once: earlier.all_at_once || later.all_at_once,
             missed_claims: earlier.missed_claims.and(later.missed_claims),
         })
@@ -92,7 +99,7 @@ impl Coverage {
         if !self.never_hit.is_empty() {
             gaps.push(format!("pods with claims that were never hit: {}", self.never_hit.join(", ")));
         }
-        if !self.all_at_once {
+        if self.pods_with_claims > 1 && !self.all_at_once {
             gaps.push("no fault hit all pods with claims at once".to_owned());
         }
         gaps
@@ -105,6 +112,10 @@ impl<'a> Strike<'a> {
         let fault = step.fault.as_ref().filter(|_| step.failure.is_none())?;
         let pods = application.pods_at(step.began()?).iter().filter(|pod| pod.active && is_hit(pod, fault, step));
         Some(Strike { step, pods: pods.collect() })
+    }
+
+    fn reaches_data(&self) -> bool {
+        self.pods.iter().any(|pod| pod.keeps_data())
     }
 
     /// A pod's successor has the same claims, but maybe another name.
@@ -150,11 +161,15 @@ fn merged(pods: impl Iterator<Item = HitPod>) -> Vec<HitPod> {
 
 fn missed_claims(record: &Record, strikes: &[Strike], data_pods: &[&PodState]) -> Option<MissedClaims> {
     let cuts: Vec<&Strike> = strikes.iter().filter(|strike| strike.step.fault.as_ref().is_some_and(Fault::is_cut)).collect();
-    if cuts.is_empty() || cuts.iter().flat_map(|cut| &cut.pods).any(|pod| pod.keeps_data()) {
+    // Without a client, the drill is about an outage, and the application may store nothing.
+    let has_client = record.drill.client.is_some();
+    if cuts.is_empty() {
+        let has_missed = !data_pods.is_empty() && !strikes.iter().any(Strike::reaches_data);
+        (has_missed && has_client).then_some(MissedClaims::OtherPods)
+    } else if cuts.into_iter().any(Strike::reaches_data) {
         None
     } else if data_pods.is_empty() {
-        // Without a client, the drill is about the outage of an application that may store nothing.
-        record.drill.client.as_ref().map(|_| MissedClaims::NoClaims)
+        has_client.then_some(MissedClaims::NoClaims)
     } else {
         Some(MissedClaims::OnOtherNodes)
     }

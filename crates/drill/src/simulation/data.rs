@@ -129,6 +129,14 @@ async fn a_power_cut_that_misses_all_claims_says_so_beside_its_pass() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kill_that_misses_all_claims_says_so_too() {
+    let missed = run(Proxy, &[], &fault_on("kill-pod", "{ pod = 'db-0' }")).await;
+    assert!(headline(&missed).starts_with("PASS, but no fault reached a pod with a claim") && !coverage(&missed).all_at_once);
+    let hit = run(Proxy, &[], &fault_on("kill-pod", "{ pod = 'db-1' }")).await;
+    assert!(headline(&hit).starts_with("PASS · ") && coverage(&hit).all_at_once);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_report_says_which_pods_were_hit_and_what_was_left_out() {
     let mut texts = Vec::new();
     for target in ["'each-data-node'", "{ node = 'worker-2' }", "'all-workers'"] {
