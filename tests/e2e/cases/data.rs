@@ -112,7 +112,7 @@ pub(crate) fn a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary(
 
 pub(crate) fn the_target_pod_taking_writes_is_the_primary_behind_its_service(rig: &Rig) {
     let drill = primary_and_replicas(rig, "redis://primary");
-    drill.remove_keys(&["title", "fault", "target"]);
+    drill.remove_keys(&["fault", "target"]);
     drill.edit(|old| format!("fault = {{ type = 'kill-pod' }}\ntarget = 'pod-taking-writes'\n{old}"));
     let report = run_expecting(Pass, rig, &drill.file, &[]);
     let coverage = report.judgement.coverage.as_ref().expect("the coverage");

@@ -19,7 +19,7 @@ fn drill_of(rig: &Rig, command: &str) -> Generated {
     let drill = Generated::new(rig, "redis://:${secret:login/password}@redis", &inputs);
     let patch = json!({ "stringData": { "password": NEW_PASSWORD } });
     std::fs::write(drill.directory.path().join("new-password.json"), patch.to_string()).expect("written");
-    drill.remove_keys(&["title", "fault", "target", "hold"]);
+    drill.remove_keys(&["fault", "target", "hold"]);
     drill.edit(|old| {
         let impatient = old.replace(r#"recover = "200 s""#, r#"recover = "20 s""#);
         format!("{impatient}\n[[then]]\nat = '0 s'\ncommand = '{command}'\n")

@@ -198,7 +198,6 @@ fn drill_text(
     Ok(format!(
         r#"# Paths start at the directory of this file. docs/drill-files.md has all keys, faults and targets.
 name = "{name}"
-title = "each node with its data loses power"
 {namespace}fault = {{ type = "power-off" }}   # "crash" does the same to its volumes, without the boot
 target = "each-data-node"   # one after another; or "pod-taking-writes", or "all-workers" at once
 hold = "1 s"
