@@ -38,6 +38,8 @@ pub(crate) fn proven(record: &Record) -> Option<Check> {
     held.dedup();
     let (verdict, seen) = if missing.is_empty() && !held.is_empty() {
         (Verdict::Pass, held.join("; "))
+    } else if missing.is_empty() {
+        (Verdict::Unknown, "no fault has begun".to_owned())
     } else {
         (Verdict::Unknown, examples(&missing))
     };

@@ -106,9 +106,9 @@ fn data_target_problem(drill: &Drill) -> Option<String> {
     let (fault, _) = drill.faults().find(|(_, target)| **target == FaultTarget::EachDataNode)?;
     let of_writes = if drill.client.is_some() { "\"pod-taking-writes\", " } else { "" };
     let others = if fault.hits_nodes() {
-        "{ node-of = \"app=db\" } or \"all-workers\""
+        "{ node-of = \"SELECTOR\" } or \"all-workers\""
     } else {
-        "{ pod = \"db-0\" } or { pods = \"app=db\" }"
+        "{ pod = \"NAME\" } or { pods = \"SELECTOR\" }"
     };
     Some(format!("target: each-data-node repeats the fault, which does not work with {conflict}; use {of_writes}{others}"))
 }

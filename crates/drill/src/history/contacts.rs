@@ -25,8 +25,8 @@ impl Contacts {
     pub(crate) fn refusal(&self) -> Option<String> {
         (!self.refused.is_empty()).then(|| {
             format!(
-                "ktcw-vm refused the client's connection to {}, outside the cluster; correct the server that advertises this address, \
-                 or add it to client.allow_outside",
+                "ktcw-vm refused the client's connection to {}, outside the cluster; if a server advertises this address, \
+                 correct that, or else add it to client.allow_outside",
                 examples(&Vec::from_iter(&self.refused))
             )
         })

@@ -22,7 +22,7 @@ pub(crate) enum UnknownWritePod {
     NotTraced,
     #[error("the client has connections to {}", .0.join(", "))]
     SeveralConnections(Vec<String>),
-    #[error("{} accept writes, so they may forward them", .0.join(" and "))]
+    #[error("both {} accept writes, so they may forward them", .0.join(" and "))]
     SeveralAccept(Vec<String>),
     #[error("the client's Service has several endpoints, which may forward writes")]
     OthersMayAccept,

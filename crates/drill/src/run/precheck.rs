@@ -106,7 +106,7 @@ pub(crate) async fn precheck(
     }
     if *target == FaultTarget::PodTakingWrites {
         // The client has not written yet, so the timeline chooses the pod.
-        let first = StepRecord { title: "none yet".to_owned(), fault: Some(fault.clone()), ..StepRecord::default() };
+        let first = StepRecord { title: "not injected".to_owned(), fault: Some(fault.clone()), ..StepRecord::default() };
         return Ok(Prechecked { view, first: Some(first), data_turns: 0, back_off_reset });
     }
     let data_turns = if *target == FaultTarget::EachDataNode { data_turns(fault, &view.pods).len() } else { 0 };
