@@ -1,6 +1,6 @@
 //! Golden tests for plans: the files in `tests/snapshots/` show how a code change affects a cluster.
 
-use ktcw_clients::libvirt::xml::{Layout, domain_xml};
+use ktcw_adapters::libvirt::xml::{Layout, domain_xml};
 use ktcw_engine::apply::{Inventory, render, steps};
 use ktcw_model::dilation::Dilation;
 use ktcw_model::host::Owner;

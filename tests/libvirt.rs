@@ -9,9 +9,9 @@
 mod host_plan;
 
 use host_plan::{network, storage};
-use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{Domains, Host, Networks, Volumes, describe_owner, ensure_disks};
+use ktcw_adapters::libvirt::client::LibvirtHost;
+use ktcw_adapters::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::{Domains, Host, Networks, Volumes, describe_owner, ensure_disks};
 use ktcw_engine::apply;
 use ktcw_model::host::{DomainState, Done, HostError, Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, StoragePlan, identity};

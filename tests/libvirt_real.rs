@@ -15,8 +15,8 @@ mod host_plan;
 
 use echo_guest::initrd;
 use host_plan::{network, storage};
-use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::{Console, Domains, Host, Networks, Volumes};
+use ktcw_adapters::libvirt::client::LibvirtHost;
+use ktcw_adapters::libvirt::{Console, Domains, Host, Networks, Volumes};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_model::host::{DomainState, Done, HostError, Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, identity};

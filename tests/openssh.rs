@@ -8,9 +8,9 @@
     reason = "tests panic on failure, report what they skip, and wait for real processes"
 )]
 
-use ktcw_clients::ssh::client::{SshGuests, SshTarget, Timing};
-use ktcw_clients::ssh::clock;
-use ktcw_clients::ssh::{Cmd, Exit, Guest, GuestError, keys, put, run_ok};
+use ktcw_adapters::ssh::client::{SshGuests, SshTarget, Timing};
+use ktcw_adapters::ssh::clock;
+use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError, keys, put, run_ok};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

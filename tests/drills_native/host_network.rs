@@ -4,7 +4,7 @@
 //! the suggested command, and checks that packets pass.
 
 use crate::cluster::run_checked;
-use ktcw_clients::hosts::route::route_conflict;
+use ktcw_adapters::hosts::route::route_conflict;
 use ktcw_engine::cluster::firewall::accept_commands;
 use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, Plan};

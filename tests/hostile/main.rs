@@ -138,7 +138,7 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
 /// Adds the JSON files of a cluster's directory to the corpus, without their checksums, which would keep corrupted input from
 /// reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
-    use ktcw_clients::libvirt::{Host, fake::FakeHost};
+    use ktcw_adapters::libvirt::{Host, fake::FakeHost};
     use ktcw_engine::lab_format::catalogue;
     use ktcw_engine::records::lab::{LabRecords, Open, Phase};
     use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
@@ -227,7 +227,7 @@ fn write_corpus() {
     put("certificate_request", "kubelet", &certificate_request());
     for name in ["domain_kvm", "network_nat", "pool", "volume_overlay"] {
         let snapshot = String::from_utf8(read(&format!(
-            "crates/clients/src/libvirt/xml/snapshots/ktcw_clients__libvirt__xml__tests__{name}.snap"
+            "crates/adapters/src/libvirt/xml/snapshots/ktcw_adapters__libvirt__xml__tests__{name}.snap"
         )))
         .expect("text");
         put("libvirt_xml", name, snapshot.splitn(3, "---\n").nth(2).expect("a snapshot").as_bytes());

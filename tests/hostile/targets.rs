@@ -2,9 +2,9 @@
 //! accepts must be meaningful. `tests/hostile` feeds them corrupted samples, and `fuzz/` feeds them whatever libFuzzer finds.
 //! This module has no samples and no state.
 
-use ktcw_clients::libvirt::xml;
-use ktcw_clients::ssh::client::{SshGuests, SshTarget};
-use ktcw_clients::ssh::{clock, keys};
+use ktcw_adapters::libvirt::xml;
+use ktcw_adapters::ssh::client::{SshGuests, SshTarget};
+use ktcw_adapters::ssh::{clock, keys};
 use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::LabRecords;

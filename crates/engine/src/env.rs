@@ -7,13 +7,13 @@ use crate::records::host_registry::{self, Registry};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use ktcw_clients::hosts::HostEntry;
-use ktcw_clients::kube::{Api, ApiServers};
-use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::fleet::Member;
-use ktcw_clients::libvirt::{Fleet, Host};
-use ktcw_clients::ssh::Guest;
-use ktcw_clients::ssh::client::{SshGuests, SshTarget};
+use ktcw_adapters::hosts::HostEntry;
+use ktcw_adapters::kube::{Api, ApiServers};
+use ktcw_adapters::libvirt::client::LibvirtHost;
+use ktcw_adapters::libvirt::fleet::Member;
+use ktcw_adapters::libvirt::{Fleet, Host};
+use ktcw_adapters::ssh::Guest;
+use ktcw_adapters::ssh::client::{SshGuests, SshTarget};
 use ktcw_model::host::HostError;
 use ktcw_model::plan::{Ca, Plan};
 use ktcw_model::spec::{ClusterName, ClusterSpec, HostState, Placement};
@@ -248,5 +248,5 @@ pub fn default_state_dir() -> Result<PathBuf, OpError> {
 /// # Errors
 /// `Kind::Usage` if the URI is invalid.
 pub fn check_address(uri: &str) -> Result<(), OpError> {
-    Ok(ktcw_clients::libvirt::client::check_address(uri)?)
+    Ok(ktcw_adapters::libvirt::client::check_address(uri)?)
 }

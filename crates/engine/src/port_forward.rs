@@ -3,9 +3,9 @@
 use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
-use ktcw_clients::netns;
-use ktcw_clients::ssh::client::SshGuests;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::netns;
+use ktcw_adapters::ssh::client::SshGuests;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use std::io;

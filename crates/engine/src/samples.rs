@@ -8,7 +8,7 @@ use crate::lab_format::catalogue;
 use crate::records::lab::Phase;
 use crate::records::lab::{LabRecords, Open};
 use jiff::Timestamp;
-use ktcw_clients::ssh::keys;
+use ktcw_adapters::ssh::keys;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::ClusterName;
 use ktcw_pki::{Keyring, Lifetimes};

@@ -285,7 +285,7 @@ mod tests {
     use crate::model::view::EtcdProblem;
     use crate::model::view::MemberView;
     use crate::model::view::etcd_problem;
-    use ktcw_clients::etcd::Id;
+    use ktcw_adapters::etcd::Id;
 
     fn view(members: u8) -> ClusterView {
         let member = |i| MemberView {

@@ -6,8 +6,8 @@ use crate::model::fault::Fault;
 use crate::model::target::Chosen;
 use crate::model::time_bounds::Timing;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::Api;
-use ktcw_clients::kube::objects::full_name;
+use ktcw_adapters::kube::Api;
+use ktcw_adapters::kube::objects::full_name;
 use std::time::Duration;
 
 /// The taint of a node whose kubelet no longer reports.

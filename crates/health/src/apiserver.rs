@@ -7,7 +7,7 @@ use super::report::{Check, Finding, Group, count, list};
 use super::requests::{MATRIX, VIP};
 use super::{hint, script};
 use crate::observed::Observed;
-use ktcw_clients::kube::objects::local_addresses;
+use ktcw_adapters::kube::objects::local_addresses;
 use ktcw_model::plan::{Ca, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::fmt;

@@ -7,7 +7,7 @@ use super::report::{Check, Finding, Group, list};
 use super::requests::API;
 use crate::observed::Observed;
 use jiff::Timestamp;
-use ktcw_clients::kube::objects::LeaseSpec;
+use ktcw_adapters::kube::objects::LeaseSpec;
 use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;

@@ -24,13 +24,13 @@ mod workers;
 
 pub use https::exec::{Exec, ExecResult};
 pub use https::{BatchReply, NodeHttp, Replies, Reply, RequestBatch, Tunnels};
-pub use ktcw_clients::ssh::clock::Clock;
+pub use ktcw_adapters::ssh::clock::Clock;
 pub use members::{ObservedMember, members};
 pub(crate) use observe::observe;
 pub use observed::{Observed, Since};
 pub use report::{Check, Group, Report};
 
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::ssh::Guest;
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::plan::Plan;

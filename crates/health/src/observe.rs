@@ -10,9 +10,9 @@ use crate::observed::{Answer, BOOTED, Observed, ObservedNode, ObservedPod, Resum
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use jiff::Timestamp;
-use ktcw_clients::ssh::clock::{self, Clock, ClockOffset};
-use ktcw_clients::ssh::systemd::Units;
-use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_adapters::ssh::clock::{self, Clock, ClockOffset};
+use ktcw_adapters::ssh::systemd::Units;
+use ktcw_adapters::ssh::{Guest, GuestError, Tunnel};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;

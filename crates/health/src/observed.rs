@@ -4,8 +4,8 @@ use crate::https::exec::ExecResult;
 use crate::https::{BatchReply, Replies};
 use crate::sections::Sections;
 use jiff::Timestamp;
-use ktcw_clients::ssh::clock::ClockOffset;
-use ktcw_clients::ssh::systemd::Units;
+use ktcw_adapters::ssh::clock::ClockOffset;
+use ktcw_adapters::ssh::systemd::Units;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
 

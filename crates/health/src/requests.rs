@@ -4,8 +4,8 @@
 use super::https::{HttpsEndpoint, HttpsRequest, RequestBatch, Timeouts};
 use super::script::{self, Deadlines};
 use crate::https::exec::Exec;
-use ktcw_clients::kube::objects::LEASES;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::kube::objects::LEASES;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::plan::{Ca, ELECTIONS, NodePlan, Plan, Workload};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};

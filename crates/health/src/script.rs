@@ -1,7 +1,7 @@
 //! The probe: a bash script that reads the state of a node and prints it in sections (see `sections`).
 //! It starts few processes, because each costs a node with one CPU 5–10 ms, and ten times that under emulation.
 
-use ktcw_clients::ssh::{quote, reseed};
+use ktcw_adapters::ssh::{quote, reseed};
 use ktcw_model::plan::{Ca, Content, FilePlan, NodePlan, PkiItem, Plan, VOLUMES_DIR};
 use ktcw_model::spec::Role;
 use std::fmt::Write as _;

@@ -1,6 +1,6 @@
 //! When a measurement is a warning, and when it is a failure. All commands that judge a running cluster use these.
 
-use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_model::dilation::Dilation;
 use serde::Serialize;
 

@@ -7,7 +7,7 @@ use super::report::{Check, Finding, Group, count, list};
 use super::requests::{API, LOG, NAMESPACE, PAGE, WITNESS, WITNESS_NAME, apiservers_reach_pods, request_name};
 use crate::https::exec::ExecResult;
 use crate::observed::Observed;
-use ktcw_clients::kube::objects::{Condition, find_ready, is_workload_ready};
+use ktcw_adapters::kube::objects::{Condition, find_ready, is_workload_ready};
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;

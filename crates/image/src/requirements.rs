@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn scripts_demand_only_programs_of_the_list() {
         for script in [
-            include_str!("../../clients/src/hosts/inspect.sh"),
+            include_str!("../../adapters/src/hosts/inspect.sh"),
             include_str!("../../commands/src/hosts/private_libvirt/daemons.sh"),
         ] {
             let (_, rest) = script.split_once("for program in ").expect("a list of programs");

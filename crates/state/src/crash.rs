@@ -4,7 +4,7 @@
 #![expect(clippy::expect_used, clippy::panic, reason = "test helpers: a panic fails the test")]
 
 use super::{Class, failpoint};
-use ktcw_clients::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::fake::FakeHost;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 
 use crate::support::drill_runs::passing_report;
 use crate::support::rig::{Rig, artefacts, command, step};
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::secret::{Secret, leak_tests};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;

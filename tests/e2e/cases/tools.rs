@@ -2,7 +2,7 @@
 
 use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{PROGRAM, Rig, artefacts, command, command_with, eventually, step};
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_engine::Reason;
 use ktcw_engine::observe::node_memory::Memory;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! `ktcw-vm kubeconfig`: prints the admin kubeconfig, or merges it into the user's.
 
-use ktcw_clients::netns;
+use ktcw_adapters::netns;
 use ktcw_engine::certs::stored::item;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools::users_kubeconfig;

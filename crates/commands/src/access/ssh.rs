@@ -1,14 +1,14 @@
 //! Interactive access to a node, over SSH or its serial console. Does not need a local `ssh` or `virsh`.
 
-use ktcw_clients::ssh::{GuestError, quote};
+use ktcw_adapters::ssh::{GuestError, quote};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_model::spec::NodeName;
 use std::sync::Arc;
 
-pub use ktcw_clients::libvirt::Console;
-pub use ktcw_clients::ssh::Exit;
+pub use ktcw_adapters::libvirt::Console;
+pub use ktcw_adapters::ssh::Exit;
 
 /// Runs a login shell, or a command with our standard streams. Returns its exit status.
 ///

@@ -1,6 +1,6 @@
 //! `ktcw-vm addon reset`: undoes the user's changes to an add-on.
 
-use ktcw_clients::kube::retry_read;
+use ktcw_adapters::kube::retry_read;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::env::Env;

@@ -1,6 +1,6 @@
 //! `ktcw-vm down`: asks the user, then deletes clusters or shuts one down to its golden snapshot. It can be repeated after an interruption.
 
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};

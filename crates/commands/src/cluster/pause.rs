@@ -1,6 +1,6 @@
 //! Pauses all VMs at the same moment, and resumes them and corrects their clocks.
 
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::cluster::locked::{LockedCluster, known, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;

@@ -1,7 +1,7 @@
 //! Starts the VMs of a stopped cluster, also after a host reboot, and verifies it.
 //! Works like `up`, but with the stored plan: it reads no specification and makes no new plan.
 
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::locked::known;
 use ktcw_engine::cluster::preconditions;

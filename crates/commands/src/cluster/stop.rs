@@ -1,6 +1,6 @@
 //! Shuts down all VMs in order, or a single one if the others keep quorum.
 
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::ssh::Guest;
 use ktcw_engine::cluster::locked::{LockedCluster, known, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;

@@ -2,8 +2,8 @@
 
 use age::pq::Identity;
 use jiff::Timestamp;
-use ktcw_clients::hosts::{HostEntry, in_parallel, stored_state};
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::hosts::{HostEntry, in_parallel, stored_state};
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::state_copy::{self, StateCopy, parse_key};
 use ktcw_engine::env::Env;

@@ -1,7 +1,7 @@
 //! `ktcw-vm verify`: runs all health checks from inside every node. Changes nothing.
 
 use futures::future::{Either, join, join_all, select};
-use ktcw_clients::kube::Api;
+use ktcw_adapters::kube::Api;
 use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;

@@ -150,7 +150,7 @@ fn words(session: &Session) -> Result<BTreeMap<&'static str, String>, OpError> {
         let missing = || {
             OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
         };
-        session.keyring.path(&item).map(|path| ktcw_clients::ssh::quote(&path.display().to_string())).ok_or_else(missing)
+        session.keyring.path(&item).map(|path| ktcw_adapters::ssh::quote(&path.display().to_string())).ok_or_else(missing)
     };
     let admin = || "admin".to_owned();
     let (plan, name) =

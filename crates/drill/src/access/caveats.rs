@@ -4,7 +4,7 @@ use super::pods::containers;
 use super::scope::Scope;
 use crate::file::drill::Drill;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::Api;
+use ktcw_adapters::kube::Api;
 use ktcw_engine::observe::addon_warnings::{Warning, elements};
 use ktcw_engine::observe::pending::{self, PendingPod};
 use ktcw_fault::model::disk::Volume;

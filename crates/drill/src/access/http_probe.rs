@@ -11,7 +11,7 @@ use http::HeaderMap;
 use http::header::{HOST, LOCATION};
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
-use ktcw_clients::tls::connect_unverified;
+use ktcw_adapters::tls::connect_unverified;
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -5,7 +5,7 @@ use crate::file::secrets::Secrets;
 use crate::history::log::LogLine;
 use crate::workload::lock;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::Api;
+use ktcw_adapters::kube::Api;
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_model::cluster_time::{Instant, sleep_until};
 use ktcw_model::sanitize::{bounded, visible};

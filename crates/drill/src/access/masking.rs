@@ -5,7 +5,7 @@ use crate::file::drill::Drill;
 use crate::file::secrets::Secrets;
 use crate::network::names::{DOMAIN, key};
 use k8s_openapi::api::core::v1::{Pod, Service};
-use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_adapters::kube::{Api, ApiError, retry_read};
 use std::collections::BTreeSet;
 
 /// The secrets of the drill and of its namespaces, and those of `other_namespaces`, whose pods or events are about to be quoted.

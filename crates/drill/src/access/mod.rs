@@ -35,7 +35,7 @@ use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::Api;
+use ktcw_adapters::kube::Api;
 use ktcw_engine::user_files::UserFiles;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;

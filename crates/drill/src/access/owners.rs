@@ -1,6 +1,6 @@
 //! When the owners of pods are complete: the rules for rollouts and for the resources of operators. A setup and a recovery share them.
 
-use ktcw_clients::kube::{Api, ApiError};
+use ktcw_adapters::kube::{Api, ApiError};
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

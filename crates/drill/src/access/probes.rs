@@ -8,7 +8,7 @@ use crate::file::references::SecretData;
 use crate::history::failure::{Blame, Failure};
 use crate::network::router::Router;
 use crate::workload::lock;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;

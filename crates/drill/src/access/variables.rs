@@ -5,7 +5,7 @@ use super::scope::Scope;
 use crate::network::names::{DOMAIN, Key, Names, alias, cluster_ip, pod_ip, tcp_ports};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use ktcw_clients::kube::objects::{has_ended, is_serving};
+use ktcw_adapters::kube::objects::{has_ended, is_serving};
 use serde_json::{Value, json};
 
 /// A TCP port, and its name if it has one.

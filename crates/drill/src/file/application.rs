@@ -130,7 +130,7 @@ impl Client {
     /// The line for `sh` that starts one copy.
     pub(crate) fn command_line(&self) -> String {
         match &self.script {
-            Some(script) => format!("exec \"${PYTHON_VARIABLE}\" -- {}", ktcw_clients::ssh::quote(&script.to_string_lossy())),
+            Some(script) => format!("exec \"${PYTHON_VARIABLE}\" -- {}", ktcw_adapters::ssh::quote(&script.to_string_lossy())),
             None => self.command.clone().unwrap_or_default(),
         }
     }

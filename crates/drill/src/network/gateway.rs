@@ -8,7 +8,7 @@ use crate::workload::lock;
 use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::FuturesOrdered;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, Tunnel};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, Tunnel};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;

@@ -1,6 +1,6 @@
 //! Reaches what the user's shell reaches. With the private libvirt, and for a fork, this program runs in another network namespace.
 
-use ktcw_clients::netns::in_caller_network;
+use ktcw_adapters::netns::in_caller_network;
 use ktcw_model::host_time;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};

@@ -11,7 +11,7 @@ use crate::history::failure::Failure;
 use crate::workload::lock;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
-use ktcw_clients::ssh::Tunnel;
+use ktcw_adapters::ssh::Tunnel;
 use ktcw_model::cluster_time::Instant;
 use ktcw_model::plan::NetworkPlan;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Keeps `Names` current in the same way as CoreDNS: it lists and then watches. While the API is down, the last state stays.
 
 use super::names::{Key, Names, key};
-use ktcw_clients::kube::{Api, ApiError, Change, Watchable, retry_read};
+use ktcw_adapters::kube::{Api, ApiError, Change, Watchable, retry_read};
 use ktcw_model::cluster_time::sleep;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use crate::workload::etcd_load::Load;
 use crate::workload::telemetry::Telemetry;
 use crate::workload::{etcd_load as load, final_state, telemetry};
 use futures::future::{join_all, try_join_all};
-use ktcw_clients::etcd::link::EtcdError;
+use ktcw_adapters::etcd::link::EtcdError;
 use ktcw_fault::etcd::delete_keys;
 use ktcw_fault::inject::perform;
 use ktcw_fault::inject::repair::perform_each;

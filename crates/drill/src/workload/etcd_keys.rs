@@ -2,7 +2,7 @@
 
 use crate::history::ops::Change;
 use etcd_client::{EventType, GetOptions, WatchOptions};
-use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_model::cluster_time;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 use crate::file::drill::Keys;
 use crate::history::ops::{Answer, Code, Member, Op, OpKind, Outcome, Session, classify};
 use etcd_client::GetOptions;
-use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::cluster_time;

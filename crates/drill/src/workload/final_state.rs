@@ -7,7 +7,7 @@ use crate::history::record::{FinalState, Hashed, LogSource, Record, WatchLog};
 use crate::workload::etcd_keys::{Replay, read_prefix};
 use crate::workload::telemetry::Telemetry;
 use futures::future::join_all;
-use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::{EtcdCluster, list_alarms, statuses};
 use ktcw_fault::model::injector::Injector;
 use ktcw_model::cluster_time::sleep;

@@ -7,7 +7,7 @@ use crate::history::ops::Member;
 use crate::history::record::{Sample, WatchLog};
 use crate::workload::etcd_keys::puts;
 use etcd_client::{WatchOptions, WatchResponse, WatchStream};
-use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::clock::Clock;
 use ktcw_model::cluster_time;

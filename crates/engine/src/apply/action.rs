@@ -1,6 +1,6 @@
 //! A step of a run: an action on a node or on the host, and the steps it depends on.
 
-use ktcw_clients::kube::Pods;
+use ktcw_adapters::kube::Pods;
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;

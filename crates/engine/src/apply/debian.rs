@@ -1,7 +1,7 @@
 //! Installs the user's Debian packages on a node, and loads the user's kernel modules.
 
 use crate::apply::world::StepError;
-use ktcw_clients::ssh::{Cmd, Guest, Output, quote, run_ok};
+use ktcw_adapters::ssh::{Cmd, Guest, Output, quote, run_ok};
 use ktcw_image::{cache_dir, packages};
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;

@@ -2,9 +2,9 @@
 //! Every function first checks whether its work is already done, and asks members that stay in the cluster.
 
 use crate::apply::world::{StepError, World};
-use ktcw_clients::etcd::etcdctl::{self, parse_members, parse_status};
-use ktcw_clients::etcd::{Id, Member};
-use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_adapters::etcd::etcdctl::{self, parse_members, parse_status};
+use ktcw_adapters::etcd::{Id, Member};
+use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_model::plan::{NodePlan, Plan};
 use std::net::Ipv4Addr;
 

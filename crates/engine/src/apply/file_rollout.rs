@@ -3,7 +3,7 @@
 
 use crate::apply::inventory::{Inventory, ObservedNode};
 use futures::future::join_all;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, keep_edits, put, quote};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, keep_edits, put, quote};
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::{Content, ENCRYPTION_CONFIG, FilePlan, NodePlan, PkiItem, Plan, QUADLETS};
 use ktcw_model::sanitize::one_line;

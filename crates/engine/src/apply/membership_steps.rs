@@ -3,7 +3,7 @@
 use crate::apply::action::{Action, ApplyStep, etcd_steps_of_members};
 use crate::apply::file_rollout;
 use crate::apply::inventory::Inventory;
-use ktcw_clients::kube::Pods;
+use ktcw_adapters::kube::Pods;
 use ktcw_model::event::Stage;
 use ktcw_model::host::{DomainState, ObservedHost};
 use ktcw_model::plan::{DiskKind, DiskPlan, NodePlan, Plan};

@@ -2,9 +2,9 @@
 //! Needs no plan, so it also works for incomplete clusters.
 
 use futures::future::join_all;
-use ktcw_clients::hosts::{self, Shell, overlay, stored_state};
-use ktcw_clients::libvirt::fleet::Member;
-use ktcw_clients::libvirt::{Host, blocking, is_cluster_volume};
+use ktcw_adapters::hosts::{self, Shell, overlay, stored_state};
+use ktcw_adapters::libvirt::fleet::Member;
+use ktcw_adapters::libvirt::{Host, blocking, is_cluster_volume};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{ObservedHost, Owner};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};

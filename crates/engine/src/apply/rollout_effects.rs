@@ -3,10 +3,10 @@
 use crate::apply::action::ApplyStep;
 use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{etcd_member, file_rollout as files};
-use ktcw_clients::kube::Drain;
-use ktcw_clients::kube::{ApiServers, Pods};
-use ktcw_clients::libvirt::xml::console_volume;
-use ktcw_clients::ssh::{Cmd, Guest, run_ok};
+use ktcw_adapters::kube::Drain;
+use ktcw_adapters::kube::{ApiServers, Pods};
+use ktcw_adapters::libvirt::xml::console_volume;
+use ktcw_adapters::ssh::{Cmd, Guest, run_ok};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::host::{Done, HostError};
 use ktcw_model::plan::{NodePlan, Plan};

@@ -2,7 +2,7 @@
 
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_model::plan::user_data::{self, Seed, SeedKeys};
 use ktcw_model::plan::{DiskKind, NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;

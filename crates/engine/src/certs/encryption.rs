@@ -4,7 +4,7 @@
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use futures::future::join_all;
-use ktcw_clients::ssh::{Cmd, Guest, run_ok};
+use ktcw_adapters::ssh::{Cmd, Guest, run_ok};
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::{ENCRYPTION_CONFIG, PkiItem, Plan, QUADLETS};
 use ktcw_model::sanitize::one_line;

@@ -1,7 +1,7 @@
 //! Reads one key or certificate that the cluster directory holds.
 
 use crate::error::OpError;
-use ktcw_clients::tls::Tls;
+use ktcw_adapters::tls::Tls;
 use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_model::secret::Secret;
 use ktcw_pki::Keyring;

@@ -1,7 +1,7 @@
 //! Finds out with real connections whether the host's packet filter blocks the VMs. Docker and ufw, for example, drop forwarded
 //! packets by default, and libvirt's own nftables rules cannot override that.
 
-use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;

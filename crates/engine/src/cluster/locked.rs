@@ -7,7 +7,7 @@ use crate::error::{Kind, OpError};
 use crate::power::Vms;
 use crate::power::state::Power;
 use crate::records::adoptions::ensure_not_adopted;
-use ktcw_clients::libvirt::Host;
+use ktcw_adapters::libvirt::Host;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
 use ktcw_state::journal::{History, Journal};

@@ -1,8 +1,8 @@
 //! Switches KSM on with the first fork, and off with the last one.
 
 use crate::env::Env;
-use ktcw_clients::ksm::Ksm;
-use ktcw_clients::libvirt::Host;
+use ktcw_adapters::ksm::Ksm;
+use ktcw_adapters::libvirt::Host;
 use ktcw_model::host::ObservedNetwork;
 
 /// A fork also works without KSM, so a failure is only reported.

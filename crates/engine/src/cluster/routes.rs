@@ -1,8 +1,8 @@
 //! Whether this computer's packets can reach the VMs of a cluster.
 
-use ktcw_clients::hosts::route::{RouteConflict, route_conflict};
-use ktcw_clients::hosts::subnet::interface_exists;
-use ktcw_clients::libvirt::client::is_local;
+use ktcw_adapters::hosts::route::{RouteConflict, route_conflict};
+use ktcw_adapters::hosts::subnet::interface_exists;
+use ktcw_adapters::libvirt::client::is_local;
 use ktcw_model::plan::Plan;
 use std::sync::Arc;
 

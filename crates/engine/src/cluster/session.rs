@@ -3,8 +3,8 @@
 use crate::env::{self, Env};
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use ktcw_clients::kube::Api;
-use ktcw_clients::ssh::client::SshGuests;
+use ktcw_adapters::kube::Api;
+use ktcw_adapters::ssh::client::SshGuests;
 use ktcw_model::cluster_time;
 use ktcw_model::host::Owner;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -151,7 +151,7 @@ mod tests {
         std::fs::remove_dir_all(early.dir.path().join("ssh")).expect("removed");
         ktcw_state::files::ensure_dir(&early.dir.path().join("ssh")).expect("made");
         let pair = |comment: &str| {
-            let (private, public) = ktcw_clients::ssh::client::keys::generate(comment).map_err(|error| error.to_string())?;
+            let (private, public) = ktcw_adapters::ssh::client::keys::generate(comment).map_err(|error| error.to_string())?;
             Ok(SshKey { private, public })
         };
         early.dir.ensure_ssh(&lock, &nodes, pair).expect("made");

@@ -12,8 +12,8 @@ use crate::records::host_registry::{self, Registry};
 use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use jiff::Timestamp;
-use ktcw_clients::hosts::{in_parallel, stored_state};
-use ktcw_clients::libvirt::Fleet;
+use ktcw_adapters::hosts::{in_parallel, stored_state};
+use ktcw_adapters::libvirt::Fleet;
 use ktcw_model::digest::hex;
 use ktcw_model::secret::Secret;
 use ktcw_state::files::{self, SECRET};
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
     use crate::cluster::session::Session;
     use crate::samples;
-    use ktcw_clients::libvirt::fake::entry;
+    use ktcw_adapters::libvirt::fake::entry;
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{kvm, resolved, spread};
 

@@ -6,7 +6,7 @@
 use crate::apply::{Inventory, World};
 use crate::error::OpError;
 use futures::future::join_all;
-use ktcw_clients::libvirt::{Host, HostFacts, blocking, xml};
+use ktcw_adapters::libvirt::{Host, HostFacts, blocking, xml};
 use ktcw_model::digest::hex;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host::HostError;
@@ -208,7 +208,7 @@ impl Vm<'_> {
         let Vm { host, owner, storage, node } = *self;
         // An earlier VM of this name may have left its console log.
         self.discard()?;
-        ktcw_clients::libvirt::ensure_disks(host, storage, &node.domain, &vec![0; BLANK_SEED_BYTES], owner)?;
+        ktcw_adapters::libvirt::ensure_disks(host, storage, &node.domain, &vec![0; BLANK_SEED_BYTES], owner)?;
         let domain = DomainPlan { cmdline: format!("{} init={INIT}", node.domain.cmdline), ..node.domain.clone() };
         host.ensure_domain(&domain, storage, &node.name, owner)?;
         host.ensure_running(&domain, owner)
@@ -249,7 +249,7 @@ impl Vm<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_adapters::libvirt::fake::FakeHost;
     use ktcw_model::plan::{Accel, samples};
 
     #[test]

@@ -8,8 +8,8 @@ use crate::power::{self, Vms};
 use crate::preflight::memory::resident_mib;
 use crate::preflight::{Refusal, Subject, hosts};
 use crate::records::unfinished;
-use ktcw_clients::kube::Pods;
-use ktcw_clients::libvirt::{HostFacts, blocking};
+use ktcw_adapters::kube::Pods;
+use ktcw_adapters::libvirt::{HostFacts, blocking};
 use ktcw_model::event::{Events, Stage};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::{DiskPlan, DomainPlan, NodePlan, Plan};
@@ -202,8 +202,8 @@ mod tests {
         let mut larger = plan.clone();
         larger.nodes.iter_mut().filter(|node| node.role == Role::Worker).for_each(|node| node.domain.memory_mib += 1000);
         let facts = |free_memory_mib| {
-            let host = ktcw_clients::libvirt::fake::FakeHost::new();
-            HostFacts { free_memory_mib, ..ktcw_clients::libvirt::Host::facts(&host).expect("facts") }
+            let host = ktcw_adapters::libvirt::fake::FakeHost::new();
+            HostFacts { free_memory_mib, ..ktcw_adapters::libvirt::Host::facts(&host).expect("facts") }
         };
         assert_eq!(memory_refusal(&plan, &larger, &facts(2000)), None);
         let refusal = memory_refusal(&plan, &larger, &facts(1999)).expect("too little");

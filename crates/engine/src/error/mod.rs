@@ -3,9 +3,9 @@
 
 pub mod reason;
 
-use ktcw_clients::kube::ApiError;
-use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::ssh::GuestError;
+use ktcw_adapters::kube::ApiError;
+use ktcw_adapters::libvirt::client::is_local;
+use ktcw_adapters::ssh::GuestError;
 use ktcw_image::bundle::BundleError;
 use ktcw_image::distro::Init;
 use ktcw_image::{ImageError, distro};

@@ -3,7 +3,7 @@
 use crate::error::OpError;
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok, succeeded};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok, succeeded};
 use ktcw_image::archive::ArchivedImage;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
@@ -155,7 +155,7 @@ pub fn with_archive(before: &[LoadedArchive], new: &LoadedArchive) -> Vec<Loaded
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+    use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
     use ktcw_image::archive;
 
     fn archive(file: &str, names: &[&str]) -> LoadedArchive {

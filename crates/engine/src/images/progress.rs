@@ -1,6 +1,6 @@
 //! Turns the events of an image build into lines of progress.
 
-use ktcw_clients::hosts::{Cpus, Shell};
+use ktcw_adapters::hosts::{Cpus, Shell};
 use ktcw_image::{BuildOptions, ImageEvent};
 use ktcw_model::event::{Event, Events, Stage};
 use std::path::PathBuf;

@@ -2,7 +2,7 @@
 
 use super::containers::{LoadedArchive, all_names};
 use crate::error::OpError;
-use ktcw_clients::kube::{Api, ImageSet};
+use ktcw_adapters::kube::{Api, ImageSet};
 use ktcw_image::archive::spellings;
 use ktcw_model::plan::Plan;
 use ktcw_model::wait::retry;

@@ -4,7 +4,7 @@
 use super::progress::build_options;
 use crate::error::OpError;
 use crate::images::progress;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, run_ok, succeeded};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, run_ok, succeeded};
 use ktcw_image::{ImageEvent, cache_dir, release};
 use ktcw_model::plan::{ImageRef, NodePlan};
 use ktcw_model::spec::versions::VersionSpec;

@@ -2,7 +2,7 @@
 
 use crate::lab_format::catalogue::{RunOn, Solved};
 use jiff::Timestamp;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 

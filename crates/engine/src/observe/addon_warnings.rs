@@ -1,7 +1,7 @@
 //! Finds changes to add-ons, and objects that need an add-on which the cluster does not have.
 
 use futures::future::join_all;
-use ktcw_clients::kube::Api;
+use ktcw_adapters::kube::Api;
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;

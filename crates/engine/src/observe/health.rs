@@ -4,7 +4,7 @@ use crate::certs::stored::admin;
 use crate::error::OpError;
 use crate::power::state::Power;
 use jiff::Timestamp;
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::ssh::Guest;
 use ktcw_health::certs::{Trust, TrustProblem};
 use ktcw_health::vms::FREE_DISK_SPACE;
 use ktcw_health::{Check, Group, ObservedMember, Report, Since, Tunnels};

@@ -11,14 +11,14 @@ use crate::error::OpError;
 use crate::power::state::Power;
 use crate::records::restore::last_restore;
 use jiff::Timestamp;
-use ktcw_clients::etcd::Status;
-use ktcw_clients::etcd::link::{EtcdError, Link};
-use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::kube::objects::local_addresses;
-use ktcw_clients::kube::{Api, ApiError};
-use ktcw_clients::libvirt::{Host, blocking};
-use ktcw_clients::ssh::Guest;
-use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_adapters::etcd::Status;
+use ktcw_adapters::etcd::link::{EtcdError, Link};
+use ktcw_adapters::hosts::route::RouteConflict;
+use ktcw_adapters::kube::objects::local_addresses;
+use ktcw_adapters::kube::{Api, ApiError};
+use ktcw_adapters::libvirt::{Host, blocking};
+use ktcw_adapters::ssh::Guest;
+use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_health::observe::observe_system;
 use ktcw_health::observed::{ObservedNode, SshLink};
 use ktcw_health::{Report, Since};
@@ -194,7 +194,7 @@ impl System {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::ssh::systemd::Unit;
+    use ktcw_adapters::ssh::systemd::Unit;
     use ktcw_health::sections::Sections;
     use ktcw_model::plan::{Accel, samples};
 

@@ -1,7 +1,7 @@
 //! Explains pods that stay Pending until the user changes them or the cluster.
 
 use super::addon_warnings::{Warning, elements};
-use ktcw_clients::kube::{Api, ApiError};
+use ktcw_adapters::kube::{Api, ApiError};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{CONTROL_PLANE_ROLE, ClusterSpec};
 use serde_json::Value;

@@ -5,7 +5,7 @@ use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::observe::health::members;
 use crate::power;
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::ssh::Guest;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 

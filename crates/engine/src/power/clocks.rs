@@ -3,8 +3,8 @@
 
 use crate::power::state::Power;
 use futures::future::join_all;
-use ktcw_clients::ssh::reseed::reseed;
-use ktcw_clients::ssh::{Guest, GuestError, clock};
+use ktcw_adapters::ssh::reseed::reseed;
+use ktcw_adapters::ssh::{Guest, GuestError, clock};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::{ClusterStep, StepId};

@@ -3,7 +3,7 @@
 
 use crate::power::vms::Vms;
 use futures::future::{Either, select};
-use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time::Instant;
 use ktcw_model::host::DomainState;
 use ktcw_model::sanitize::one_line;

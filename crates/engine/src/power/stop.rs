@@ -5,7 +5,7 @@ use crate::power::error::PowerError;
 use crate::power::pods::{self, wait_until_off};
 use crate::power::vms::Vms;
 use futures::future::join_all;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, Output};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::Plan;

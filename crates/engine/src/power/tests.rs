@@ -3,10 +3,10 @@
 use super::state::{ClusterPower, Power};
 use super::stop::{ShutdownPhase, shutdown_phases};
 use super::*;
-use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
-use ktcw_clients::libvirt::{Domains, Host, Volumes};
-use ktcw_clients::ssh::Cmd;
-use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+use ktcw_adapters::libvirt::fake::{FailurePoint, FakeHost};
+use ktcw_adapters::libvirt::{Domains, Host, Volumes};
+use ktcw_adapters::ssh::Cmd;
+use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
 use ktcw_model::host::{DomainState, Owner};
 use ktcw_model::plan::{Plan, samples};
 use ktcw_model::spec::NodeName;
@@ -243,13 +243,13 @@ async fn clocks_are_corrected_and_an_unreachable_node_is_reported() {
     let guests = FakeGuests::new()
         .on_node(&NodeName::controller(2), "", Reply::unreachable(&NodeName::controller(2)))
         .on("RNDRESEEDCRNG", "")
-        .on_node(&NodeName::controller(1), ktcw_clients::ssh::clock::TIME_COMMAND, "1795000000.000000000\n")
-        .with(ktcw_clients::ssh::clock::TIME_COMMAND, move |_, _| {
+        .on_node(&NodeName::controller(1), ktcw_adapters::ssh::clock::TIME_COMMAND, "1795000000.000000000\n")
+        .with(ktcw_adapters::ssh::clock::TIME_COMMAND, move |_, _| {
             let at = 1_795_000_000.0 - *dated.lock().expect("free");
             Reply::ok(format!("{}.000000000\n", at as i64))
         })
         .with("date -us ", move |_, cmd| {
-            let by: f64 = ktcw_clients::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
+            let by: f64 = ktcw_adapters::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
             *moved.lock().expect("free") -= by;
             Reply::ok("moved\n")
         });

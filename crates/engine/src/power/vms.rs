@@ -3,8 +3,8 @@
 use crate::power::error::PowerError;
 use crate::power::state::Power;
 use futures::future::join_all;
-use ktcw_clients::hosts::{ResumeGuard, try_in_parallel};
-use ktcw_clients::libvirt::{Host, blocking, ensure_pools_and_network, fleet};
+use ktcw_adapters::hosts::{ResumeGuard, try_in_parallel};
+use ktcw_adapters::libvirt::{Host, blocking, ensure_pools_and_network, fleet};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{Done, Owner};
 use ktcw_model::host_time;

@@ -1,9 +1,9 @@
 //! What another host needs beyond capacity: programs, recent versions and a correct clock.
 
 use super::refusal::{Refusal, Subject};
-use ktcw_clients::hosts::SystemFacts;
-use ktcw_clients::libvirt::fleet::version_numbers;
-use ktcw_clients::libvirt::{HostFacts, MemberFacts};
+use ktcw_adapters::hosts::SystemFacts;
+use ktcw_adapters::libvirt::fleet::version_numbers;
+use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_image::distro::{self, Family};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::Plan;
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
     use crate::preflight::judge;
     use crate::preflight::memory::Measured;
-    use ktcw_clients::libvirt::{Host as _, fake};
+    use ktcw_adapters::libvirt::{Host as _, fake};
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{host, kvm, resolved, spread};
 

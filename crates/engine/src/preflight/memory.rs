@@ -6,7 +6,7 @@ use super::refusal::{Refusal, Subject, owned};
 use crate::error::OpError;
 use crate::records::golden_record;
 use crate::records::snapshot::Record;
-use ktcw_clients::libvirt::{HostFacts, MemberFacts};
+use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;

@@ -3,8 +3,8 @@
 use crate::cluster::routes::route_of;
 use crate::preflight::{self, Refusal, Subject};
 use ipnet::Ipv4Net;
-use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::libvirt::HostFacts;
+use ktcw_adapters::hosts::route::RouteConflict;
+use ktcw_adapters::libvirt::HostFacts;
 use ktcw_model::event::Events;
 use ktcw_model::host::{ObservedHost, ObservedNetwork};
 use ktcw_model::plan::Plan;

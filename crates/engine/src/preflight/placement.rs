@@ -5,9 +5,9 @@ use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::preflight;
 use crate::records::host_registry::{self, Registry};
-use ktcw_clients::hosts::links::{self, HostEndpoint};
-use ktcw_clients::hosts::{HostEntry, Shell};
-use ktcw_clients::libvirt::{Fleet, Host as _};
+use ktcw_adapters::hosts::links::{self, HostEndpoint};
+use ktcw_adapters::hosts::{HostEntry, Shell};
+use ktcw_adapters::libvirt::{Fleet, Host as _};
 use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::Accel;
 use ktcw_model::plan::overlay::overlay_mtu;
@@ -246,7 +246,7 @@ pub fn has_parts_of(seen: &ObservedHost, owner: &Owner) -> bool {
 mod tests {
     use super::*;
     use crate::samples;
-    use ktcw_clients::libvirt::fake;
+    use ktcw_adapters::libvirt::fake;
     use ktcw_model::plan::samples::{host, kvm, plan, resolved, spread};
 
     #[test]

@@ -1,8 +1,8 @@
 //! All refusals, checked against a fake host.
 
 use super::*;
-use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{Domains, Host, Networks, Volumes};
+use ktcw_adapters::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::{Domains, Host, Networks, Volumes};
 use ktcw_model::host::{DomainState, VolumeFormat};
 use ktcw_model::plan::samples;
 use ktcw_model::spec::ClusterName;

@@ -4,7 +4,7 @@
 use crate::cluster::session::Session;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use ktcw_clients::kube::{NodeData, retry_read};
+use ktcw_adapters::kube::{NodeData, retry_read};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{ClusterName, NodeName};
 

@@ -14,7 +14,7 @@ use crate::preflight::resolve;
 use crate::provision::data_loss::RemoveRequest;
 use crate::provision::{converge, data_loss};
 use crate::records::golden_record;
-use ktcw_clients::libvirt::Host;
+use ktcw_adapters::libvirt::Host;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{Plan, plan};
 use ktcw_model::spec::{ClusterSpec, Component, NodeName, Role, quorum};

@@ -4,7 +4,7 @@ use crate::apply;
 use crate::cluster::fork_namespace;
 use crate::env::Env;
 use crate::error::OpError;
-use ktcw_clients::libvirt::Host;
+use ktcw_adapters::libvirt::Host;
 use ktcw_model::plan::Ca;
 use ktcw_model::sanitize::chain;
 use ktcw_model::spec::ClusterName;
@@ -153,7 +153,7 @@ mod tests {
         assert!(error.hint.as_ref().is_some_and(|hint| hint.contains("ktcw-vm down")), "{}", error.text());
         let path = dir.path().to_owned();
         let env = crate::samples::env(place.path(), &spec.name);
-        remove(&env, dir, lock, Arc::new(ktcw_clients::libvirt::fake::FakeHost::new()), None).await.expect("removed");
+        remove(&env, dir, lock, Arc::new(ktcw_adapters::libvirt::fake::FakeHost::new()), None).await.expect("removed");
         assert!(!path.exists(), "the directory and its keys are deleted");
     }
 

@@ -3,8 +3,8 @@
 
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use ktcw_clients::hosts::stored_state;
-use ktcw_clients::libvirt::Host;
+use ktcw_adapters::hosts::stored_state;
+use ktcw_adapters::libvirt::Host;
 use ktcw_state::ClusterDir;
 
 /// In the cluster's directory. A cluster that was never adopted has no such file.

@@ -4,7 +4,7 @@
 use super::adoptions;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use ktcw_clients::hosts::{HostEntry, HostKey};
+use ktcw_adapters::hosts::{HostEntry, HostKey};
 use ktcw_model::host::Owner;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::HostName;
@@ -175,7 +175,7 @@ pub fn uses_host(dir: &ClusterDir, host: &HostName) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::fake::entry;
+    use ktcw_adapters::libvirt::fake::entry;
 
     #[test]
     fn entries_are_kept_by_name_and_a_typo_in_the_file_is_an_error() {

@@ -2,7 +2,7 @@
 //! Does not know whether the VMs still have the snapshot; see `parts`.
 
 use jiff::Timestamp;
-use ktcw_clients::libvirt::HostFacts;
+use ktcw_adapters::libvirt::HostFacts;
 use ktcw_health::ObservedMember;
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::dilation::Dilation;

@@ -5,7 +5,7 @@ use crate::power::clocks::{Memory, clocks_lines};
 use crate::power::{self, Shift};
 use crate::snapshot::compare::{Compared, compare};
 use jiff::Timestamp;
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::ssh::Guest;
 use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::Plan;

@@ -18,7 +18,7 @@ use crate::snapshot::lookup::{context, named, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
 use crate::snapshot::vms;
 use jiff::Timestamp;
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::host_time;

@@ -14,7 +14,7 @@ use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_tim
 use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
 use crate::snapshot::vms::{self, remove_incomplete};
 use jiff::Timestamp;
-use ktcw_clients::libvirt::{Host, HostFacts, blocking};
+use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
 use ktcw_health::Since;
 use ktcw_model::event::Events;
 use ktcw_model::host_time;
@@ -187,7 +187,7 @@ mod tests {
         let name = Name::parse("one").expect("a name");
         let not_saved = failed_save_leftovers(&dir, &name);
         let plan = ktcw_model::plan::samples::plan("ktcw", 1, 0, ktcw_model::plan::samples::kvm());
-        let facts = ktcw_clients::libvirt::fake::FakeHost::new().facts().expect("facts");
+        let facts = ktcw_adapters::libvirt::fake::FakeHost::new().facts().expect("facts");
         let making = Record::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &making).expect("saved");
         assert_eq!(failed_save_leftovers(&dir, &name), not_saved);

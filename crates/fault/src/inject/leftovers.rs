@@ -16,8 +16,8 @@ use crate::model::injector::{Leftover, Scope};
 use crate::model::packets::TABLE;
 use crate::vms::{JOINING, OVERRIDE, PROCESSES, Vms};
 use futures::future::join_all;
-use ktcw_clients::ssh::clock::ClockOffset;
-use ktcw_clients::ssh::{Cmd, clock};
+use ktcw_adapters::ssh::clock::ClockOffset;
+use ktcw_adapters::ssh::{Cmd, clock};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::sanitize::one_line;
@@ -361,7 +361,7 @@ mod tests {
         let text = format!(
             "{}shown={}\n{UNITS}echo \"timesync_stopped=$timesync_stopped\"\n",
             TIME_STOPPED,
-            ktcw_clients::ssh::quote(shown)
+            ktcw_adapters::ssh::quote(shown)
         );
         let output = std::process::Command::new("bash").args(["-c", &text]).output().expect("bash");
         assert_eq!(String::from_utf8_lossy(&output.stderr), "");

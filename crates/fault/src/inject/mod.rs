@@ -19,7 +19,7 @@ use crate::model::view::HostView;
 use crate::vms::Vms;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use ktcw_clients::ssh::Output;
+use ktcw_adapters::ssh::Output;
 use ktcw_model::cluster_time::{Instant, sleep, timeout};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::{NodeName, Role};

@@ -3,7 +3,7 @@
 use super::dispatch::undo_in_guest;
 use crate::model::act::Act;
 use crate::vms::STATE_DIR;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
 use std::time::Duration;

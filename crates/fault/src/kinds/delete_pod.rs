@@ -13,7 +13,7 @@ use crate::model::target::{Chosen, FaultTarget, TargetPod};
 use crate::model::view::{ClusterView, PodView};
 use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::objects::grace_period;
+use ktcw_adapters::kube::objects::grace_period;
 use ktcw_model::wait::retry;
 use serde_json::Value;
 use std::time::Duration;

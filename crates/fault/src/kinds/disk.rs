@@ -5,7 +5,7 @@ use crate::model::disk::DataDisk;
 use crate::model::error::FaultError;
 use crate::model::target::{Chosen, TargetPod};
 use crate::model::view::{ClusterView, PodView};
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::{NodeName, Role};
 

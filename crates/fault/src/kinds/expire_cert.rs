@@ -13,7 +13,7 @@ use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
-use ktcw_clients::ssh::{KEEP_EDITS, put, quote};
+use ktcw_adapters::ssh::{KEEP_EDITS, put, quote};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::digest::sha256_hex;

@@ -12,7 +12,7 @@ use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
 use crate::vms::Vms;
-use ktcw_clients::kube::objects::grace_period;
+use ktcw_adapters::kube::objects::grace_period;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::wait::retry;

@@ -17,7 +17,7 @@ use crate::model::script::Script;
 use crate::model::target::{FaultTarget, NoTarget};
 use crate::model::view::leader_among;
 use crate::vms::{DATA_DIR, ETCD_DIR, HAS_DATA, Vms, WIPED_MARKER};
-use ktcw_clients::ssh::put;
+use ktcw_adapters::ssh::put;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;

@@ -11,7 +11,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::{STATE_DIR, Vms};
-use ktcw_clients::ssh::clock;
+use ktcw_adapters::ssh::clock;
 use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 

@@ -5,7 +5,7 @@ use crate::model::disk::{DiskSample, PodFile};
 use crate::model::error::FaultError;
 use crate::model::target::TargetPod;
 use crate::vms::Vms;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::time::Duration;

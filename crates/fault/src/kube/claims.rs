@@ -1,7 +1,7 @@
 //! Finds the claims that disk faults cannot reach.
 
 use crate::model::disk::is_on_volume_disk;
-use ktcw_clients::kube::{Api, ApiError};
+use ktcw_adapters::kube::{Api, ApiError};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! A temporary service of type LoadBalancer, for drills that watch its address move between workers.
 
 use crate::model::error::FaultError;
-use ktcw_clients::kube::Api;
-use ktcw_clients::kube::objects::load_balancer_address;
+use ktcw_adapters::kube::Api;
+use ktcw_adapters::kube::objects::load_balancer_address;
 use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;

@@ -2,7 +2,7 @@
 
 use crate::model::disk::{Volume, is_on_volume_disk};
 use crate::model::target::TargetPod;
-use ktcw_clients::etcd::{Id, current_leader};
+use ktcw_adapters::etcd::{Id, current_leader};
 use ktcw_model::spec::{HostName, NodeName, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

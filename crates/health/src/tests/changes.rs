@@ -4,7 +4,7 @@ mod cluster;
 mod vms;
 
 use super::{Cluster, node};
-use ktcw_clients::ssh::GuestError;
+use ktcw_adapters::ssh::GuestError;
 
 type Change = fn(&mut Cluster);
 

@@ -3,15 +3,15 @@
 
 use super::*;
 use crate::vms::explain_unreachable;
-use ktcw_clients::ssh::client::{SshGuests, SshTarget};
-use ktcw_clients::ssh::keys;
+use ktcw_adapters::ssh::client::{SshGuests, SshTarget};
+use ktcw_adapters::ssh::keys;
 use ktcw_model::host::DomainState;
 use ktcw_model::secret::Secret;
 use ktcw_state::crash;
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 
-#[path = "../../../clients/src/ssh/client/tests/server.rs"]
+#[path = "../../../adapters/src/ssh/client/tests/server.rs"]
 #[expect(dead_code, reason = "the tests of the client use more of it")]
 mod server;
 

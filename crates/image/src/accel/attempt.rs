@@ -1,8 +1,8 @@
 //! Boots the test VM once with a given CPU model, and reads its console until the outcome is clear. Always stops QEMU.
 
 use super::init::READY_LINE;
-use ktcw_clients::hosts::Shell;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::hosts::Shell;
+use ktcw_adapters::ssh::quote;
 use ktcw_model::host_time;
 use ktcw_model::plan::CpuModel;
 use std::io::{BufRead, BufReader, Read};

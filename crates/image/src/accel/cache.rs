@@ -1,7 +1,7 @@
 //! Caches verdicts: one file for each combination of host boot, QEMU and kernel. Unreadable files are ignored.
 
 use super::{Boot, Verdict};
-use ktcw_clients::libvirt::{HostFacts, MemberFacts};
+use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_model::digest::hex;
 use ktcw_model::host::HostError;
 use sha2::{Digest, Sha256};

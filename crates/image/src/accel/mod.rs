@@ -10,8 +10,8 @@ mod remote;
 pub use qemu::{UnsupportedQemu, check_qemu};
 
 use attempt::{BootAttempt, BootOutcome};
-use ktcw_clients::libvirt::HostFacts;
-use ktcw_clients::libvirt::client::is_local;
+use ktcw_adapters::libvirt::HostFacts;
+use ktcw_adapters::libvirt::client::is_local;
 use ktcw_model::host::HostError;
 use ktcw_model::plan::CpuModel;
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,8 @@
 use super::attempt::BootAttempt;
 use super::cache::Key;
 use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
-use ktcw_clients::libvirt::{HostFacts, MemberFacts};
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
+use ktcw_adapters::ssh::quote;
 use ktcw_model::host::HostError;
 use ktcw_model::spec::HostName;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status
         return Ok(verdict);
     }
     status("booting a test VM with KVM on each host");
-    ktcw_clients::hosts::try_in_parallel(&facts.members, |(name, member)| Ok((name, probe(member, boot, cache_dir)?)))
+    ktcw_adapters::hosts::try_in_parallel(&facts.members, |(name, member)| Ok((name, probe(member, boot, cache_dir)?)))
         .map(weakest)
 }
 

@@ -1,8 +1,8 @@
 //! Loads the user's container images onto all workers, and keeps the archives, so that new and restored workers get the images as well.
 
 use futures::future::join_all;
-use ktcw_clients::kube::ImageSet;
-use ktcw_clients::ssh::{Cmd, quote, run_ok};
+use ktcw_adapters::kube::ImageSet;
+use ktcw_adapters::ssh::{Cmd, quote, run_ok};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;

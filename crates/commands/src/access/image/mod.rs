@@ -136,8 +136,8 @@ fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::fake::FakeHost;
-    use ktcw_clients::libvirt::{Domains, Host, Volumes};
+    use ktcw_adapters::libvirt::fake::FakeHost;
+    use ktcw_adapters::libvirt::{Domains, Host, Volumes};
     use ktcw_model::plan::{Accel, samples};
 
     fn cluster(parent: &Path, name: &str) -> ClusterDir {

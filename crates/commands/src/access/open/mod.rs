@@ -3,10 +3,10 @@
 pub mod routes;
 
 use k8s_openapi::api::core::v1::Service;
-use ktcw_clients::kube::objects::load_balancer_address;
-use ktcw_clients::kube::retry_read;
-use ktcw_clients::netns;
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::kube::objects::load_balancer_address;
+use ktcw_adapters::kube::retry_read;
+use ktcw_adapters::netns;
+use ktcw_adapters::ssh::quote;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

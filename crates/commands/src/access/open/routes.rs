@@ -1,6 +1,6 @@
 //! Lists the routes that the add-on `ingress` serves.
 
-use ktcw_clients::kube::retry_read;
+use ktcw_adapters::kube::retry_read;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

@@ -1,7 +1,7 @@
 //! `ktcw-vm certs sign`: signs approved CertificateSigningRequests with the CA's key on the host.
 //! Does not approve requests, and ignores custom signers.
 
-use ktcw_clients::kube::{WaitingRequest, Written, retry_read};
+use ktcw_adapters::kube::{WaitingRequest, Written, retry_read};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

@@ -1,7 +1,7 @@
 //! `ktcw-vm certs user`: creates a kubeconfig with a new key and certificate. The cluster need not run.
 //! Does not grant any rights, but shows the command for that.
 
-use ktcw_clients::ssh::quote;
+use ktcw_adapters::ssh::quote;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

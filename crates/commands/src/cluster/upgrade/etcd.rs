@@ -1,8 +1,8 @@
 //! What etcd needs before and after a member changes its version.
 
-use ktcw_clients::etcd::version::MemberVersions;
-use ktcw_clients::etcd::{etcdctl, version};
-use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_adapters::etcd::version::MemberVersions;
+use ktcw_adapters::etcd::{etcdctl, version};
+use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::faults::DrillContext;
 use ktcw_fault::etcd::{EtcdCluster, statuses, views};
 use ktcw_fault::inject::perform;

@@ -4,9 +4,9 @@
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::steps::{Phase, UpgradeStep};
 use futures::future::try_join_all;
-use ktcw_clients::kube::Drain;
-use ktcw_clients::kube::Pods;
-use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_adapters::kube::Drain;
+use ktcw_adapters::kube::Pods;
+use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::apply::{await_unit_script, replace_files, update_seeds};
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::error::OpError;

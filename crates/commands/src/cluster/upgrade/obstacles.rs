@@ -2,8 +2,8 @@
 
 use crate::cluster::upgrade::apis::{Removed, kinds};
 use futures::future::join_all;
-use ktcw_clients::kube::retry_read;
-use ktcw_clients::ssh::{Cmd, Guest, run_ok};
+use ktcw_adapters::kube::retry_read;
+use ktcw_adapters::ssh::{Cmd, Guest, run_ok};
 use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::session::Session;

@@ -3,8 +3,8 @@
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::obstacles::Inspection;
 use crate::cluster::upgrade::steps::{Leaders, Phase, UpgradeStep, Wanted, steps};
-use ktcw_clients::kube::objects::node_name;
-use ktcw_clients::kube::retry_read;
+use ktcw_adapters::kube::objects::node_name;
+use ktcw_adapters::kube::retry_read;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::{ClusterState, Command};

@@ -1,10 +1,10 @@
 //! `ktcw-vm host add`: pins a host's SSH key, checks the host, and records it if it can run VMs. For a known host it repeats the checks.
 
-use ktcw_clients::hosts::links::{self, HostEndpoint};
-use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, stored_state};
-use ktcw_clients::libvirt::MemberFacts;
-use ktcw_clients::libvirt::client::system_pool_root;
-use ktcw_clients::libvirt::fleet::Member;
+use ktcw_adapters::hosts::links::{self, HostEndpoint};
+use ktcw_adapters::hosts::{self, HostEntry, HostKey, Shell, SshUri, stored_state};
+use ktcw_adapters::libvirt::MemberFacts;
+use ktcw_adapters::libvirt::client::system_pool_root;
+use ktcw_adapters::libvirt::fleet::Member;
 use ktcw_engine::apply;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::env::Env;
@@ -260,7 +260,7 @@ fn possible_leftovers(registry: &Registry, clusters: &[ClusterDir], host: &HostE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::fake::entry;
+    use ktcw_adapters::libvirt::fake::entry;
     use ktcw_engine::samples;
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{host, kvm, resolved, spread};

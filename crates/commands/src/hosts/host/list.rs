@@ -1,6 +1,6 @@
 //! `ktcw-vm host list`: the added hosts, their free capacity and their clusters.
 
-use ktcw_clients::hosts::in_parallel;
+use ktcw_adapters::hosts::in_parallel;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::host_registry::{self, Registry};

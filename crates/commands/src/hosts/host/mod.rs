@@ -5,4 +5,4 @@ pub mod drain_and_remove;
 pub mod list;
 mod open_operations;
 
-pub use ktcw_clients::hosts::SshUri;
+pub use ktcw_adapters::hosts::SshUri;

@@ -1,7 +1,7 @@
 //! A libvirt of our own, for hosts where no systemd starts one, such as containers. `daemons.sh` runs it in its own network and mount
 //! namespaces. The tests use the same script for their libvirts.
 
-use ktcw_clients::netns::CALLER_NETNS_VAR;
+use ktcw_adapters::netns::CALLER_NETNS_VAR;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_image::distro::{self, Init};

@@ -1,8 +1,8 @@
 //! `ktcw-vm doctor`: checks whether this host can run a cluster, and says what to install. Changes nothing.
 
-use ktcw_clients::hosts::in_parallel;
-use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{Host, HostFacts};
+use ktcw_adapters::hosts::in_parallel;
+use ktcw_adapters::libvirt::client::is_local;
+use ktcw_adapters::libvirt::{Host, HostFacts};
 use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
@@ -133,7 +133,7 @@ fn libvirt(
         findings
             .push(Finding::ok("memory", format!("{} MiB free of {}: enough for {vms}", facts.free_memory_mib, facts.memory_mib)));
     }
-    if let saved @ 1.. = ktcw_clients::ksm::Ksm::of_host().saved_mib() {
+    if let saved @ 1.. = ktcw_adapters::ksm::Ksm::of_host().saved_mib() {
         findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
     }
     if !refusals.iter().any(|refusal| refusal.about == Subject::Disk)

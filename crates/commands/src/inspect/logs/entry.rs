@@ -1,6 +1,6 @@
 //! One journal entry, read from the JSON of journalctl.
 
-use ktcw_clients::ssh::Exit;
+use ktcw_adapters::ssh::Exit;
 use ktcw_model::sanitize::{one_line, visible};
 use ktcw_model::spec::NodeName;
 use serde::Deserialize;

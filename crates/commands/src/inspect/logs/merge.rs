@@ -1,7 +1,7 @@
 //! Merges the journals of several nodes for `logs -f`. Each line is held for a short time, in case an older one of another node arrives.
 
 use crate::inspect::logs::entry::{Line, failed, parse};
-use ktcw_clients::ssh::{Exit, GuestError};
+use ktcw_adapters::ssh::{Exit, GuestError};
 use ktcw_model::cluster_time::{Instant, sleep_until};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;

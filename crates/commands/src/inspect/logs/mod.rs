@@ -2,8 +2,8 @@
 
 use entry::{Line, failed, parse};
 use futures::future::join_all;
-use ktcw_clients::ssh::client::SshGuests;
-use ktcw_clients::ssh::{Cmd, Guest, quote};
+use ktcw_adapters::ssh::client::SshGuests;
+use ktcw_adapters::ssh::{Cmd, Guest, quote};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

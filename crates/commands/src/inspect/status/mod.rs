@@ -1,8 +1,8 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
 use futures::future::join_all;
-pub use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::kube::objects::vip_holder;
+pub use ktcw_adapters::hosts::route::RouteConflict;
+use ktcw_adapters::kube::objects::vip_holder;
 use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork};
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;

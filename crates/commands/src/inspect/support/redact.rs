@@ -254,7 +254,7 @@ impl TokenContext {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::ssh::keys;
+    use ktcw_adapters::ssh::keys;
     use proptest::prelude::*;
 
     /// Returns a PEM private key with 200 pseudo-random bytes as its body, and those bytes.

@@ -3,9 +3,9 @@
 use super::*;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{Domains, Volumes};
-use ktcw_clients::ssh::fake::FakeGuests;
+use ktcw_adapters::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::{Domains, Volumes};
+use ktcw_adapters::ssh::fake::FakeGuests;
 use ktcw_engine::error::Kind;
 use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, samples};
@@ -201,7 +201,7 @@ async fn the_bundle_notes_what_did_not_answer() {
     assert!(entries["libvirt/facts.txt"].contains("Connection refused"), "{entries:?}");
     assert!(of_host(&plan, &owner, Err("no libvirt".to_owned())).await["libvirt/not-reached.txt"].contains("no libvirt"));
     let guests = plan.nodes.iter().fold(FakeGuests::new(), |guests, node| {
-        guests.on_node(&node.name, "", ktcw_clients::ssh::fake::Reply::unreachable(&node.name))
+        guests.on_node(&node.name, "", ktcw_adapters::ssh::fake::Reply::unreachable(&node.name))
     });
     assert!(of_nodes(&plan, &guests).await["nodes/worker-0.txt"].contains("Connection refused"));
     // Damaged files are included unchanged.

@@ -2,8 +2,8 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_clients::etcd::{Id, Status};
-use ktcw_clients::kube::ApiError;
+use ktcw_adapters::etcd::{Id, Status};
+use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::{Observer, TIMEOUT};

@@ -1,8 +1,8 @@
 //! The state of a cluster that `ktcw-vm top` shows, and descriptions of its changes.
 
 use jiff::Timestamp;
-use ktcw_clients::etcd::current_leader;
-use ktcw_clients::kube::objects::vip_holder;
+use ktcw_adapters::etcd::current_leader;
+use ktcw_adapters::kube::objects::vip_holder;
 use ktcw_engine::observe::node_memory::Memory;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};

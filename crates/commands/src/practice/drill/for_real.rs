@@ -1,6 +1,6 @@
 //! `drill run --for-real`: checks that the power of every host can be cut and restored, and asks the user.
 
-use ktcw_clients::libvirt::Fleet;
+use ktcw_adapters::libvirt::Fleet;
 use ktcw_drill::file::drill::Drill;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;

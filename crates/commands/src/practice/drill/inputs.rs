@@ -3,7 +3,7 @@
 
 use super::manifests::{Source, directories_of, sources};
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
 use ktcw_drill::file::application::Setup;
 use ktcw_drill::file::drill::Drill;
 use ktcw_engine::error::OpError;

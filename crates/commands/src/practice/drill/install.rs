@@ -3,7 +3,7 @@
 use super::connection::Connection;
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::retry_read;
+use ktcw_adapters::kube::retry_read;
 use ktcw_drill::access::caveats;
 use ktcw_drill::access::installation::{Installation, InstallationState, latest_warnings};
 use ktcw_drill::access::masking::secrets_of_namespaces;

@@ -36,7 +36,7 @@ pub(super) enum Source {
 impl Source {
     /// kubectl's arguments, quoted for a shell.
     pub(crate) fn arguments(&self) -> String {
-        let argument = |flag: &str, path: &PathBuf| format!("{flag} {}", ktcw_clients::ssh::quote(&path.to_string_lossy()));
+        let argument = |flag: &str, path: &PathBuf| format!("{flag} {}", ktcw_adapters::ssh::quote(&path.to_string_lossy()));
         match self {
             Source::Files(files) => files.iter().map(|file| argument("-f", file)).collect::<Vec<_>>().join(" "),
             Source::Kustomization(directory) => argument("-k", directory),

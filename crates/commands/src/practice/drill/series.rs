@@ -6,7 +6,7 @@ use super::runner::Runner;
 use super::setup::snapshot_name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_adapters::kube::{Api, ApiError, retry_read};
 use ktcw_drill::access::pods::owner;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::drill::Drill;

@@ -247,7 +247,7 @@ fn start_expiry(DrillContext { env, dir, .. }: &DrillContext, id: &str) -> std::
         .args(["fault", "expire", id])
         .args(env.arguments());
     command
-        .env_remove(ktcw_clients::netns::CALLER_NETNS_VAR)
+        .env_remove(ktcw_adapters::netns::CALLER_NETNS_VAR)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log)

@@ -73,7 +73,7 @@ pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
 pub(crate) fn script_runner<'a>(
     session: &'a Session,
     open: &'a Open,
-    guest: &'a dyn ktcw_clients::ssh::Guest,
+    guest: &'a dyn ktcw_adapters::ssh::Guest,
 ) -> Result<ScriptRunner<'a>, OpError> {
     let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
     Ok(ScriptRunner { placeholders, guest, tools: tools::environment(session)?, clock: Timestamp::now })

@@ -3,7 +3,7 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_engine::lab_format::catalogue::{Check, Lab, RunOn};
 use ktcw_engine::lab_format::grade::{CheckOutcome, judge, one_line};
 use ktcw_engine::lab_format::templates::Placeholders;
@@ -61,7 +61,7 @@ impl ScriptRunner<'_> {
         let cmd = Cmd { line: bounded(seconds.into()), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
         let output = self.guest.run(&node.name, cmd).await.map_err(|error| one_line(&error.to_string()))?;
         let message = ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() };
-        unless_timed_out(message, output.exit == ktcw_clients::ssh::Exit::Code(124), seconds)
+        unless_timed_out(message, output.exit == ktcw_adapters::ssh::Exit::Code(124), seconds)
     }
 
     async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
@@ -129,7 +129,7 @@ fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+    use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
     use ktcw_engine::lab_format::catalogue;
     use ktcw_model::plan::{Accel, samples};
 

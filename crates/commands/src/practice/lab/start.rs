@@ -4,7 +4,7 @@
 use crate::practice::lab::check_and_hint::{refused, snapshot_of};
 use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
 use jiff::Timestamp;
-use ktcw_clients::ssh::{Guest, keep_edits, put};
+use ktcw_adapters::ssh::{Guest, keep_edits, put};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
@@ -332,7 +332,7 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::etcd::Id;
+    use ktcw_adapters::etcd::Id;
     use ktcw_engine::lab_format::catalogue::labs;
     use ktcw_engine::samples::with_open_lab;
     use ktcw_fault::model::target::FaultTarget;

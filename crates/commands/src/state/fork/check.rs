@@ -1,8 +1,8 @@
 //! Everything that can prevent a fork, checked before anything is created.
 
-use ktcw_clients::ksm::Ksm;
-use ktcw_clients::libvirt::{HostFacts, blocking};
-use ktcw_clients::netns;
+use ktcw_adapters::ksm::Ksm;
+use ktcw_adapters::libvirt::{HostFacts, blocking};
+use ktcw_adapters::netns;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_clients::libvirt::{blocking, ensure_pools_and_network};
+use ktcw_adapters::libvirt::{blocking, ensure_pools_and_network};
 use ktcw_engine::apply::update_seeds;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::session::Session;

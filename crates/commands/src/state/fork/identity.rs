@@ -1,7 +1,7 @@
 //! Gives the running VMs of a fork their own SSH host keys, machine IDs and boot IDs.
 
 use futures::future::try_join_all;
-use ktcw_clients::ssh::{Cmd, Guest, quote, run_ok};
+use ktcw_adapters::ssh::{Cmd, Guest, quote, run_ok};
 use ktcw_engine::apply::{seed_documents, update_seeds};
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::session::Session;

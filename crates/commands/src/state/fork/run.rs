@@ -1,7 +1,7 @@
 //! `ktcw-vm run`: gives one command a fork of its own.
 
 use crate::state::fork::create::{self, Options};
-use ktcw_clients::netns;
+use ktcw_adapters::netns;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::{fork_namespace, tools};

@@ -1,6 +1,6 @@
 //! Lists all snapshots of a cluster, with the reason if one cannot be restored now.
 
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::power::Vms;

@@ -6,7 +6,7 @@ use crate::check::etcd::upgrade::UpgradeFigures;
 use crate::check::etcd::windows::{Leader, Leadership, gaps_longer_than, leaderships};
 use crate::history::ops::Session;
 use crate::history::record::{Record, StepRecord};
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::etcd::has_alarm;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};

@@ -9,7 +9,7 @@ use crate::file::drill::NoAcks;
 use crate::history::host::overlap;
 use crate::history::ops::{Change, Member, Op, OpKind};
 use crate::history::record::{LogSource, Record, StepRecord};
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::kube::ObservedPod;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::Gap;

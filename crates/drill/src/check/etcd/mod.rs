@@ -31,7 +31,7 @@ use crate::check::limit::TOO_SLOW;
 use crate::check::result::{Check, Weight};
 use crate::history::ops::Session;
 use crate::history::record::{LogSource, MIN_BASELINE_WRITES, Record};
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap, human, micros};
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;

@@ -4,7 +4,7 @@ use crate::check::etcd::targets::TargetChange;
 use crate::history::record::Record;
 use crate::history::sample::leader_kill;
 use crate::verdict::{DrillOutcome, judge};
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::injector::ObservedProcess;

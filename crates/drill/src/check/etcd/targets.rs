@@ -2,7 +2,7 @@
 //! since the targets were chosen. Rules such as `majority` or `worker` cannot change and are not checked.
 
 use crate::history::record::{Record, Sample};
-use ktcw_clients::etcd::Status;
+use ktcw_adapters::etcd::Status;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::view::{ClusterView, EtcdProblem, MemberView};

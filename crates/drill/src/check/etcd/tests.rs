@@ -6,7 +6,7 @@ use crate::history::ops::{Change, Outcome, Session};
 use crate::history::record::{LogSource, Record};
 use crate::history::sample::leader_kill;
 use crate::verdict::{DrillOutcome, Judgement, judge};
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::At;
 use ktcw_model::event::Verdict;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::file::drill::{Expect, LeaderExpectation};
 use crate::history::host::Overload;
 use crate::history::record::Record;
 use crate::verdict::DrillOutcome;
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::check::etcd::checker::Restarts;
 use crate::history::ops::Member;
 use crate::history::record::Sample;
-use ktcw_clients::etcd::Id;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -235,7 +235,7 @@ pub(crate) fn possible_restarts(samples: &[Sample], members: usize, silence: Dur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::etcd::Status;
+    use ktcw_adapters::etcd::Status;
 
     fn ms(n: u64) -> At {
         At(n * 1000)

@@ -5,7 +5,7 @@ use super::lab::{Lab, sample};
 use super::{Runs, block_on};
 use crate::apply::remove;
 use crate::preflight;
-use ktcw_clients::libvirt::{Host, Volumes};
+use ktcw_adapters::libvirt::{Host, Volumes};
 use ktcw_model::host::{Done, HostError, ObservedHost, Owner};
 use ktcw_model::plan::{IMAGE_POOL, Plan};
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! `up` with memory images: their capture, their use, and crashes during both.
 
 use super::killed::{MEMORY_IMAGES, TestHost, owner, planned};
-use ktcw_clients::libvirt::{Domains, Snapshots};
+use ktcw_adapters::libvirt::{Domains, Snapshots};
 use ktcw_state::crash::{entries, for_each_point, summary, temp_dir};
 use std::path::Path;
 

@@ -13,8 +13,8 @@ mod secrets;
 
 use super::world::StepError;
 use super::{Applied, ApplyError, World, mark_finished_steps, observe, remove, run, steps};
-use ktcw_clients::libvirt::fake::FailurePoint;
-use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+use ktcw_adapters::libvirt::fake::FailurePoint;
+use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;

@@ -3,8 +3,8 @@
 use super::killed::{EVENTS, TestHost, owner};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ktcw_clients::libvirt::xml;
-use ktcw_clients::tls::Tls;
+use ktcw_adapters::libvirt::xml;
+use ktcw_adapters::tls::Tls;
 use ktcw_model::plan::{DiskKind, Plan};
 use ktcw_model::secret::Secret;
 use ktcw_model::secret::leak_tests::{key_material, shapes};

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::observe::health::not_running_checks;
-use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{Domains, Volumes};
-use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+use ktcw_adapters::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::{Domains, Volumes};
+use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
 use ktcw_model::host::{HostError, Owner};
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::secret::Secret;

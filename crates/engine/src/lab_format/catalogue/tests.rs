@@ -197,7 +197,7 @@ fn a_drill_fault_needs_a_valid_target() {
 /// Targets can be chosen on the smallest cluster that a lab accepts, but not on a smaller one.
 #[test]
 fn the_smallest_accepted_cluster_has_the_labs_targets() {
-    use ktcw_clients::etcd::Id;
+    use ktcw_adapters::etcd::Id;
     use ktcw_fault::choose::choose;
     use ktcw_fault::model::view::ClusterView;
     use ktcw_fault::model::view::MemberView;

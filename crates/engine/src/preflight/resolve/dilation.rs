@@ -2,8 +2,8 @@
 //! (`Cpus::REFERENCE`).
 
 use crate::error::OpError;
-use ktcw_clients::hosts::{Cpus, Shell};
-use ktcw_clients::libvirt::HostFacts;
+use ktcw_adapters::hosts::{Cpus, Shell};
+use ktcw_adapters::libvirt::HostFacts;
 use ktcw_model::addons;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::{Event, Events};
@@ -187,8 +187,8 @@ fn explain(spec: &ClusterSpec, host: LoadedHost, dilation: Dilation) -> Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::Host as _;
-    use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_adapters::libvirt::Host as _;
+    use ktcw_adapters::libvirt::fake::FakeHost;
     use ktcw_model::plan::samples;
 
     fn spec(etcd: u64, workers: u64) -> ClusterSpec {

@@ -7,8 +7,8 @@ use crate::images::progress;
 use crate::images::progress::build_options;
 use crate::preflight::{Refusal, Subject, judge_accel};
 use ipnet::Ipv4Net;
-use ktcw_clients::hosts::subnet::{HostRoute, SubnetError, choose_subnet, host_routes};
-use ktcw_clients::libvirt::HostFacts;
+use ktcw_adapters::hosts::subnet::{HostRoute, SubnetError, choose_subnet, host_routes};
+use ktcw_adapters::libvirt::HostFacts;
 use ktcw_image::accel::{self, Verdict};
 use ktcw_image::{Image, ImageError};
 use ktcw_model::event::{Event, Events, Stage};
@@ -422,8 +422,8 @@ fn planned_versions() -> Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::fake::FakeHost;
-    use ktcw_clients::libvirt::{Host, Volumes};
+    use ktcw_adapters::libvirt::fake::FakeHost;
+    use ktcw_adapters::libvirt::{Host, Volumes};
     use ktcw_model::host::Owner;
     use ktcw_model::spec::{RawSpec, validate};
 

@@ -25,7 +25,7 @@ use crate::records::snapshot::Record;
 use crate::snapshot::golden;
 use crate::snapshot::lookup::node_change_warning;
 use crate::{apply, preflight, snapshot};
-use ktcw_clients::libvirt::{Host, HostFacts, blocking};
+use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Events, Stage};
 use ktcw_model::host::{ObservedHost, Owner};

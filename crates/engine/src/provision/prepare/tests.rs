@@ -5,8 +5,8 @@ use crate::error::Kind;
 use crate::preflight::Subject;
 use crate::preflight::settings::SettingsFiles;
 use crate::samples::{self, Silent};
-use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{Domains, Volumes};
+use ktcw_adapters::libvirt::fake::FakeHost;
+use ktcw_adapters::libvirt::{Domains, Volumes};
 use ktcw_model::plan::Accel;
 use ktcw_model::plan::samples::plan as sample;
 

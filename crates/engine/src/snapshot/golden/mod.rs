@@ -22,8 +22,8 @@ use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_co
 use crate::snapshot::save::ensure_disk_space;
 use crate::snapshot::vms::SnapshotContext;
 use jiff::Timestamp;
-use ktcw_clients::libvirt::{Host, HostFacts, blocking};
-use ktcw_clients::ssh::Guest;
+use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
+use ktcw_adapters::ssh::Guest;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host_time;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::error::OpError;
 use crate::records::restore::open_restore;
-use ktcw_clients::libvirt::{Domains, Volumes};
+use ktcw_adapters::libvirt::{Domains, Volumes};
 
 /// The size is filled in, and the snapshot becomes the current one unless a later one exists.
 #[test]

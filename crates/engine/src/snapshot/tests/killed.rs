@@ -5,7 +5,7 @@
 use super::*;
 use crate::records::restore::{OpenRestore, open_restore};
 use crate::records::snapshot::Name;
-use ktcw_clients::libvirt::Volumes;
+use ktcw_adapters::libvirt::Volumes;
 use ktcw_model::plan::DiskKind;
 use ktcw_state::Class;
 use ktcw_state::crash::{self, copy_dir, for_each_point, summary, temp_dir};

@@ -2,8 +2,8 @@
 
 use super::{Row, down, no_systemd, restarted};
 use crate::tests::{Cluster, active, node};
-use ktcw_clients::ssh::GuestError;
-use ktcw_clients::ssh::systemd::{Unit, Units};
+use ktcw_adapters::ssh::GuestError;
+use ktcw_adapters::ssh::systemd::{Unit, Units};
 use std::time::Duration;
 
 pub(super) const CHANGES: &[Row] = &[

@@ -1,7 +1,7 @@
 //! What `doctor --running` collects, and the findings it returns.
 
-use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::libvirt::HostFacts;
+use ktcw_adapters::hosts::route::RouteConflict;
+use ktcw_adapters::libvirt::HostFacts;
 use ktcw_engine::cluster::firewall::Blocked;
 use ktcw_engine::observe::observer::System;
 use ktcw_engine::records::lab::LabRecords;

@@ -3,7 +3,7 @@
 
 use facts::{Facts, Line, NodeFacts};
 use futures::future::join_all;
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply;
 use ktcw_engine::cluster::firewall;
 use ktcw_engine::env::Env;
@@ -73,7 +73,7 @@ async fn of_node(observer: &Observer, node: &NodePlan, state: Option<DomainState
     };
     // A member's errors include the alarms of all members.
     let alarms = |errors: Vec<String>| errors.into_iter().filter(|error| error.contains("alarm:")).collect::<Vec<_>>().join(" ");
-    let summary = |status: ktcw_clients::etcd::Status| (status.db_bytes.unsigned_abs(), one_line(&alarms(status.errors)));
+    let summary = |status: ktcw_adapters::etcd::Status| (status.db_bytes.unsigned_abs(), one_line(&alarms(status.errors)));
     let facts = match system {
         Err(why) => NodeFacts { silent: Some(why), ..NodeFacts::default() },
         Ok(system) => {

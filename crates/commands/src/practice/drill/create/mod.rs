@@ -153,7 +153,7 @@ fn with_defaults(text: &str, url: &ClientUrl, client: &KnownClient) -> String {
 
 fn setup_text(name: &str, application: &Application) -> String {
     let Application { chart, values, release, manifests, images, .. } = application;
-    let word = |text: &str| ktcw_clients::ssh::quote(text);
+    let word = |text: &str| ktcw_adapters::ssh::quote(text);
     let texts = |paths: &mut dyn Iterator<Item = &PathBuf>| Vec::from_iter(paths.map(|path| path.display().to_string()));
     let (inputs, mut keys) = (texts(&mut chart.iter().chain(values)), String::new());
     for (key, list) in [("images", images), ("manifests", &texts(&mut manifests.iter())), ("inputs", &inputs)] {

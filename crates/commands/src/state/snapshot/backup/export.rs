@@ -4,7 +4,7 @@ use super::archive::Manifest;
 use super::{archive, volumes};
 use crate::state::snapshot::etcd_only;
 use futures::future::try_join_all;
-use ktcw_clients::ssh::client::SshGuests;
+use ktcw_adapters::ssh::client::SshGuests;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;

@@ -4,7 +4,7 @@
 use super::archive::{self, Manifest};
 use super::volumes;
 use futures::future::try_join_all;
-use ktcw_clients::libvirt::blocking;
+use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;

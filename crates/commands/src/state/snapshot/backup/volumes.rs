@@ -1,7 +1,7 @@
 //! Copies the volumes of the add-on `storage` from and to a worker, as a tar archive.
 
-use ktcw_clients::ssh::client::SshGuests;
-use ktcw_clients::ssh::{Cmd, Guest, Output, succeeded};
+use ktcw_adapters::ssh::client::SshGuests;
+use ktcw_adapters::ssh::{Cmd, Guest, Output, succeeded};
 use ktcw_engine::error::OpError;
 use ktcw_model::spec::NodeName;
 use std::fs::File;

@@ -2,8 +2,8 @@
 
 use super::{Lab, Member, Registered, Vm};
 use crate::apply::file_rollout;
-use ktcw_clients::ssh::Cmd;
-use ktcw_clients::ssh::fake::Reply;
+use ktcw_adapters::ssh::Cmd;
+use ktcw_adapters::ssh::fake::Reply;
 use ktcw_model::plan::{NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;
 use sha2::{Digest as _, Sha256};

@@ -10,11 +10,11 @@ use crate::error::OpError;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use ktcw_clients::kube::ApiServers;
-use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
-use ktcw_clients::libvirt::{Domains, Host, Networks, Volumes};
-use ktcw_clients::ssh::fake::{FakeGuests, Reply};
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, keys};
+use ktcw_adapters::kube::ApiServers;
+use ktcw_adapters::libvirt::fake::{FailurePoint, FakeHost};
+use ktcw_adapters::libvirt::{Domains, Host, Networks, Volumes};
+use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
+use ktcw_adapters::ssh::{Cmd, Guest, GuestError, keys};
 use ktcw_image::addon_programs::PROGRAMS;
 use ktcw_model::host::{DomainState, HostError, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan, samples};
@@ -375,9 +375,9 @@ impl Lab {
         self.written_by_cloud_init(node);
         match cmd.line.as_str() {
             "true" => Reply::ok(""),
-            ktcw_clients::ssh::clock::TIME_COMMAND => self.date(name),
+            ktcw_adapters::ssh::clock::TIME_COMMAND => self.date(name),
             "cat /run/cloud-init/result.json" => Reply::ok(self.report(name)),
-            ktcw_clients::ssh::KEEP_EDITS => Reply::ok(""),
+            ktcw_adapters::ssh::KEEP_EDITS => Reply::ok(""),
             line if line == crate::certs::encryption::read_command() => self.encryption_config(),
             line if line.starts_with("date -us ") => self.shift(name, cmd),
             _ if script.contains("boot_id") => self.inspection(node, &script),
@@ -417,7 +417,7 @@ impl Lab {
     }
 
     fn shift(&self, name: &NodeName, cmd: &Cmd) -> Reply {
-        let by: f64 = ktcw_clients::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
+        let by: f64 = ktcw_adapters::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
         let answered = self.change(format!("clock {name}"), |inside| {
             let vm = inside.vms.get_mut(name).expect("a node");
             vm.ahead_s = ((vm.ahead_s + by) * 1000.0).round() / 1000.0;

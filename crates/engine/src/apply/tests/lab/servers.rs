@@ -1,7 +1,7 @@
 //! The simulated API servers. They answer only while their services are running and etcd has quorum.
 
 use super::Lab;
-use ktcw_clients::kube::{ApiError, ApiServers, Drain, Remaining};
+use ktcw_adapters::kube::{ApiError, ApiServers, Drain, Remaining};
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! Findings about a healthy cluster and about single problems.
 
 use super::*;
-use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::libvirt::HostFacts;
-use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_adapters::hosts::route::RouteConflict;
+use ktcw_adapters::libvirt::HostFacts;
+use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_engine::cluster::firewall::Blocked;
 use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::observe::observer::System;
