@@ -178,6 +178,23 @@ impl Api {
         Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
     }
 
+    /// The objects of kind `K` in all namespaces that match a field selector, which may be empty.
+    ///
+    /// # Errors
+    /// Status 400 if the kind does not support the selector. Also the [request errors](Api#errors).
+    pub async fn list_all<K: Watchable>(&self, fields: &str) -> Result<Vec<K>, ApiError> {
+        let mut parameters = ListParams::default();
+        if !fields.is_empty() {
+            parameters = parameters.fields(fields);
+        }
+        Ok(self.send(self.all().list(&parameters)).await?.items)
+    }
+
+    /// The objects of kind `K` in one namespace. The list is empty if the namespace does not exist.
+    pub async fn list_in<K: Watchable<Scope = NamespaceResourceScope>>(&self, namespace: &str) -> Result<Vec<K>, ApiError> {
+        Ok(self.send(self.namespaced(namespace).list(&ListParams::default())).await?.items)
+    }
+
     /// Succeeds if `/readyz` of the server at `address` reports that it is ready.
     ///
     /// # Errors

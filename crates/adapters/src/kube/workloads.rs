@@ -37,7 +37,7 @@ impl Api {
     ///
     /// # Errors
     /// The [request errors](Api#errors). The list is read in one response, so it must fit into the size limit.
-    pub async fn list_all<K: Watchable>(&self) -> Result<(Vec<K>, String), ApiError> {
+    pub async fn list_with_position<K: Watchable>(&self) -> Result<(Vec<K>, String), ApiError> {
         let list = self.send(self.all().list(&ListParams::default())).await?;
         Ok((list.items, list.metadata.resource_version.unwrap_or_default()))
     }

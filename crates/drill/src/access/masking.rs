@@ -16,7 +16,7 @@ pub async fn secrets_of_namespaces(api: &Api, drill: &Drill, other_namespaces: &
     let mut scope = Scope::of(drill);
     let added: Vec<String> = other_namespaces.iter().filter(|other| !scope.namespaces.contains(other)).cloned().collect();
     scope.namespaces.extend(added);
-    let (services, _) = retry_read(|| api.list_all::<Service>()).await?;
+    let services = retry_read(|| api.list_all::<Service>("")).await?;
     let pods = retry_read(|| scope.pods(api, "")).await?;
     Ok(Secrets::of(drill).and_data(&scope.secrets(api).await?).except(public_words(&services, &pods)))
 }

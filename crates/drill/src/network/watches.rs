@@ -39,7 +39,7 @@ impl Watcher {
 
     /// Returns the position from which a watch continues.
     async fn list<K: Watchable>(&self, table: Table<K>) -> Result<String, ApiError> {
-        let (objects, position) = self.api.list_all().await?;
+        let (objects, position) = self.api.list_with_position().await?;
         self.names.send_modify(|names| {
             table(names).clear();
             objects.into_iter().for_each(|object| apply(names, table, Change::Written(object)));
