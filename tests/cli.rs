@@ -7,7 +7,7 @@
 use kept::kept_cluster;
 use ktcw_engine::lab_format::catalogue::{self, Lab};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
-use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State};
+use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
 use ktcw_image::{FileRecord, Image, Inputs, Versions};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::StepId;
@@ -242,8 +242,8 @@ fn add_snapshots(dir: &ClusterDir) {
         versions: Default::default(),
     };
     let name = Name::parse("one").expect("a name");
-    let begun = Record::begun(name, compatibility, BTreeMap::new(), jiff::Timestamp::now());
-    dir.save_snapshot(&lock, "one", &Record { state: State::Complete, ..begun }).expect("saved");
+    let begun = SnapshotRecord::begun(name, compatibility, BTreeMap::new(), jiff::Timestamp::now());
+    dir.save_snapshot(&lock, "one", &SnapshotRecord { state: State::Complete, ..begun }).expect("saved");
     let file = dir.etcd_snapshot_file(&lock, "store").expect("a path");
     ktcw_state::files::write_atomic(&file, b"store", ktcw_state::files::SECRET).expect("written");
     let store = serde_json::json!({
@@ -327,8 +327,8 @@ fn with_a_lab_that_is_open() {
     };
     for name in ["lab-full-disk", "other"] {
         let name = Name::parse(name).expect("a name");
-        let begun = Record::begun(name.clone(), compatibility.clone(), BTreeMap::new(), jiff::Timestamp::now());
-        dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..begun }).expect("saved");
+        let begun = SnapshotRecord::begun(name.clone(), compatibility.clone(), BTreeMap::new(), jiff::Timestamp::now());
+        dir.save_snapshot(&lock, name.as_str(), &SnapshotRecord { state: State::Complete, ..begun }).expect("saved");
     }
     let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let (phase, begun) = (Phase::Open, jiff::Timestamp::now());

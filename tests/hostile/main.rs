@@ -141,7 +141,7 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
     use ktcw_adapters::libvirt::{Host, fake::FakeHost};
     use ktcw_engine::lab_format::catalogue;
     use ktcw_engine::records::lab::{LabRecords, Open, Phase};
-    use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
+    use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord};
     use ktcw_health::ObservedMember;
     use ktcw_model::spec::NodeName;
     let now = jiff::Timestamp::UNIX_EPOCH;
@@ -152,8 +152,8 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
         ObservedMember { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
     let compatibility = Compatibility::of(plan, &FakeHost::new().facts().expect("facts"));
     let members = BTreeMap::from([(NodeName::controller(0), member)]);
-    let begun = Record::begun(Name::parse("one").expect("a name"), compatibility, members, now);
-    let record = Record { parent: Some(Name::parse("root").expect("a name")), note: Some("before".into()), ..begun };
+    let begun = SnapshotRecord::begun(Name::parse("one").expect("a name"), compatibility, members, now);
+    let record = SnapshotRecord { parent: Some(Name::parse("root").expect("a name")), note: Some("before".into()), ..begun };
     dir.save_snapshot(&lock, "one", &record).expect("saved");
     let lab = catalogue::labs(None).expect("built in").into_iter().next().expect("one");
     let hit = vec![NodeName::controller(0)];

@@ -136,8 +136,8 @@ fn stored_plan(bytes: &[u8]) {
 
 /// A snapshot's record: its name must be a valid file name.
 fn snapshot(bytes: &[u8]) {
-    use ktcw_engine::records::snapshot::{Name, Record};
-    match ktcw_state::parse_snapshot::<Record>(&String::from_utf8_lossy(bytes)) {
+    use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
+    match ktcw_state::parse_snapshot::<SnapshotRecord>(&String::from_utf8_lossy(bytes)) {
         Err(error) => assert!(!error.to_string().is_empty()),
         Ok(record) => {
             assert_eq!(Name::parse(record.name.as_str()).as_ref(), Ok(&record.name));

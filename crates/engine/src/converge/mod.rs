@@ -21,7 +21,7 @@ use crate::power::state::ClusterPower;
 use crate::power::{self, Vms};
 use crate::preflight::resolve;
 use crate::records::lab::blame_open_lab;
-use crate::records::snapshot::Record;
+use crate::records::snapshot::SnapshotRecord;
 use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::golden::{self, SaveOutcome};
@@ -106,7 +106,7 @@ impl<'a> Convergence<'a> {
         let mut has_unread_keys = false;
         if let Some((old, new)) = change {
             let vms = &Vms { plan: old.clone(), host: run.host.clone(), owner: dir.owner() };
-            let has_snapshots = snapshot::unfinished(history) || !dir.load_snapshots::<Record>()?.is_empty();
+            let has_snapshots = snapshot::unfinished(history) || !dir.load_snapshots::<SnapshotRecord>()?.is_empty();
             if has_snapshots && outage.is_none() && !has_lost_host(dir) {
                 snapshot::remove_incomplete(&SnapshotContext { vms, dir, lock, journal, on_progress }).await?;
             }

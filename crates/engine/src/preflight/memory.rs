@@ -5,7 +5,7 @@ use super::hosts;
 use super::refusal::{Refusal, Subject, owned};
 use crate::error::OpError;
 use crate::records::golden_record;
-use crate::records::snapshot::Record;
+use crate::records::snapshot::SnapshotRecord;
 use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
@@ -34,7 +34,7 @@ pub struct Measured(BTreeMap<NodeName, u64>);
 
 impl Measured {
     /// For VMs that continue from a snapshot.
-    pub fn of(snapshot: &Record) -> Measured {
+    pub fn of(snapshot: &SnapshotRecord) -> Measured {
         Measured(snapshot.resident_mib.clone())
     }
 

@@ -1,7 +1,7 @@
 //! Reads whether there is a golden snapshot, and whether the cluster is shut down to it.
 
 use crate::error::OpError;
-use crate::records::snapshot::{Record, State};
+use crate::records::snapshot::{SnapshotRecord, State};
 use ktcw_model::step::ClusterStep;
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::{Entry, History, Phase};
@@ -26,8 +26,8 @@ pub fn is_down(history: &History) -> bool {
 ///
 /// # Errors
 /// Its record cannot be read.
-pub fn record(dir: &ClusterDir) -> Result<Option<Record>, OpError> {
-    let own = dir.load_snapshots::<Record>()?.into_iter().find(|(name, _)| name == NAME).map(|(_, record)| record);
+pub fn record(dir: &ClusterDir) -> Result<Option<SnapshotRecord>, OpError> {
+    let own = dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(name, _)| name == NAME).map(|(_, record)| record);
     let own = own.transpose().map_err(|error| {
         let cluster = dir.name();
         OpError::from(error)

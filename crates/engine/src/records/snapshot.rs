@@ -92,7 +92,7 @@ pub struct Compatibility {
     pub qemu_of_hosts: BTreeMap<HostName, String>,
     /// Nodes in the snapshot.
     pub nodes: BTreeSet<NodeName>,
-    /// A restore returns the cluster to these versions, see `Record::restored_plan`.
+    /// A restore returns the cluster to these versions, see `SnapshotRecord::restored_plan`.
     #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
     pub versions: VersionSpec,
 }
@@ -156,7 +156,7 @@ impl Compatibility {
 
 /// What the cluster's directory stores about a snapshot of all VMs. Their memory and disks are kept by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct SnapshotRecord {
     /// Also the name of each VM's snapshot in libvirt.
     pub name: Name,
     /// Stored before a save or deletion touches the VMs, so that an interrupted one is recognized.
@@ -183,15 +183,20 @@ pub struct Record {
     pub resident_mib: BTreeMap<NodeName, u64>,
 }
 
-impl Record {
+impl SnapshotRecord {
     /// The cluster's plan after a restore.
     pub fn restored_plan(&self, current: &Plan) -> Plan {
         current.with_versions(self.fits.versions.clone())
     }
 
     /// Record of a snapshot that is about to be taken.
-    pub fn begun(name: Name, fits: Compatibility, members: BTreeMap<NodeName, ObservedMember>, taken: Timestamp) -> Record {
-        Record {
+    pub fn begun(
+        name: Name,
+        fits: Compatibility,
+        members: BTreeMap<NodeName, ObservedMember>,
+        taken: Timestamp,
+    ) -> SnapshotRecord {
+        SnapshotRecord {
             name,
             state: State::Making,
             note: None,
@@ -210,7 +215,7 @@ impl Record {
 
 /// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `except`: a snapshot that
 /// is renewed automatically.
-pub(crate) fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<String> {
+pub(crate) fn invalidation_warning(records: &[SnapshotRecord], except: Option<&str>) -> Option<String> {
     let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
     let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();
     match names.as_slice() {
@@ -221,7 +226,7 @@ pub(crate) fn invalidation_warning(records: &[Record], except: Option<&str>) -> 
 }
 
 /// The complete snapshot of that name, or a message that lists the existing ones.
-pub(crate) fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Record, String> {
+pub(crate) fn chosen<'a>(records: &'a [SnapshotRecord], name: &Name) -> Result<&'a SnapshotRecord, String> {
     let complete = || records.iter().filter(|record| record.state == State::Complete);
     complete().find(|record| record.name == *name).ok_or_else(|| {
         let known: Vec<&str> = complete().map(|record| record.name.as_str()).collect();
@@ -238,16 +243,17 @@ pub(crate) fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Recor
 
 /// Records in tree order, each with its depth: children after their parents, siblings by age. A record whose parent does not exist is a
 /// root.
-pub fn tree(records: &[Record]) -> Vec<(usize, &Record)> {
+pub fn tree(records: &[SnapshotRecord]) -> Vec<(usize, &SnapshotRecord)> {
     let names: BTreeSet<&Name> = records.iter().map(|record| &record.name).collect();
-    let mut children: BTreeMap<Option<&Name>, Vec<&Record>> = BTreeMap::new();
+    let mut children: BTreeMap<Option<&Name>, Vec<&SnapshotRecord>> = BTreeMap::new();
     for record in records {
         let parent = record.parent.as_ref().filter(|parent| names.contains(parent) && **parent != record.name);
         children.entry(parent).or_default().push(record);
     }
     children.values_mut().for_each(|list| list.sort_by_key(|record| record.taken));
     let mut order = Vec::new();
-    let mut stack: Vec<(usize, &Record)> = children.remove(&None).into_iter().flatten().rev().map(|root| (0, root)).collect();
+    let mut stack: Vec<(usize, &SnapshotRecord)> =
+        children.remove(&None).into_iter().flatten().rev().map(|root| (0, root)).collect();
     while let Some((depth, record)) = stack.pop() {
         order.push((depth, record));
         stack.extend(children.remove(&Some(&record.name)).into_iter().flatten().rev().map(|child| (depth + 1, child)));

@@ -4,7 +4,7 @@ use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::records::golden_record;
-use crate::records::snapshot::{Name, Record, chosen, invalidation_warning};
+use crate::records::snapshot::{Name, SnapshotRecord, chosen, invalidation_warning};
 use crate::snapshot::vms::SnapshotContext;
 use jiff::Timestamp;
 use ktcw_state::ClusterDir;
@@ -32,9 +32,9 @@ pub fn context<'a>(
 ///
 /// # Errors
 /// `Reason::NotFound`, with the existing names, if it is missing or incomplete. `Kind::Failed` if its record cannot be read.
-pub fn named(dir: &ClusterDir, name: &Name) -> Result<Record, OpError> {
+pub fn named(dir: &ClusterDir, name: &Name) -> Result<SnapshotRecord, OpError> {
     let mut records = Vec::new();
-    for (file, record) in dir.load_snapshots::<Record>()? {
+    for (file, record) in dir.load_snapshots::<SnapshotRecord>()? {
         match record {
             Ok(record) => records.push(record),
             Err(error) if file == name.as_str() => {
@@ -67,6 +67,6 @@ pub fn millis(time: Duration) -> u64 {
 /// # Errors
 /// `Kind::Failed` if the snapshots cannot be listed. Unreadable records are skipped.
 pub fn node_change_warning(dir: &ClusterDir, renewed: bool) -> Result<Option<String>, OpError> {
-    let records: Vec<Record> = dir.load_snapshots()?.into_iter().filter_map(|(_, record)| record.ok()).collect();
+    let records: Vec<SnapshotRecord> = dir.load_snapshots()?.into_iter().filter_map(|(_, record)| record.ok()).collect();
     Ok(invalidation_warning(&records, renewed.then_some(golden_record::NAME)))
 }

@@ -10,7 +10,7 @@ use crate::observe::health::await_healthy;
 use crate::power::Vms;
 use crate::preflight::memory::Measured;
 use crate::preflight::{judge_start, refuse};
-use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use crate::records::unfinished;
 use crate::records::upgrade::{Upgrade, abandon};
 use crate::snapshot::error::SnapshotError;
@@ -33,7 +33,7 @@ pub struct Restored {
     /// The cluster's plan with the snapshot's versions, and without the nodes of lost hosts.
     pub plan: Arc<Plan>,
     /// The snapshot from which the VMs now continue.
-    pub record: Record,
+    pub record: SnapshotRecord,
     /// Upper bound for the real time between the first VM that was resumed and the last.
     pub window: Duration,
     /// Real time until all VMs ran again.
@@ -51,7 +51,7 @@ pub struct Restored {
 /// # Errors
 /// `Reason::NotFound` if there is no such complete snapshot. `Reason::Incompatible` if the cluster or QEMU has changed since, or a VM does
 /// not have it. `Reason::HostUnfit` if the host cannot start the VMs, for example for lack of memory.
-pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, OpError> {
+pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<SnapshotRecord, OpError> {
     check_restore(&opened.session, &opened.vms, name).await
 }
 
@@ -59,7 +59,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
 ///
 /// # Errors
 /// Those of [`may_restore`]. Only `vms` must have the snapshot and fit on their hosts.
-pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<Record, OpError> {
+pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<SnapshotRecord, OpError> {
     let (plan, record, host) = (&session.plan, named(&session.dir, name)?, vms.host.clone());
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(plan), &facts), plan.cluster.as_str())?;
@@ -69,7 +69,7 @@ pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<
 }
 
 /// Refuses a snapshot that the cluster has changed too much for. The hint says how to undo the change, if possible.
-fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Result<(), OpError> {
+fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str) -> Result<(), OpError> {
     let (name, differs) = (&record.name, record.fits.differs(now));
     if differs.is_empty() {
         return Ok(());
@@ -98,7 +98,7 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 /// `Reason::Incompatible` if a VM does not have the snapshot; then none is reverted. If libvirt or the journal fails, VMs may be paused at
 /// different snapshot states, and most commands are refused until the restore is repeated. `Kind::Interrupted` comes only after all VMs run
 /// again. Failed checks are no error: see [`Restored::is_healthy`].
-pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
+pub async fn restore_record(opened: &LockedCluster, record: SnapshotRecord, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, host_time::now());
     let plan = Arc::new(record.restored_plan(&opened.session.plan));
     let (cluster, name) = (opened.session.dir.name(), &record.name);

@@ -9,7 +9,7 @@ use crate::power::Vms;
 use crate::power::clocks::fractional_millis;
 use crate::preflight::snapshot_space::check_disk_space;
 use crate::records::etcd_snapshot;
-use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
 use crate::snapshot::vms::{self, remove_incomplete};
@@ -28,7 +28,7 @@ pub struct Saved {
     /// The cluster's plan at the time of the save.
     pub plan: Arc<Plan>,
     /// As it was stored, with the measured size and pause.
-    pub record: Record,
+    pub record: SnapshotRecord,
     /// The clocks and etcd members after the pause. The snapshot exists even if they are not healthy.
     pub after: PostResumeState,
     /// Real time for the whole save, including the checks before and after it.
@@ -73,7 +73,8 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
     let on_progress = |text: &str| env.status(text);
     let context = context(opened, &journal, &on_progress);
     remove_incomplete(&context).await?;
-    if let Some((_, there)) = opened.session.dir.load_snapshots::<Record>()?.into_iter().find(|(known, _)| known == name.as_str())
+    if let Some((_, there)) =
+        opened.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(known, _)| known == name.as_str())
     {
         let taken = there.map_or_else(|error| error.to_string(), |record| format!("taken {}", shown_time(record.taken)));
         return Err(OpError::usage(format!("snapshot {name} already exists, {taken}"))
@@ -124,8 +125,8 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
         Some((node, why)) if args.checks != Checks::MayFail => return Err(unfit(format!("{node}: etcd does not answer: {why}"))),
         _ => silent.iter().for_each(|(node, why)| env.status(&format!("{node}: etcd does not answer: {why}"))),
     }
-    let begun = Record::begun(name.clone(), fits, then, Timestamp::now());
-    let record = Record { note: args.note.clone(), parent, accepted, ..begun };
+    let begun = SnapshotRecord::begun(name.clone(), fits, then, Timestamp::now());
+    let record = SnapshotRecord { note: args.note.clone(), parent, accepted, ..begun };
     let record = vms::save(&context, record).await.map_err(|error| {
         OpError::from(error)
             .left(format!("{}; VMs may be paused.", failed_save_leftovers(&opened.session.dir, name)))
@@ -188,10 +189,10 @@ mod tests {
         let not_saved = failed_save_leftovers(&dir, &name);
         let plan = ktcw_model::plan::samples::plan("ktcw", 1, 0, ktcw_model::plan::samples::kvm());
         let facts = ktcw_adapters::libvirt::fake::FakeHost::new().facts().expect("facts");
-        let making = Record::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
+        let making = SnapshotRecord::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &making).expect("saved");
         assert_eq!(failed_save_leftovers(&dir, &name), not_saved);
-        dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..making }).expect("saved");
+        dir.save_snapshot(&lock, name.as_str(), &SnapshotRecord { state: State::Complete, ..making }).expect("saved");
         insta::assert_snapshot!([not_saved, failed_save_leftovers(&dir, &name)].join("\n"));
     }
 }

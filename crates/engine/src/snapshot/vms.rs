@@ -5,7 +5,7 @@ use crate::power::Vms;
 use crate::power::error::PowerError;
 use crate::power::state::Power;
 use crate::records::restore::open_restore;
-use crate::records::snapshot::{Name, Record, State};
+use crate::records::snapshot::{Name, SnapshotRecord, State};
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::parts::{complete, parts};
 use ktcw_adapters::hosts::ResumeGuard;
@@ -35,11 +35,11 @@ pub struct SnapshotContext<'a> {
 }
 
 impl SnapshotContext<'_> {
-    fn records(&self) -> Result<Vec<Record>, SnapshotError> {
-        Ok(self.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
+    fn records(&self) -> Result<Vec<SnapshotRecord>, SnapshotError> {
+        Ok(self.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
     }
 
-    fn save_record(&self, record: &Record) -> Result<(), SnapshotError> {
+    fn save_record(&self, record: &SnapshotRecord) -> Result<(), SnapshotError> {
         Ok(self.dir.save_snapshot(self.lock, record.name.as_str(), record)?)
     }
 
@@ -83,11 +83,11 @@ impl SnapshotContext<'_> {
 
 /// Suspends all VMs, saves them and resumes them. All VMs must run. Returns `record` with the measured values filled in.
 /// A failed save resumes the VMs and deletes its parts; if only resuming fails, the snapshot is complete.
-pub(crate) async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Record, SnapshotError> {
+pub(crate) async fn save(context: &SnapshotContext<'_>, record: SnapshotRecord) -> Result<SnapshotRecord, SnapshotError> {
     let step = save_step(&record.name);
     let before = context.pool_bytes().await?;
     context.journal.begin_with(&step, None, json!({ "snapshot": record.name, "pool_bytes": before }))?;
-    let mut record = Record { state: State::Making, ..record };
+    let mut record = SnapshotRecord { state: State::Making, ..record };
     context.save_record(&record)?;
     let mut guards = Vec::new();
     let captured = capture(context, &mut record, &mut guards).await;
@@ -115,7 +115,11 @@ pub(crate) async fn save(context: &SnapshotContext<'_>, record: Record) -> Resul
 }
 
 /// Finishes a complete save: records its size and makes it the current snapshot. `before`: size of the pool before the save, in bytes.
-async fn finish_save(context: &SnapshotContext<'_>, record: &mut Record, before: Option<u64>) -> Result<(), SnapshotError> {
+async fn finish_save(
+    context: &SnapshotContext<'_>,
+    record: &mut SnapshotRecord,
+    before: Option<u64>,
+) -> Result<(), SnapshotError> {
     if let Some(before) = before {
         record.bytes = context.pool_bytes().await?.saturating_sub(before);
         context.save_record(record)?;
@@ -130,7 +134,11 @@ fn save_step(name: &Name) -> StepId {
 }
 
 /// Suspends and saves all VMs, then marks the record complete. The caller keeps `guards` until it has resumed the VMs.
-async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mut Vec<ResumeGuard>) -> Result<(), SnapshotError> {
+async fn capture(
+    context: &SnapshotContext<'_>,
+    record: &mut SnapshotRecord,
+    guards: &mut Vec<ResumeGuard>,
+) -> Result<(), SnapshotError> {
     let vms = context.vms;
     *guards = vms.arm_resume_guards().await?;
     let sizes = vms.resident_bytes(vms.nodes(None)).await?;
@@ -166,7 +174,7 @@ async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
 
 /// Reverts all VMs, then resumes them together. None runs before the last is reverted, so that VMs at different snapshot states
 /// never talk to each other. Returns the time between the first resume and the last.
-pub(crate) async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<Duration, SnapshotError> {
+pub(crate) async fn restore(context: &SnapshotContext<'_>, record: &SnapshotRecord) -> Result<Duration, SnapshotError> {
     let vms = context.vms;
     // Before the journal entry: an unfinished restore blocks most other commands.
     complete(vms, &record.name).await?;
@@ -223,13 +231,13 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
     let own = records.iter().find(|record| record.name == *name);
     context.journal.begin(&step, None)?;
     if let Some(record) = own.filter(|record| record.state != State::Removing) {
-        context.save_record(&Record { state: State::Removing, ..record.clone() })?;
+        context.save_record(&SnapshotRecord { state: State::Removing, ..record.clone() })?;
     }
     let gone = name.to_string();
     context.vms.each(context.vms.nodes(None), move |host, domain, owner| host.remove_snapshot(domain, &gone, owner)).await?;
     let parent = own.and_then(|record| record.parent.clone());
     for child in records.iter().filter(|record| record.parent.as_ref() == Some(name)) {
-        context.save_record(&Record { parent: parent.clone(), ..child.clone() })?;
+        context.save_record(&SnapshotRecord { parent: parent.clone(), ..child.clone() })?;
     }
     if context.dir.current_snapshot()?.as_deref() == Some(name.as_str()) {
         context.dir.set_current_snapshot(context.lock, parent.as_ref().map(Name::as_str))?;
@@ -244,7 +252,7 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
 /// # Errors
 /// Those of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
 pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
-    let listed = context.dir.load_snapshots::<Record>()?;
+    let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
     let mut halves: BTreeSet<Name> = BTreeSet::new();
     for (_, record) in &listed {
         if let Ok(record) = record
@@ -300,7 +308,7 @@ fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
     if open_restore(&history).is_some() {
         return Ok(());
     }
-    let listed = context.dir.load_snapshots::<Record>()?;
+    let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
     for step in history.pending().into_iter().filter_map(cleanup_step) {
         let kept = matches!(step, StepId::Named(NamedStep::RemoveSnapshot, name) if listed.iter().any(|(file, _)| file == name));
         match kept {

@@ -4,15 +4,15 @@ use crate::cli::args::{Format, Global, Output};
 use crate::cli::{exit, render};
 use jiff::Timestamp;
 use ktcw_commands::state::snapshot::list::{self, Listing};
-use ktcw_engine::records::snapshot::{Record, State, tree};
+use ktcw_engine::records::snapshot::{SnapshotRecord, State, tree};
 use ktcw_engine::{Env, OpError};
 use serde_json::json;
 
 pub(crate) async fn list(global: &Global, env: &Env, output: &Output) -> Result<u8, OpError> {
     let Listing { records, stores, current, obstacles, unreadable } = list::list(env).await?;
-    let is_current = |record: &Record| current.as_deref() == Some(record.name.as_str());
+    let is_current = |record: &SnapshotRecord| current.as_deref() == Some(record.name.as_str());
     let now = Timestamp::now();
-    let age = |record: &Record| seconds_since(now, record.taken);
+    let age = |record: &SnapshotRecord| seconds_since(now, record.taken);
     if output.output.unwrap_or(global.format) == Format::Json {
         let rows: Vec<_> = tree(&records)
             .iter()

@@ -12,7 +12,7 @@ use ktcw_engine::preflight::refusal::Finding;
 use ktcw_engine::preflight::{self, Subject, resolve};
 use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
-use ktcw_engine::records::snapshot::{Record, State};
+use ktcw_engine::records::snapshot::{SnapshotRecord, State};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_image::distro::{self, Family, Init};
 use ktcw_image::requirements::{self, Requirement};
@@ -269,7 +269,7 @@ fn interrupted_snapshot(env: &Env, name: &ClusterName) -> Result<Option<(String,
     if let Some(open) = open_restore(&dir.history()?) {
         return Ok(Some((open.to_string(), command_to_finish(&open, &load_lab_records(&dir)?, name.as_str()))));
     }
-    let records = dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok());
+    let records = dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok());
     let halves: Vec<String> =
         records.filter(|record| record.state != State::Complete).map(|record| record.name.to_string()).collect();
     Ok((!halves.is_empty()).then(|| {

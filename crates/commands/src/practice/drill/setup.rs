@@ -28,7 +28,7 @@ use ktcw_engine::images::containers;
 use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::images::pull_policy;
 use ktcw_engine::images::sources::read_source;
-use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
@@ -269,7 +269,8 @@ impl Runner<'_> {
     }
 
     async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
-        for old in self.cluster.session.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()) {
+        for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
+        {
             if old.note.as_deref() == Some(note) && !self.snapshots.in_use.contains(&old.name) {
                 self.delete(&old.name).await?;
             }

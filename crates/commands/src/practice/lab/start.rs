@@ -18,7 +18,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::power;
 use ktcw_engine::power::clocks::Memory;
 use ktcw_engine::records::lab::{LabRecords, Open, Phase, StartFrom, load_lab_records};
-use ktcw_engine::records::snapshot::{Record, State};
+use ktcw_engine::records::snapshot::{SnapshotRecord, State};
 use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
@@ -65,7 +65,9 @@ pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
     let cluster = dir.name().clone();
     let mut lab_records: LabRecords = load_lab_records(dir)?;
     let start_from = lab_records.may_start(name).map_err(refused(dir))?;
-    if start_from == StartFrom::Fresh && dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == snapshot.as_str()) {
+    if start_from == StartFrom::Fresh
+        && dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == snapshot.as_str())
+    {
         return Err(OpError::usage(format!("snapshot {snapshot} already exists, but lab {name} is not open"))
             .hint(format!("ktcw-vm snapshot delete {snapshot} -c {cluster}")));
     }
@@ -127,7 +129,7 @@ fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords
     let Some(Open { lab, .. }) = &lab_records.open else { return error };
     let (name, snapshot, cluster) = (&lab.name, lab.snapshot(), dir.name());
     // If the snapshots cannot be listed, assume that it exists.
-    if dir.load_snapshots::<Record>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
+    if dir.load_snapshots::<SnapshotRecord>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
         let left = error.left.as_ref().map_or_else(String::new, |left| format!("{left} "));
         return error.left(format!("{left}Lab {name} is open.")).hint(format!(
             "ktcw-vm lab start {name} -c {cluster} resumes the VMs and continues; ktcw-vm lab reset -c {cluster} resumes them and \
@@ -179,7 +181,7 @@ pub(crate) async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Resu
 /// Whether the lab's snapshot exists and is complete.
 pub(crate) fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
     let name = snapshot_of(lab)?;
-    let records = opened.session.dir.load_snapshots::<Record>()?;
+    let records = opened.session.dir.load_snapshots::<SnapshotRecord>()?;
     Ok(records
         .iter()
         .any(|(known, record)| known == name.as_str() && record.as_ref().is_ok_and(|record| record.state == State::Complete)))

@@ -10,7 +10,7 @@ use ktcw_engine::preflight::memory::{Measured, QEMU_OVERHEAD_MIB};
 use ktcw_engine::preflight::resolve::dilation;
 use ktcw_engine::preflight::{self, Refusal, Subject};
 use ktcw_engine::records::etcd_snapshot;
-use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
+use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::named;
 use ktcw_model::cluster_time;
@@ -38,7 +38,7 @@ pub(crate) fn is_local(plan: &Plan) -> Result<(), OpError> {
 
 /// Refuses a snapshot that does not exist or has only etcd's data.
 pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
-    let of_vms = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
+    let of_vms = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
     if !of_vms && etcd_snapshot::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
             .reason(Reason::Incompatible)
@@ -48,7 +48,7 @@ pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
 }
 
 /// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many new forks.
-pub(crate) async fn host(origin: &LockedCluster, record: &Record, plan: &Plan, new_forks: usize) -> Result<(), OpError> {
+pub(crate) async fn host(origin: &LockedCluster, record: &SnapshotRecord, plan: &Plan, new_forks: usize) -> Result<(), OpError> {
     let mut missing = netns::missing_requirements();
     if !ktcw_image::installed("qemu-img") {
         missing.push("the program qemu-img (package qemu-utils)".to_owned());

@@ -9,7 +9,7 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::power::Vms;
-use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
 use ktcw_engine::records::unfinished::reopen_later_renewal;
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan};
 use ktcw_model::spec::{ClusterName, ClusterSpec};
@@ -26,11 +26,11 @@ pub(crate) fn forked(of: &Plan, name: &ClusterName) -> Plan {
 }
 
 /// The detail of a fork's first journal record. The time distinguishes it from a later snapshot with the same name.
-fn source(origin: &ClusterName, snapshot: &Record) -> Value {
+fn source(origin: &ClusterName, snapshot: &SnapshotRecord) -> Value {
     json!({ "of": origin, "snapshot": snapshot.name, "taken": snapshot.taken })
 }
 
-pub(crate) fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &Record) -> bool {
+pub(crate) fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &SnapshotRecord) -> bool {
     let source = source(origin, snapshot);
     history.records.iter().any(
         |record| matches!(&record.entry, Entry::Step { step, detail, .. } if *step == ClusterStep::Fork && *detail == source),
@@ -38,7 +38,12 @@ pub(crate) fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &
 }
 
 /// `env` is that of the fork.
-pub(crate) fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Record) -> Result<LockedCluster, OpError> {
+pub(crate) fn directory(
+    env: &Env,
+    origin: &LockedCluster,
+    plan: &Plan,
+    snapshot: &SnapshotRecord,
+) -> Result<LockedCluster, OpError> {
     let (mut dir, lock) = ClusterDir::create(&env.state_dir, &plan.spec, "fork", Timestamp::now())?;
     let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "fork")?;
     journal.begin_with(ClusterStep::Fork, None, source(&origin.session.plan.cluster, snapshot))?;

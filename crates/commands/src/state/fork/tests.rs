@@ -14,7 +14,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::env::{Env, Systems};
 use ktcw_engine::error::OpError;
 use ktcw_engine::preflight::Subject;
-use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State};
+use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
 use ktcw_engine::samples::{cluster_dir, env_with};
 use ktcw_engine::snapshot::lookup::named;
 use ktcw_model::host::{DomainState, HostError, SnapshotSize, VolumeFormat};
@@ -131,7 +131,10 @@ impl TestHost {
         let dir = cluster_dir(&test_host.clusters(), &plan);
         let (owner, storage) = (dir.owner(), &plan.storage);
         let fits = Compatibility::of(&plan, &host.facts().expect("facts"));
-        let record = Record { state: State::Complete, ..Record::begun(snapshot(), fits, Default::default(), Timestamp::now()) };
+        let record = SnapshotRecord {
+            state: State::Complete,
+            ..SnapshotRecord::begun(snapshot(), fits, Default::default(), Timestamp::now())
+        };
         dir.save_snapshot(&dir.lock("save").expect("free"), snapshot().as_str(), &record).expect("saved");
         ensure_pools_and_network(&host, &plan, &owner).expect("created");
         for volume in [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume) {

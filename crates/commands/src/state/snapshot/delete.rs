@@ -8,7 +8,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::lab;
-use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::records::{etcd_snapshot, golden_record};
 use ktcw_engine::snapshot::lookup::{context, named};
@@ -23,7 +23,7 @@ use ktcw_state::ClusterDir;
 pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     // Unreadable and incomplete snapshots can be deleted too.
     let exists = |dir: &ClusterDir| -> Result<bool, OpError> {
-        Ok(dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str()))
+        Ok(dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str()))
     };
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let broken = etcd_snapshot::unreadable(&dir)?.iter().any(|(known, _)| known == name.as_str());

@@ -5,7 +5,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::power::Vms;
 use ktcw_engine::records::etcd_snapshot;
-use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State, listed};
+use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord, State, listed};
 use ktcw_engine::snapshot::parts::{self, Parts};
 use ktcw_state::ClusterDir;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A cluster's snapshots of both kinds.
 pub struct Listing {
     /// Snapshots of all VMs, including incomplete ones.
-    pub records: Vec<Record>,
+    pub records: Vec<SnapshotRecord>,
     /// Snapshots of etcd's data alone.
     pub stores: Vec<etcd_snapshot::EtcdSnapshot>,
     /// The one that was saved or restored last.
@@ -33,7 +33,7 @@ pub struct Listing {
 pub async fn list(env: &Env) -> Result<Listing, OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let (mut records, mut unreadable) = (Vec::new(), Vec::new());
-    for (name, record) in dir.load_snapshots::<Record>()? {
+    for (name, record) in dir.load_snapshots::<SnapshotRecord>()? {
         match record {
             Ok(record) => records.push(record),
             Err(error) => unreadable.push((name, error.to_string())),
@@ -45,8 +45,8 @@ pub async fn list(env: &Env) -> Result<Listing, OpError> {
 }
 
 /// Why snapshots cannot be restored now. Empty if libvirt does not answer.
-async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<Name, String> {
-    let complete: Vec<&Record> = records.iter().filter(|record| record.state == State::Complete).collect();
+async fn obstacles(env: &Env, dir: &ClusterDir, records: &[SnapshotRecord]) -> BTreeMap<Name, String> {
+    let complete: Vec<&SnapshotRecord> = records.iter().filter(|record| record.state == State::Complete).collect();
     if complete.is_empty() {
         return BTreeMap::new();
     }
@@ -55,12 +55,12 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<
     let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, parts::parts(&vms).await) else {
         return BTreeMap::new();
     };
-    let now = |record: &Record| Compatibility::of(&record.restored_plan(&vms.plan), &facts);
+    let now = |record: &SnapshotRecord| Compatibility::of(&record.restored_plan(&vms.plan), &facts);
     complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now(record), &parts)?))).collect()
 }
 
 /// Why a complete snapshot cannot be restored; `None`: it can.
-fn obstacle(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
+fn obstacle(record: &SnapshotRecord, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut against = record.fits.differs(now);
     let missing = parts.missing(&record.name);
     if against.is_empty() && !missing.is_empty() {
@@ -88,7 +88,7 @@ mod tests {
             qemu_of_hosts: Default::default(),
         };
         let name = Name::parse("one").expect("a name");
-        let record = Record::begun(name, fits(&[0, 1]), BTreeMap::new(), Timestamp::now());
+        let record = SnapshotRecord::begun(name, fits(&[0, 1]), BTreeMap::new(), Timestamp::now());
         let kept = |one: &[&str]| -> Parts {
             [(node(0), &["one"][..]), (node(1), one)]
                 .into_iter()

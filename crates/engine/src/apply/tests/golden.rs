@@ -4,7 +4,7 @@ use super::block_on;
 use super::killed::{TestHost, planned};
 use crate::power::Vms;
 use crate::records::golden_record::NAME;
-use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use crate::records::unfinished::certificates_pending;
 use crate::snapshot::golden::{RestoreRequest, restore_golden};
 use crate::snapshot::{self, SnapshotContext};
@@ -28,7 +28,7 @@ fn a_golden_restore_reopens_only_a_renewal_that_came_after_the_snapshot() {
 
     renew();
     let fits = Compatibility::of(&plan, &vms.host.facts().expect("facts"));
-    let record = Record::begun(Name::parse(NAME).expect("a name"), fits, BTreeMap::new(), jiff::Timestamp::now());
+    let record = SnapshotRecord::begun(Name::parse(NAME).expect("a name"), fits, BTreeMap::new(), jiff::Timestamp::now());
     let saved = block_on(snapshot::save(
         &SnapshotContext { vms: &vms, dir: &dir, lock: &lock, journal: &journal(), on_progress: &|_| () },
         record,

@@ -21,7 +21,7 @@ use crate::preflight::{Refusal, network, refuse, resolve, settings};
 use crate::records::adoptions::ensure_not_adopted;
 use crate::records::etcd_snapshot::count_suffix;
 use crate::records::golden_record;
-use crate::records::snapshot::Record;
+use crate::records::snapshot::SnapshotRecord;
 use crate::snapshot::golden;
 use crate::snapshot::lookup::node_change_warning;
 use crate::{apply, preflight, snapshot};
@@ -49,7 +49,7 @@ pub(super) struct Preparation<'a> {
     seen: ObservedHost,
     /// The stored plan, unless that cluster will be deleted.
     old: Option<Plan>,
-    golden: Option<Record>,
+    golden: Option<SnapshotRecord>,
     /// All etcd disks are gone: bootstrap a new etcd cluster with every member.
     bootstrap_etcd: bool,
     refusals: Vec<Refusal>,
@@ -356,7 +356,7 @@ async fn examine(
     spec: &ClusterSpec,
     host: &Arc<dyn Host>,
     facts: &HostFacts,
-) -> Result<(Found, Option<Record>), OpError> {
+) -> Result<(Found, Option<SnapshotRecord>), OpError> {
     let is_golden_only = golden_record::is_down(&dir.history()?);
     let found = Found { has_plan: true, is_golden_only, is_fork: old.network.namespace, restore_obstacle: None };
     if !is_golden_only {

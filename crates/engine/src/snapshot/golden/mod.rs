@@ -12,7 +12,7 @@ use crate::power::state::ClusterPower;
 use crate::records;
 use crate::records::golden_record::{NAME, record};
 use crate::records::lab::{LabRecords, close_with_its_cluster};
-use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::error::SnapshotError;
@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// When it was taken, as shown to the user.
-pub fn taken(record: &Record) -> String {
+pub fn taken(record: &SnapshotRecord) -> String {
     shown_time(record.taken)
 }
 
@@ -49,7 +49,7 @@ pub(crate) enum SaveOutcome {
     /// All VMs were paused for it, and run again.
     Attempted {
         /// `None`: the save failed (already reported) and was cleaned up.
-        saved: Option<Box<Record>>,
+        saved: Option<Box<SnapshotRecord>>,
         /// Clocks are synced and the etcd members are unchanged.
         healthy: bool,
     },
@@ -93,8 +93,8 @@ pub(crate) async fn keep(
     if existing.is_some() || parts.names().contains(NAME) {
         snapshot::remove(context, &name).await?;
     }
-    let begun = Record::begun(name.clone(), fits, then.clone(), Timestamp::now());
-    let record = Record { note: Some("as up left it".to_owned()), ..begun };
+    let begun = SnapshotRecord::begun(name.clone(), fits, then.clone(), Timestamp::now());
+    let record = SnapshotRecord { note: Some("as up left it".to_owned()), ..begun };
     let saved = match snapshot::save(context, record).await {
         Ok(record) => Some(Box::new(record)),
         Err(error) if context.vms.power().await?.summary() == ClusterPower::Running => {
@@ -152,7 +152,7 @@ impl fmt::Display for Discarded {
 
 /// File names of all snapshots except the golden one.
 fn others(dir: &ClusterDir) -> Result<Vec<String>, OpError> {
-    Ok(dir.load_snapshots::<Record>()?.into_iter().map(|(name, _)| name).filter(|name| name != NAME).collect())
+    Ok(dir.load_snapshots::<SnapshotRecord>()?.into_iter().map(|(name, _)| name).filter(|name| name != NAME).collect())
 }
 
 /// Shuts a cluster down to its golden snapshot: powers VMs off, deletes all other snapshots and the network, closes an open lab.
@@ -188,7 +188,7 @@ pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64,
 
 /// Why `up` of `wanted` cannot restore the golden snapshot; `None`: it can.
 pub(crate) fn restore_obstacle(
-    record: Option<&Record>,
+    record: Option<&SnapshotRecord>,
     old: &Plan,
     wanted: &Plan,
     facts: &HostFacts,
@@ -202,7 +202,7 @@ pub(crate) fn restore_obstacle(
 }
 
 /// Why the cluster in its present state cannot be restored from it.
-fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
+fn incompatibility(record: &SnapshotRecord, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut all = record.fits.differs(now);
     let missing = parts.missing(&record.name);
     if all.is_empty() && !missing.is_empty() {
@@ -216,7 +216,7 @@ fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Optio
 /// # Errors
 /// `Kind::Host` if the plan or QEMU has changed since the snapshot, or a VM does not have it. `Reason::Unreachable` if libvirt does not
 /// answer. Nothing is changed.
-pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &Record) -> Result<(), OpError> {
+pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &SnapshotRecord) -> Result<(), OpError> {
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
     let (plan, parts) = (&vms.plan, snapshot::parts(vms).await?);
@@ -240,7 +240,7 @@ pub(crate) struct RestoreRequest<'a> {
 pub(crate) async fn restore_golden(
     env: &Env,
     request: RestoreRequest<'_>,
-    record: &Record,
+    record: &SnapshotRecord,
     events: &Events,
 ) -> Result<ApplyOutcome, OpError> {
     let RestoreRequest { dir, lock, plan, host, verify } = request;

@@ -43,13 +43,14 @@ fn a_golden_snapshot_is_valid_only_if_every_vm_has_it() {
     let plan = sample();
     let facts = FakeHost::new().facts().expect("facts");
     let name = Name::parse(NAME).expect("a name");
-    let record = Record::begun(name, Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
+    let record = SnapshotRecord::begun(name, Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
     let kept = |worker: &str| -> Parts {
         let one = |node, name: &str| (node, BTreeSet::from([name.to_owned()]));
         [one(NodeName::controller(0), NAME), one(NodeName::worker(0), worker)].into_iter().collect()
     };
-    let judged =
-        |record: Option<&Record>, facts: &HostFacts, worker: &str| restore_obstacle(record, &plan, &plan, facts, &kept(worker));
+    let judged = |record: Option<&SnapshotRecord>, facts: &HostFacts, worker: &str| {
+        restore_obstacle(record, &plan, &plan, facts, &kept(worker))
+    };
     assert_eq!(judged(Some(&record), &facts, NAME), None);
     let incomplete = judged(Some(&record), &facts, "another").expect("a part is missing");
     let newer = HostFacts { qemu_version: "99.0.0".to_owned(), ..facts.clone() };
@@ -85,7 +86,7 @@ fn only_a_complete_golden_snapshot_is_renewed_after_a_node_change() {
     assert!(is_kept(&kept.dir));
     let whole = record(&kept.dir).expect("readable").expect("kept");
     let lock = kept.dir.lock("snapshot save").expect("free");
-    kept.dir.save_snapshot(&lock, NAME, &Record { state: State::Making, ..whole }).expect("saved");
+    kept.dir.save_snapshot(&lock, NAME, &SnapshotRecord { state: State::Making, ..whole }).expect("saved");
     assert!(!is_kept(&kept.dir), "incomplete");
     kept.dir.remove_snapshot(&lock, NAME).expect("removed");
     assert!(!is_kept(&kept.dir), "other snapshots do not count");
@@ -180,7 +181,8 @@ impl Kept {
         for name in [NAME, "later"] {
             let facts = kept.host.facts().expect("facts");
             let name = Name::parse(name).expect("a name");
-            let record = Record::begun(name, Compatibility::of(&kept.vms.plan, &facts), BTreeMap::new(), Timestamp::now());
+            let record =
+                SnapshotRecord::begun(name, Compatibility::of(&kept.vms.plan, &facts), BTreeMap::new(), Timestamp::now());
             kept.run(async |context| snapshot::save(context, record).await).expect("saved");
         }
         kept
@@ -226,7 +228,7 @@ fn a_shutdown_killed_at_any_journal_record_can_be_finished_and_restored() {
             .unwrap_or_else(|error| panic!("point {number}: {}", error.text()));
         assert_eq!((kept.is_down(), kept.summary()), (true, ClusterPower::Off), "point {number}");
         let golden = record(&kept.dir).expect("readable").expect("kept");
-        assert_eq!(kept.dir.load_snapshots::<Record>().expect("listed").len(), 1, "point {number}");
+        assert_eq!(kept.dir.load_snapshots::<SnapshotRecord>().expect("listed").len(), 1, "point {number}");
         kept.run(async |context| snapshot::restore(context, &golden).await)
             .unwrap_or_else(|error| panic!("point {number}: {error}"));
         assert_eq!((kept.is_down(), kept.summary()), (false, ClusterPower::Running), "point {number}");

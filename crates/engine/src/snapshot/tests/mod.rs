@@ -8,7 +8,7 @@ mod records;
 use super::*;
 use crate::power::{self, Vms};
 use crate::records::restore::open_restore;
-use crate::records::snapshot::{Compatibility, Name, Record, State};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::fake::{FailurePoint, FakeHost};
 use ktcw_adapters::libvirt::{Domains, Host, Networks, Snapshots, Volumes};
@@ -46,9 +46,9 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_795_000_000 + second).expect("a time")
 }
 
-fn record(text: &str, parent: Option<&str>) -> Record {
+fn record(text: &str, parent: Option<&str>) -> SnapshotRecord {
     let fits = Compatibility::of(&sample(1), &FakeHost::new().facts().expect("facts"));
-    Record {
+    SnapshotRecord {
         name: name(text),
         state: State::Making,
         note: None,
@@ -136,7 +136,7 @@ impl Lab {
         block_on(work(&context))
     }
 
-    fn save(&self, text: &str, parent: Option<&str>) -> Result<Record, SnapshotError> {
+    fn save(&self, text: &str, parent: Option<&str>) -> Result<SnapshotRecord, SnapshotError> {
         let record = record(text, parent);
         self.run(async |context| save(context, record).await)
     }
@@ -154,8 +154,13 @@ impl Lab {
         self.run(async |context| remove_incomplete(context).await)
     }
 
-    fn records(&self) -> Vec<Record> {
-        self.dir.load_snapshots::<Record>().expect("listed").into_iter().map(|(_, record)| record.expect("readable")).collect()
+    fn records(&self) -> Vec<SnapshotRecord> {
+        self.dir
+            .load_snapshots::<SnapshotRecord>()
+            .expect("listed")
+            .into_iter()
+            .map(|(_, record)| record.expect("readable"))
+            .collect()
     }
 
     /// Names of complete records, and of the snapshots of each VM. They must be the same.

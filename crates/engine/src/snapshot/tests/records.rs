@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::preflight::snapshot_space::check_disk_space;
-use crate::records::snapshot::{Compatibility, Name, Record, State, chosen, invalidation_warning, tree};
+use crate::records::snapshot::{Compatibility, Name, SnapshotRecord, State, chosen, invalidation_warning, tree};
 use crate::snapshot::compare::compare;
 use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
@@ -20,7 +20,7 @@ fn record_files_are_private_and_versioned() {
     // Written by a newer version, without a checksum that this version could check.
     let body = text.split_once(",\n  \"sum\": \"").map_or_else(|| text.clone(), |(body, _)| format!("{body}\n}}\n"));
     std::fs::write(&path, body.replace("\"format\": 1", "\"format\": 2")).expect("written");
-    let listed = lab.dir.load_snapshots::<Record>().expect("listed");
+    let listed = lab.dir.load_snapshots::<SnapshotRecord>().expect("listed");
     assert!(matches!(listed[0].1, Err(ktcw_state::StoreError::Newer { found: 2, .. })), "{listed:?}");
 }
 
@@ -31,7 +31,7 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
     }
     let invalid =
         ["", ".hidden", "-x", "A", "a/b", "a b", "ü", &"a".repeat(41), "a\n"].map(|bad| Name::parse(bad).expect_err(bad));
-    let whole = |text: &str| Record { state: State::Complete, ..record(text, None) };
+    let whole = |text: &str| SnapshotRecord { state: State::Complete, ..record(text, None) };
     let records = [whole("one"), record("half", None), whole("two")];
     assert_eq!(chosen(&records, &name("two")).expect("known").name, name("two"));
     let incomplete = chosen(&records, &name("half")).expect_err("incomplete");
@@ -42,7 +42,7 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
 
 #[test]
 fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
-    let whole = |text: &str| Record { state: State::Complete, ..record(text, None) };
+    let whole = |text: &str| SnapshotRecord { state: State::Complete, ..record(text, None) };
     let (golden, both) = ([whole("golden")], [whole("golden"), whole("one"), record("half", None)]);
     assert_eq!(invalidation_warning(&golden, Some("golden")), None);
     let warnings =
@@ -52,7 +52,7 @@ fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
 
 #[test]
 fn a_tree_shows_children_after_parents_and_orphans_at_the_root() {
-    let aged = |text: &str, parent: Option<&str>, second: i64| Record { taken: at(second), ..record(text, parent) };
+    let aged = |text: &str, parent: Option<&str>, second: i64| SnapshotRecord { taken: at(second), ..record(text, parent) };
     let records = [
         aged("late", Some("root"), 9),
         aged("early", Some("root"), 3),

@@ -5,7 +5,7 @@ use ktcw_adapters::libvirt::HostFacts;
 use ktcw_engine::cluster::firewall::Blocked;
 use ktcw_engine::observe::observer::System;
 use ktcw_engine::records::lab::LabRecords;
-use ktcw_engine::records::snapshot::Record;
+use ktcw_engine::records::snapshot::SnapshotRecord;
 pub use ktcw_health::thresholds::Severity;
 use ktcw_model::host::ObservedPool;
 use ktcw_model::spec::NodeName;
@@ -54,7 +54,7 @@ pub struct Facts {
     /// Free disk space for the storage pools in MiB; `None`: unknown, on a remote host.
     pub(crate) free_disk_mib: Option<u64>,
     pub(crate) pool: Option<ObservedPool>,
-    pub(crate) snapshots: Vec<Record>,
+    pub(crate) snapshots: Vec<SnapshotRecord>,
     /// Test connections that did not get through.
     pub(crate) blocked: Vec<Blocked>,
     /// Routes that send the host's packets for the VMs elsewhere.

@@ -11,7 +11,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::Observer;
 use ktcw_engine::power::state::word;
 use ktcw_engine::records::lab::load_lab_records;
-use ktcw_engine::records::snapshot::Record;
+use ktcw_engine::records::snapshot::SnapshotRecord;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{Content, NodePlan};
 use ktcw_model::sanitize::one_line;
@@ -59,7 +59,7 @@ async fn facts(observer: &Observer) -> Result<Facts, OpError> {
         host: about,
         free_disk_mib,
         pool: seen.pools.into_iter().find(|pool| pool.name == plan.storage.pool),
-        snapshots: session.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()).collect(),
+        snapshots: session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok()).collect(),
         blocked: blocked.into_iter().flatten().collect(),
         route_conflict: observer.route_conflict().await,
     })

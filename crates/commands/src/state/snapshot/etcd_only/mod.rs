@@ -13,7 +13,7 @@ use ktcw_engine::observe::health::members;
 use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, named};
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::restore::open_restore;
-use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
 use ktcw_engine::snapshot::restore_etcd::remove_incomplete;
 use ktcw_fault::etcd::statuses;
 use ktcw_model::digest::sha256_hex;
@@ -45,7 +45,7 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
     let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
     let (dir, plan) = (&context.dir, &context.plan);
     let cluster = &plan.cluster;
-    let taken = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
+    let taken = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
     if taken || named(dir, name)?.is_some() {
         return Err(OpError::usage(format!("snapshot {name} already exists"))
             .reason(Reason::AlreadyExists)
