@@ -49,7 +49,7 @@ impl FaultLog for JournalLog {
 /// # Errors
 /// The undo record of an open fault is not a valid [`Pending`], for example because it has an act that this version does not know.
 pub fn open(history: &journal::History) -> Result<Vec<Pending>, serde_json::Error> {
-    let undo = |record: &journal::Record| match &record.entry {
+    let undo = |record: &journal::JournalRecord| match &record.entry {
         Entry::Undo { key, undo, .. } if key.starts_with(KEY) => Some(serde_json::from_value(undo.clone())),
         _ => None,
     };

@@ -23,7 +23,7 @@ pub(crate) const VERSION: u32 = 1;
 
 /// One line of `journal.jsonl`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct JournalRecord {
     /// Format of the record. A journal with a version that this program does not know yet is refused.
     pub version: u32,
     /// 1, 2, 3, … without gaps.
@@ -39,7 +39,7 @@ pub struct Record {
     pub entry: Entry,
 }
 
-/// The event that a [`Record`] describes. The JSON names the variant in `kind`.
+/// The event that a [`JournalRecord`] describes. The JSON names the variant in `kind`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Entry {
@@ -137,7 +137,7 @@ pub enum JournalError {
     Newer {
         /// The journal's file.
         path: PathBuf,
-        /// The [`Record::version`] of the first such record.
+        /// The [`JournalRecord::version`] of the first such record.
         found: u32,
     },
     /// The file could not be opened for writing, changed or flushed.
@@ -187,7 +187,7 @@ impl JournalError {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     /// The intact records of all runs, oldest first.
-    pub records: Vec<Record>,
+    pub records: Vec<JournalRecord>,
     /// A crash interrupted the write of the last record, which is ignored: its step was not started.
     pub(crate) torn: bool,
 }
@@ -200,18 +200,18 @@ impl History {
     }
 
     /// Steps that started and did not end, oldest first. A later run can end the steps of an earlier one.
-    pub fn pending(&self) -> Vec<&Record> {
+    pub fn pending(&self) -> Vec<&JournalRecord> {
         self.steps_in(Phase::Begin)
     }
 
     /// Steps that failed and were not retried, oldest first.
-    pub fn failed(&self) -> Vec<&Record> {
+    pub fn failed(&self) -> Vec<&JournalRecord> {
         self.steps_in(Phase::Failed)
     }
 
     /// Undo records of active faults, oldest first.
-    pub fn undos(&self) -> Vec<&Record> {
-        let mut active: BTreeMap<&str, &Record> = BTreeMap::new();
+    pub fn undos(&self) -> Vec<&JournalRecord> {
+        let mut active: BTreeMap<&str, &JournalRecord> = BTreeMap::new();
         for record in &self.records {
             match &record.entry {
                 Entry::Undo { key, .. } => drop(active.insert(key, record)),
@@ -223,8 +223,8 @@ impl History {
     }
 
     /// The last record of each step whose last phase is `wanted`.
-    fn steps_in(&self, wanted: Phase) -> Vec<&Record> {
-        let mut last: BTreeMap<(&StepId, Option<&NodeName>), (Phase, &Record)> = BTreeMap::new();
+    fn steps_in(&self, wanted: Phase) -> Vec<&JournalRecord> {
+        let mut last: BTreeMap<(&StepId, Option<&NodeName>), (Phase, &JournalRecord)> = BTreeMap::new();
         for record in &self.records {
             if let Entry::Step { step, node, phase, .. } = &record.entry {
                 last.insert((step, node.as_ref()), (*phase, record));
@@ -234,7 +234,7 @@ impl History {
     }
 }
 
-fn sorted<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<&'a Record> {
+fn sorted<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Vec<&'a JournalRecord> {
     let mut records: Vec<_> = records.collect();
     records.sort_by_key(|record| record.seq);
     records
@@ -292,7 +292,7 @@ pub fn parse(bytes: &[u8]) -> Result<(History, Vec<Damage>), u32> {
     Ok((history, damage))
 }
 
-fn to_line(record: &Record) -> serde_json::Result<Vec<u8>> {
+fn to_line(record: &JournalRecord) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(record).map(|json| with_checksum(&json))
 }
 
@@ -310,7 +310,7 @@ const CHECKSUM_LENGTH: usize = 8;
 
 /// Returns the record's version, and the record unless it is invalid. The checksum must stay the same in all versions, and is
 /// checked first, so that a flipped bit is not mistaken for a newer version.
-fn parse_line(line: &[u8]) -> Result<(u32, Option<Record>), Defect> {
+fn parse_line(line: &[u8]) -> Result<(u32, Option<JournalRecord>), Defect> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,
@@ -325,7 +325,7 @@ fn parse_line(line: &[u8]) -> Result<(u32, Option<Record>), Defect> {
     if end[..CHECKSUM_LENGTH] != *checksum(&body).as_bytes() || end[CHECKSUM_LENGTH..] != *b"\"}\n" {
         return Err(Defect::WrongChecksum);
     }
-    match serde_json::from_slice::<Record>(&body) {
+    match serde_json::from_slice::<JournalRecord>(&body) {
         Ok(record) => Ok((record.version, Some(record))),
         Err(_) => Ok((serde_json::from_slice::<Versioned>(&body).map_err(|_| Defect::NoVersion)?.version, None)),
     }
@@ -458,8 +458,14 @@ impl Journal {
         if inner.closed {
             return Err(JournalError::Closed { path: self.path.clone() });
         }
-        let record =
-            Record { version: VERSION, seq: inner.next, at: Timestamp::now(), run: self.run, verb: self.verb.clone(), entry };
+        let record = JournalRecord {
+            version: VERSION,
+            seq: inner.next,
+            at: Timestamp::now(),
+            run: self.run,
+            verb: self.verb.clone(),
+            entry,
+        };
         let line = to_line(&record).map_err(|error| JournalError::Write { path: self.path.clone(), source: error.into() })?;
         failpoint::at(Class::Journal, &format!("before {name}"));
         let inner = &mut *inner;
@@ -494,7 +500,7 @@ pub(crate) fn set_aside(path: &Path) -> Result<Option<PathBuf>, JournalError> {
     std::fs::hard_link(path, &aside).map_err(write)?;
     let mut text = Vec::new();
     for (seq, record) in (1..).zip(history.records) {
-        text.extend(to_line(&Record { seq, ..record }).map_err(|error| write(error.into()))?);
+        text.extend(to_line(&JournalRecord { seq, ..record }).map_err(|error| write(error.into()))?);
     }
     files::write_atomic(path, &text, files::SECRET)?;
     Ok(Some(aside))

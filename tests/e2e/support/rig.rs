@@ -4,7 +4,7 @@ use super::body::{self, Cause};
 use ktcw_engine::Reason;
 use ktcw_model::step::StepId;
 use ktcw_runner::{CLUSTER, LOGS_VARIABLE, Mode};
-use ktcw_state::journal::{self, Entry, Phase, Record};
+use ktcw_state::journal::{self, Entry, JournalRecord, Phase};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -171,7 +171,7 @@ impl Rig {
 
     /// The journal, which records every side effect before it starts.
     #[track_caller]
-    pub(crate) fn journal(&self) -> Vec<Record> {
+    pub(crate) fn journal(&self) -> Vec<JournalRecord> {
         journal::read(&self.dir().join("journal.jsonl")).expect("the journal").records
     }
 
@@ -245,7 +245,7 @@ impl Rig {
     #[track_caller]
     pub(crate) fn killed_in(&self, words: &[&str], wanted: impl Into<StepId>) {
         let (wanted, earlier): (StepId, _) = (wanted.into(), self.journal());
-        let begins = |record: &Record| {
+        let begins = |record: &JournalRecord| {
             matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
         };
         let (path, mut known_length) = (self.dir().join("journal.jsonl"), None);

@@ -12,7 +12,7 @@ use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{Component, NodeName, Role, quorum};
 use ktcw_model::step::{NodeStep, StepId};
-use ktcw_state::journal::{Entry, History, Journal, Record};
+use ktcw_state::journal::{Entry, History, Journal, JournalRecord};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -214,7 +214,7 @@ async fn power_off(
 
 /// Nodes that an interrupted `stop` was shutting down, unless a later run has finished it.
 pub fn interrupted_stops(history: &History) -> Vec<NodeName> {
-    let of = |record: &&Record| match &record.entry {
+    let of = |record: &&JournalRecord| match &record.entry {
         Entry::Step { step: StepId::Node(NodeStep::Stop, node), .. } => Some(node.clone()),
         _ => None,
     };

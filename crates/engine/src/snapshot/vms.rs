@@ -14,7 +14,7 @@ use ktcw_model::host::HostError;
 use ktcw_model::host::{DomainState, Owner};
 use ktcw_model::host_time;
 use ktcw_model::step::{ClusterStep, NamedStep, StepId};
-use ktcw_state::journal::{Entry, History, Journal, Phase, Record as JournalRecord};
+use ktcw_state::journal::{Entry, History, Journal, JournalRecord, Phase};
 use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
 use std::collections::BTreeSet;

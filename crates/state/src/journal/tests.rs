@@ -8,8 +8,8 @@ fn journal(dir: &Path) -> (Journal, History) {
 fn dir() -> tempfile::TempDir {
     tempfile::tempdir().expect("a directory")
 }
-fn steps(records: &[&Record]) -> Vec<String> {
-    let name = |record: &&Record| match &record.entry {
+fn steps(records: &[&JournalRecord]) -> Vec<String> {
+    let name = |record: &&JournalRecord| match &record.entry {
         Entry::Step { step, .. } => step.to_string(),
         Entry::Undo { key, .. } | Entry::Undone { key } => key.clone(),
     };
@@ -205,7 +205,7 @@ fn the_highest_possible_sequence_number_does_not_overflow() {
     let intact = write_sample(dir.path());
     let first = intact.split_inclusive(|byte| *byte == b'\n').next().expect("a line");
     let record = parse_line(first).expect("a valid checksum").1.expect("a record");
-    let last = to_line(&Record { seq: u64::MAX, ..record }).expect("JSON");
+    let last = to_line(&JournalRecord { seq: u64::MAX, ..record }).expect("JSON");
     for after in [b"garbage\n".to_vec(), with_checksum(b"{\"version\":1}")] {
         let bytes = [&last[..], &after, &after].concat();
         files::write_atomic(&path, &bytes, files::SECRET).expect("written");

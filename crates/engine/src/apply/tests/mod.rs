@@ -144,7 +144,7 @@ impl Finished {
     }
 }
 
-fn phase(record: &journal::Record) -> Option<Phase> {
+fn phase(record: &journal::JournalRecord) -> Option<Phase> {
     match &record.entry {
         Entry::Step { phase, .. } => Some(*phase),
         _ => None,

@@ -8,7 +8,7 @@ use crate::lab_format::grade::Score;
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;
-use ktcw_state::journal::{Entry, History, Journal, JournalError, Record};
+use ktcw_state::journal::{Entry, History, Journal, JournalError, JournalRecord};
 use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -303,7 +303,7 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
     let own = lab.step();
     let not_done = history.pending().into_iter().chain(history.failed());
-    let open = |record: &Record| matches!(&record.entry, Entry::Step { step, .. } if *step == own);
+    let open = |record: &JournalRecord| matches!(&record.entry, Entry::Step { step, .. } if *step == own);
     if not_done.into_iter().any(open) { journal.done(&own, None) } else { Ok(()) }
 }
 
