@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// When a step ran, and for how long.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub struct Timing {
+pub struct StepTiming {
     /// The stage that the step belongs to.
     pub stage: Stage,
     /// `None`: the step concerns the whole cluster.
@@ -21,7 +21,7 @@ pub struct Timing {
 
 /// Duration of a stage, from its first start to its last end. `began` counts from the start of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
-pub struct Span {
+pub struct StageTiming {
     pub(crate) stage: Stage,
     pub(crate) began: Duration,
     pub(crate) took: Duration,
@@ -30,8 +30,8 @@ pub struct Span {
 /// The steps and stages of one command that have ended so far, with their durations in real time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Timings {
-    steps: Vec<Timing>,
-    spans: Vec<Span>,
+    steps: Vec<StepTiming>,
+    spans: Vec<StageTiming>,
 }
 
 impl Timings {
@@ -41,34 +41,34 @@ impl Timings {
         match event {
             Event::StepFinished { stage, step, node, elapsed, .. } | Event::StepFailed { stage, step, node, elapsed, .. } => {
                 let began = at.saturating_sub(*elapsed);
-                self.steps.push(Timing { stage: *stage, node: node.clone(), step: step.clone(), began, took: *elapsed });
+                self.steps.push(StepTiming { stage: *stage, node: node.clone(), step: step.clone(), began, took: *elapsed });
             }
             Event::StageFinished { stage, elapsed, .. } => {
-                self.spans.push(Span { stage: *stage, began: at.saturating_sub(*elapsed), took: *elapsed });
+                self.spans.push(StageTiming { stage: *stage, began: at.saturating_sub(*elapsed), took: *elapsed });
             }
             _ => {}
         }
     }
 
     /// All steps, sorted by start time.
-    pub fn steps(&self) -> Vec<&Timing> {
-        let mut steps: Vec<&Timing> = self.steps.iter().collect();
+    pub fn steps(&self) -> Vec<&StepTiming> {
+        let mut steps: Vec<&StepTiming> = self.steps.iter().collect();
         steps.sort_by_key(|timing| timing.began);
         steps
     }
 
     /// All recorded stages, sorted by start time. Steps count too, because a failed stage has no end event, and a stage may run
     /// more than once.
-    pub fn stages(&self) -> Vec<Span> {
-        let steps = self.steps.iter().map(|timing| Span { stage: timing.stage, began: timing.began, took: timing.took });
-        let all: Vec<Span> = self.spans.iter().copied().chain(steps).collect();
-        let mut stages: Vec<Span> = Stage::ALL
+    pub fn stages(&self) -> Vec<StageTiming> {
+        let steps = self.steps.iter().map(|timing| StageTiming { stage: timing.stage, began: timing.began, took: timing.took });
+        let all: Vec<StageTiming> = self.spans.iter().copied().chain(steps).collect();
+        let mut stages: Vec<StageTiming> = Stage::ALL
             .iter()
             .filter_map(|stage| {
                 let own = || all.iter().filter(|span| span.stage == *stage);
                 let began = own().map(|span| span.began).min()?;
                 let end = own().map(|span| span.began + span.took).max()?;
-                Some(Span { stage: *stage, began, took: end - began })
+                Some(StageTiming { stage: *stage, began, took: end - began })
             })
             .collect();
         stages.sort_by_key(|span| span.began);
@@ -158,7 +158,7 @@ mod tests {
         let node = Some(NodeName::worker(1));
         let (stage, step, error) = (Stage::Workers, "ready worker-1".to_owned(), "not ready".to_owned());
         timings.record(&Event::StepFailed { stage, step, node, elapsed: ms(900), error }, ms(1000));
-        assert_eq!(timings.stages(), [Span { stage, began: ms(100), took: ms(900) }]);
+        assert_eq!(timings.stages(), [StageTiming { stage, began: ms(100), took: ms(900) }]);
         insta::assert_snapshot!(timings.table());
     }
 
