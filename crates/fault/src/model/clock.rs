@@ -89,7 +89,12 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// In cluster time. Zero if `to` is before `from`.
+    /// The period that begins at `from` and never ends.
+    pub fn since(from: At) -> Gap {
+        Gap { from, to: At(u64::MAX) }
+    }
+
+    /// The length in cluster time. It is zero if `to` is before `from`.
     pub fn length(self) -> Duration {
         self.to.since(self.from)
     }
