@@ -2,9 +2,9 @@
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
-    back_off, crash, cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
-    move_leader, partition, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow, slow_disk,
-    stall_disk, writeback,
+    back_off, crash, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
+    move_leader, partition, partition_etcd, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow,
+    slow_disk, stall_disk, writeback,
 };
 use crate::model::act::Act;
 use crate::model::claim::Claim;
@@ -49,7 +49,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
     match act {
         Act::Down { node, process, graceful } => vms.change(node, kill::down(*process, *graceful)).await,
         Act::Pause { node, process } => vms.change(node, pause::pause(*process)).await,
-        Act::Cut { node, rules } => cut::inject(vms, node, rules).await,
+        Act::Cut { node, rules } => partition_etcd::inject(vms, node, rules).await,
         Act::Slow { node, delay_ms, jitter_ms, loss_percent } => {
             vms.change(node, slow::slow(*delay_ms, *jitter_ms, *loss_percent)).await
         }
@@ -120,7 +120,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
     let script = match act {
         Act::Start { process, .. } => kill::start(*process),
         Act::Continue { process, .. } => pause::resume(*process),
-        Act::Uncut { .. } => cut::remove_partition(),
+        Act::Uncut { .. } => partition_etcd::remove_partition(),
         Act::Unslow { .. } => slow::remove_netem(),
         Act::ReleaseDisk { disk, .. } => disk::release(*disk),
         Act::FreeDisk { disk, .. } => fill_disk::free(*disk),
@@ -139,7 +139,7 @@ pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, FaultError>
         Claim::Down { node, process } => kill::prove(vms, node, *process, false).await,
         Claim::Running { node, process } => kill::prove(vms, node, *process, true).await,
         Claim::Paused { node, process } => pause::prove(vms, node, *process).await,
-        Claim::Dropping { node } => cut::prove(vms, node).await,
+        Claim::Dropping { node } => partition_etcd::prove(vms, node).await,
         Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
             slow::prove(vms, node, *delay_ms, *jitter_ms, *loss_percent).await
         }

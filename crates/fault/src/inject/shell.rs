@@ -60,11 +60,11 @@ pub(crate) fn incarnation_of(unit: &str) -> String {
 mod tests {
     use super::*;
     use crate::catalogue::built_in;
-    use crate::kinds::cut::remove_partition;
     use crate::kinds::expire_cert::restore_cert;
     use crate::kinds::fill_quota::quota;
     use crate::kinds::kill::down;
     use crate::kinds::kill::start;
+    use crate::kinds::partition_etcd::remove_partition;
     use crate::kinds::replace_member::start_joining;
     use crate::kinds::replace_member::wipe;
     use crate::kinds::restore::restore_space;

@@ -2,7 +2,6 @@
 
 pub(crate) mod back_off;
 pub mod crash;
-pub(crate) mod cut;
 pub(crate) mod delete_pod;
 pub mod disk;
 pub(crate) mod drain;
@@ -16,6 +15,7 @@ pub(crate) mod kill;
 pub(crate) mod kill_pod;
 pub(crate) mod move_leader;
 pub(crate) mod partition;
+pub(crate) mod partition_etcd;
 pub(crate) mod pause;
 pub(crate) mod pause_pod;
 pub(crate) mod power_off;
@@ -160,7 +160,7 @@ impl Fault {
             Fault::RollingRestart {} => Box::new(rolling_restart::RollingRestart),
             Fault::Upgrade {} => Box::new(upgrade::Upgrade),
             Fault::Flap { times } => Box::new(flap::Flap { times }),
-            Fault::Cut { shape, ports } => Box::new(cut::Cut { shape, ports }),
+            Fault::Cut { shape, ports } => Box::new(partition_etcd::Cut { shape, ports }),
             Fault::Slow { delay_ms, jitter_ms, loss_percent } => Box::new(slow::Slow { delay_ms, jitter_ms, loss_percent }),
             Fault::StallDisk { disk } => Box::new(stall_disk::StallDisk { disk }),
             Fault::SlowDisk { delay_ms, disk } => Box::new(slow_disk::SlowDisk { delay_ms, disk }),

@@ -81,7 +81,7 @@ fn the_quota_is_counted_from_the_current_database_size() {
 fn each_shape_cuts_the_right_links() {
     let all = three();
     let rules = |shape, targets: &[NodeName]| -> Vec<String> {
-        let script = cut::between_members(shape, Ports::Peer, targets, &all);
+        let script = partition_etcd::between_members(shape, Ports::Peer, targets, &all);
         let shown = |act: &Act| match act {
             Act::Cut { node, rules } => rules
                 .iter()
