@@ -1,7 +1,7 @@
 //! Calculates the score of a lab: each VM that passes a check gives its share of the points.
 //! The lab is solved when every check passes on every VM.
 
-use crate::lab_format::catalogue::{Check, Lab};
+use crate::lab_format::catalogue::{Lab, LabCheck};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub struct Score {
 }
 
 /// Verdict on a check script: it must exit with 0 and print what the check expects, if anything.
-pub fn judge(check: &Check, exit_ok: bool, stdout: &str, stderr: &str) -> (Verdict, String) {
+pub fn judge(check: &LabCheck, exit_ok: bool, stdout: &str, stderr: &str) -> (Verdict, String) {
     let output = stdout.trim();
     let wanted = check.prints.as_deref().map(str::trim);
     match (exit_ok, wanted) {
@@ -102,7 +102,7 @@ mod tests {
 
     fn lab() -> Lab {
         let mut lab = labs(None).expect("built in").swap_remove(0);
-        let check = |points| Check {
+        let check = |points| LabCheck {
             what: "x".to_owned(),
             points,
             on: RunOn::Hit,

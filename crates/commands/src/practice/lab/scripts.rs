@@ -4,7 +4,7 @@
 use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, Guest};
-use ktcw_engine::lab_format::catalogue::{Check, Lab, RunOn};
+use ktcw_engine::lab_format::catalogue::{Lab, LabCheck, RunOn};
 use ktcw_engine::lab_format::grade::{CheckOutcome, judge, one_line};
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_model::cluster_time;
@@ -118,7 +118,7 @@ fn unless_timed_out(message: ScriptOutput, timed_out: bool, seconds: u16) -> Res
     if timed_out { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
 }
 
-fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> CheckOutcome {
+fn outcome(check: &LabCheck, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> CheckOutcome {
     let (verdict, evidence) = match answer {
         Ok(message) => judge(check, message.ok, &message.stdout, &message.stderr),
         Err(why) => (Verdict::Unknown, why),
@@ -173,7 +173,7 @@ mod tests {
             .on_node(&NodeName::controller(1), "bash", "kept\n");
         let mut lab = catalogue::labs(None).expect("built in").swap_remove(0);
         lab.checks.truncate(1);
-        lab.checks[0] = Check { on: RunOn::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
+        lab.checks[0] = LabCheck { on: RunOn::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
         let seen = script_runner(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&lab).await;
         let verdicts: Vec<Verdict> = seen[0].iter().map(|outcome| outcome.verdict).collect();
         assert_eq!(verdicts, [Verdict::Unknown, Verdict::Pass], "{seen:?}");

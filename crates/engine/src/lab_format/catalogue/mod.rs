@@ -39,7 +39,7 @@ pub struct Lab {
     pub faults: Vec<LabFault>,
     /// At least one check. The lab is solved when all of them pass everywhere they run.
     #[serde(rename = "check")]
-    pub checks: Vec<Check>,
+    pub checks: Vec<LabCheck>,
     /// Steps that repair the cluster, in order. At least one of them must have a command.
     #[serde(rename = "solution")]
     pub solution: Vec<Solved>,
@@ -154,7 +154,8 @@ pub struct LabFault {
 /// the built-in labs write the etcd key `/ktcw/lab/write`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Check {
+#[schemars(rename = "Check")]
+pub struct LabCheck {
     /// What is true when it passes.
     pub what: String,
     /// Points, 1 to 100. If it runs on several VMs, each of them gives an equal share.
