@@ -10,7 +10,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
-use ktcw_health::observed::{ObservedNode, SshLink};
+use ktcw_health::observed::{HashRound, ObservedNode, SshLink};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;
@@ -239,7 +239,7 @@ fn probe(bytes: &[u8]) {
     };
     let mut nodes = BTreeMap::new();
     for node in &plan.nodes {
-        let probe = Ok(Sections::parse(part(), token, false));
+        let probe = Ok(Sections::parse(part(), token));
         let answers = ["matrix", "etcd", "etcd-write", "api"].map(|about| (about, replies(part()))).into();
         let asked = jiff::Timestamp::UNIX_EPOCH;
         nodes.insert(
@@ -258,7 +258,7 @@ fn probe(bytes: &[u8]) {
     let observed = Observed {
         token: token.to_owned(),
         nodes,
-        rounds: vec![(1, hashes)],
+        rounds: vec![HashRound { revision: 1, answers: hashes }],
         pods: BTreeMap::new(),
         resumed: None,
         restored: None,

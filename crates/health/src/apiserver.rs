@@ -10,34 +10,37 @@ use crate::observed::Observed;
 use ktcw_adapters::kube::objects::local_addresses;
 use ktcw_model::plan::{Ca, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 use std::fmt;
 
-/// The replies of all targets to one node.
-type Row<'a> = Result<&'a Replies, String>;
+/// The replies of all targets to one node. A target is an API server, by the name of its node, or `VIP`.
+struct Row<'a> {
+    node: &'a NodePlan,
+    /// The error says why the node could not send its requests.
+    replies: Result<&'a Replies, String>,
+}
 
+/// Checks the readiness of each API server and of the VIP, then what each node reaches, and finally which node has the VIP.
 pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     // Only nodes with the CA certificate can verify TLS.
     let probers = plan.nodes.iter().filter(|node| script::ca_file(node, Ca::Kubernetes).is_some());
-    let rows: Vec<(&NodePlan, Row)> = probers.map(|node| (node, seen.answers(&node.name, MATRIX))).collect();
+    let rows: Vec<Row> = probers.map(|node| Row { node, replies: seen.answers(&node.name, MATRIX) }).collect();
+
     let mut checks = Vec::new();
-    let mut up = Vec::new();
     for node in plan.control_planes() {
         let name = node.name.to_string();
-        let finding = target(&name, &rows).hint(hint(plan, &format!("logs {name} kube-apiserver")));
-        if answered(&name, &rows) {
-            up.push(name);
-        }
+        let finding = judge_target(&name, &rows).hint(hint(plan, &format!("logs {name} kube-apiserver")));
         checks.push(finding.into_check(Group::Apiserver, "apiserver.ready", Some(&node.name)));
     }
-    let finding = target(VIP, &rows).hint(hint(plan, "logs keepalived"));
-    if answered(VIP, &rows) {
-        up.push(VIP.to_owned());
-    }
+    let finding = judge_target(VIP, &rows).hint(hint(plan, "logs keepalived"));
     checks.push(finding.into_check(Group::Apiserver, "apiserver.vip", None));
-    for (node, row) in &rows {
-        checks.push(reach(plan, node, row, &up).into_check(Group::Apiserver, "apiserver.reach", Some(&node.name)));
+
+    let targets = plan.control_planes().map(|node| node.name.to_string()).chain([VIP.to_owned()]);
+    let available: Vec<String> = targets.filter(|target| has_answered_any_node(target, &rows)).collect();
+    for row in &rows {
+        checks.push(judge_reach(plan, row, &available).into_check(Group::Apiserver, "apiserver.reach", Some(&row.node.name)));
     }
-    checks.push(holder(plan, seen).into_check(Group::Apiserver, "vip.holder", None));
+    checks.push(judge_vip_holder(plan, seen).into_check(Group::Apiserver, "vip.holder", None));
     checks
 }
 
@@ -46,24 +49,26 @@ enum Cell {
     Ready {
         seconds: f64,
     },
-    /// An HTTP status other than 200, over verified TLS.
+    /// The server answered over verified TLS, with a status other than 200.
     NotReady(String),
-    /// No connection or no reply: the network or the server is at fault.
+    /// The connection failed or the reply is missing, so the network or the server is at fault.
     Unreachable(String),
     /// The node could not test it.
     Unknown(String),
 }
 
-fn cell(row: &Row, target: &str) -> Cell {
-    let reply = match row.as_ref().map(|row| row.get(target)) {
-        Err(why) => return Cell::Unknown(why.clone()),
-        Ok(None) => return Cell::Unknown("not tested".to_owned()),
-        Ok(Some(reply)) => reply,
-    };
-    match (reply.ok(), &reply.answer) {
-        (Ok(_), _) => Cell::Ready { seconds: reply.seconds },
-        (Err(why), Ok(_)) => Cell::NotReady(why),
-        (Err(why), Err(_)) => Cell::Unreachable(why),
+impl Row<'_> {
+    fn cell(&self, target: &str) -> Cell {
+        let reply = match self.replies.as_ref().map(|replies| replies.get(target)) {
+            Err(why) => return Cell::Unknown(why.clone()),
+            Ok(None) => return Cell::Unknown("not tested".to_owned()),
+            Ok(Some(reply)) => reply,
+        };
+        match reply.ok() {
+            Ok(_) => Cell::Ready { seconds: reply.seconds },
+            Err(why) if reply.answer.is_ok() => Cell::NotReady(why),
+            Err(why) => Cell::Unreachable(why),
+        }
     }
 }
 
@@ -77,108 +82,109 @@ impl fmt::Display for Cell {
     }
 }
 
-fn answered(target: &str, rows: &[(&NodePlan, Row)]) -> bool {
-    rows.iter().any(|(_, row)| matches!(cell(row, target), Cell::Ready { .. } | Cell::NotReady(_)))
+fn has_answered_any_node(target: &str, rows: &[Row]) -> bool {
+    rows.iter().any(|row| matches!(row.cell(target), Cell::Ready { .. } | Cell::NotReady(_)))
 }
 
-fn shown(target: &str) -> String {
-    if target == VIP { "the VIP".to_owned() } else { target.to_owned() }
+fn display_name(target: &str) -> &str {
+    if target == VIP { "the VIP" } else { target }
 }
 
-/// One target must be ready for all nodes that reach it. Nodes that cannot reach it, while others can, are checked in `reach`.
-fn target(target: &str, rows: &[(&NodePlan, Row)]) -> Finding {
-    let mut good = 0;
+/// A target must be ready for all nodes that reach it, and at least one must reach it. A node that cannot reach it, while others can,
+/// fails in `judge_reach` instead.
+fn judge_target(target: &str, rows: &[Row]) -> Finding {
+    let mut ready = 0;
     let mut not_ready = Vec::new();
     let mut unreachable = Vec::new();
     let mut facts = Vec::new();
-    for (node, row) in rows {
-        let cell = cell(row, target);
-        facts.push(format!("from {}: {cell}", node.name));
+    for row in rows {
+        let cell = row.cell(target);
+        facts.push(format!("from {}: {cell}", row.node.name));
         match cell {
-            Cell::Ready { .. } => good += 1,
-            Cell::NotReady(why) => not_ready.push((&node.name, why)),
-            Cell::Unreachable(why) => unreachable.push((&node.name, why)),
+            Cell::Ready { .. } => ready += 1,
+            Cell::NotReady(why) => not_ready.push((&row.node.name, why)),
+            Cell::Unreachable(why) => unreachable.push((&row.node.name, why)),
             Cell::Unknown(_) => {}
         }
     }
-    let names = |bad: &[(&NodeName, String)]| list(bad.iter().map(|(name, _)| name));
-    match (good, not_ready.as_slice(), unreachable.as_slice()) {
-        (0, [], []) => Finding::unknown(format!("no node could test {}", shown(target))),
-        (0, [], [(name, why), ..]) => {
-            // The error on the server's own node is the most specific.
-            let (name, why) =
-                unreachable.iter().find(|(name, _)| name.to_string() == target).map_or((*name, why), |(name, why)| (*name, why));
-            Finding::fail(format!("unreachable from {}; {name}: {why}", count(unreachable.len(), "node")))
-        }
-        (_, [(name, why), ..], _) => Finding::fail(format!(
-            "not ready according to {} of {} nodes; {name}: {why}",
-            not_ready.len(),
-            not_ready.len() + good
-        )),
-        (good, [], []) => Finding::pass(format!("ready; reachable from {} (TLS verified)", count(good, "node"))),
-        (good, [], some) => Finding::pass(format!("ready; reachable from {}, but not from {}", count(good, "node"), names(some))),
-    }
-    .evidence(facts)
+
+    let finding = if let Some((node, why)) = not_ready.first() {
+        Finding::fail(format!("not ready according to {} of {} nodes; {node}: {why}", not_ready.len(), not_ready.len() + ready))
+    } else if ready > 0 && unreachable.is_empty() {
+        Finding::pass(format!("ready; reachable from {} (TLS verified)", count(ready, "node")))
+    } else if ready > 0 {
+        let cut_off = list(unreachable.iter().map(|(node, _)| node));
+        Finding::pass(format!("ready; reachable from {}, but not from {cut_off}", count(ready, "node")))
+    } else if let Some(first) = unreachable.first() {
+        // The error on the server's own node is the most specific.
+        let (node, why) = unreachable.iter().find(|(node, _)| node.to_string() == target).unwrap_or(first);
+        Finding::fail(format!("unreachable from {}; {node}: {why}", count(unreachable.len(), "node")))
+    } else {
+        Finding::unknown(format!("no node could test {}", display_name(target)))
+    };
+    finding.evidence(facts)
 }
 
-/// One node must reach every target that any other node reaches.
-fn reach(plan: &Plan, node: &NodePlan, row: &Row, up: &[String]) -> Finding {
-    let look = hint(plan, &format!("ssh {} -- ip route", node.name));
-    let cells: Vec<(&String, Cell)> = up.iter().map(|target| (target, cell(row, target))).collect();
+/// A node must reach each of the `available` targets, which are those that any node has reached.
+fn judge_reach(plan: &Plan, row: &Row, available: &[String]) -> Finding {
+    let cells: Vec<(&str, Cell)> = available.iter().map(|target| (display_name(target), row.cell(target))).collect();
     let unreachable: Vec<_> = cells.iter().filter(|(_, cell)| matches!(cell, Cell::Unreachable(_))).collect();
-    let unknown = cells.iter().find_map(|(_, cell)| if let Cell::Unknown(why) = cell { Some(why) } else { None });
-    let facts = cells.iter().map(|(target, cell)| format!("{}: {cell}", shown(target)));
-    match (unreachable.as_slice(), unknown, row) {
-        ([], _, Err(why)) | ([], Some(why), _) => Finding::unknown(why.clone()),
-        ([], None, _) if up.is_empty() => Finding::unknown("no node reaches any API server"),
-        ([], None, _) => Finding::pass(format!("reaches all {} available API addresses", up.len())),
-        ([(target, why)], ..) => Finding::fail(format!("cannot reach {}, but other nodes can: {why}", shown(target))),
-        (several, ..) => {
-            Finding::fail(format!("cannot reach {} of {} API addresses that other nodes reach", several.len(), up.len()))
+    let untested_target = cells.iter().find_map(|(_, cell)| if let Cell::Unknown(why) = cell { Some(why) } else { None });
+    let why_untested = row.replies.as_ref().err().or(untested_target);
+
+    let finding = match (unreachable.as_slice(), why_untested) {
+        ([], Some(why)) => Finding::unknown(why.clone()),
+        ([], None) if available.is_empty() => Finding::unknown("no node reaches any API server"),
+        ([], None) => Finding::pass(format!("reaches all {} available API addresses", available.len())),
+        ([(target, why)], _) => Finding::fail(format!("cannot reach {target}, but other nodes can: {why}")),
+        (several, _) => {
+            Finding::fail(format!("cannot reach {} of {} API addresses that other nodes reach", several.len(), available.len()))
         }
-    }
-    .evidence(facts)
-    .hint(look)
+    };
+    let facts = cells.iter().map(|(target, cell)| format!("{target}: {cell}"));
+    finding.evidence(facts).hint(hint(plan, &format!("ssh {} -- ip route", row.node.name)))
 }
 
-/// Exactly one control plane node has the VIP.
-fn holder(plan: &Plan, seen: &Observed) -> Finding {
+/// The IP addresses that a node has, or why they are not known.
+fn addresses_of<'a>(node: &NodePlan, seen: &'a Observed) -> Result<BTreeSet<&'a str>, String> {
+    let addresses = local_addresses(seen.probe(&node.name)?.ok("addresses")?);
+    // Without the node's own address, the list is not valid.
+    if !addresses.contains(node.ip.to_string().as_str()) {
+        return Err(format!("its own address {} is not in its address list", node.ip));
+    }
+    Ok(addresses)
+}
+
+/// Exactly one control plane node must have the VIP, and no other node may have it.
+fn judge_vip_holder(plan: &Plan, seen: &Observed) -> Finding {
     let vip = plan.network.vip.to_string();
     let mut holders: Vec<&NodeName> = Vec::new();
     let mut wrong_nodes = Vec::new();
-    let mut missing = Vec::new();
+    let mut silent = Vec::new();
     let mut facts = Vec::new();
     for node in &plan.nodes {
-        let own = node.ip.to_string();
-        let body = seen.probe(&node.name).and_then(|probe| probe.ok("addresses"));
-        // Without the node's own address, the list is not valid.
-        match body.map(local_addresses) {
-            Ok(all) if all.contains(own.as_str()) => {
-                facts.push(format!("{}: {}", node.name, all.iter().copied().collect::<Vec<_>>().join(" ")));
-                if all.contains(vip.as_str()) {
+        match addresses_of(node, seen) {
+            Ok(addresses) => {
+                facts.push(format!("{}: {}", node.name, Vec::from_iter(addresses.iter().copied()).join(" ")));
+                if addresses.contains(vip.as_str()) {
                     if node.control_plane { holders.push(&node.name) } else { wrong_nodes.push(&node.name) }
                 }
             }
-            Ok(_) if node.control_plane => {
-                missing.push(format!("{}: its own address {own} is not in its address list", node.name))
-            }
-            Err(why) if node.control_plane => missing.push(format!("{}: {why}", node.name)),
-            Ok(_) | Err(_) => {}
+            Err(why) if node.control_plane => silent.push(format!("{}: {why}", node.name)),
+            Err(_) => {}
         }
     }
-    let unanswered = missing.len();
-    let control_planes = plan.control_planes().count();
-    let finding = match (holders.as_slice(), wrong_nodes.as_slice()) {
-        (_, [_, ..]) => Finding::fail(format!("the VIP {vip} is on {}, which is not a control plane node", list(&wrong_nodes))),
-        ([_, _, ..], _) => Finding::fail(format!("several nodes have the VIP {vip}: {}", list(&holders))),
-        ([one], _) if unanswered == 0 => Finding::pass(format!("only {one} has the VIP {vip}")),
-        ([one], _) => Finding::unknown(format!(
-            "{one} has the VIP {vip}; {unanswered} of {control_planes} control plane nodes did not answer"
-        )),
-        ([], _) if unanswered == 0 => Finding::fail(format!("no control plane node has the VIP {vip}")),
-        ([], _) => Finding::unknown(format!(
-            "no node that answered has the VIP {vip}; {unanswered} of {control_planes} control plane nodes did not answer"
-        )),
+
+    let unanswered = format!("{} of {} control plane nodes did not answer", silent.len(), plan.control_planes().count());
+    let finding = match holders.as_slice() {
+        _ if !wrong_nodes.is_empty() => {
+            Finding::fail(format!("the VIP {vip} is on {}, which is not a control plane node", list(&wrong_nodes)))
+        }
+        [] if silent.is_empty() => Finding::fail(format!("no control plane node has the VIP {vip}")),
+        [] => Finding::unknown(format!("no node that answered has the VIP {vip}; {unanswered}")),
+        [holder] if silent.is_empty() => Finding::pass(format!("only {holder} has the VIP {vip}")),
+        [holder] => Finding::unknown(format!("{holder} has the VIP {vip}; {unanswered}")),
+        several => Finding::fail(format!("several nodes have the VIP {vip}: {}", list(several))),
     };
-    finding.evidence(facts).evidence(missing).hint(hint(plan, "logs keepalived"))
+    finding.evidence(facts).evidence(silent).hint(hint(plan, "logs keepalived"))
 }

@@ -61,7 +61,7 @@ pub(crate) struct Timeouts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HttpsEndpoint {
     pub to: SocketAddr,
-    /// Signs both the server's certificate and ours.
+    /// The CA that has signed both the server's certificate and ours.
     pub ca: Ca,
     pub timeouts: Timeouts,
 }
@@ -85,6 +85,10 @@ pub struct Reply {
 }
 
 impl Reply {
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self.answer, Ok((404, _)))
+    }
+
     /// The body of a 200 response, or an error message.
     pub(crate) fn ok(&self) -> Result<&str, String> {
         match &self.answer {
@@ -98,20 +102,18 @@ impl Reply {
     }
 }
 
-/// The error message in a response: the `message` of a JSON error from etcd or Kubernetes, else the text itself.
+/// The error message in a response: the `message` or `error` of a JSON object from etcd or Kubernetes, or else the text itself.
 pub(super) fn message(body: &str) -> Option<String> {
     let json: Option<serde_json::Value> = serde_json::from_str(body).ok();
-    let text = match json.as_ref().and_then(|json| json.get("message").or_else(|| json.get("error"))?.as_str()) {
-        Some(text) => text,
-        None => body,
-    };
-    Some(one_line(text)).filter(|text| !text.is_empty())
+    let field = json.as_ref().and_then(|json| json.get("message").or_else(|| json.get("error")));
+    let text = one_line(field.and_then(|field| field.as_str()).unwrap_or(body));
+    (!text.is_empty()).then_some(text)
 }
 
 /// Replies by request name.
 pub type Replies = BTreeMap<String, Reply>;
 
-/// The result of a batch. `Err`: the requests could not be sent from this node, which says nothing about the server.
+/// The result of a batch. An error means that the requests could not be sent from this node, which says nothing about the server.
 pub type BatchReply = Result<Replies, String>;
 
 /// The body of a reply, or why there is none.
@@ -141,10 +143,10 @@ pub struct Tunnels<'a> {
 impl<'a> Tunnels<'a> {
     /// Requests to servers of a CA without an identity fail.
     pub fn new(guest: &'a dyn Guest, identities: impl IntoIterator<Item = (Ca, Tls)>) -> Self {
-        let connector = |tls: Tls| tls.config().map(|config| Arc::new(config).into()).map_err(|error| error.to_string());
-        Self { guest, connectors: identities.into_iter().map(|(ca, tls)| (ca, connector(tls))).collect() }
+        Self { guest, connectors: identities.into_iter().map(|(ca, tls)| (ca, connector(&tls))).collect() }
     }
 
+    /// Opens a TLS connection to `endpoint` that starts on `node`.
     async fn open(&self, node: &NodeName, endpoint: &HttpsEndpoint) -> Result<TlsStream<Tunnel>, ConnectError> {
         let connector = match self.connectors.get(&endpoint.ca) {
             Some(Ok(connector)) => connector,
@@ -189,6 +191,11 @@ impl NodeHttp for Tunnels<'_> {
     }
 }
 
+fn connector(tls: &Tls) -> Result<TlsConnector, String> {
+    let config = tls.config().map_err(|error| error.to_string())?;
+    Ok(Arc::new(config).into())
+}
+
 enum ConnectError {
     /// The node could not try to connect.
     Local(String),
@@ -196,45 +203,42 @@ enum ConnectError {
     Remote(String),
 }
 
-/// The same error for all requests.
+/// Gives each of the requests the same error as its reply.
 fn fail_all(requests: &[HttpsRequest], took: Duration, why: &str) -> impl Iterator<Item = (String, Reply)> {
     let reply = Reply { seconds: took.as_secs_f64(), answer: Err(why.to_owned()) };
     requests.iter().map(move |request| (request.name.clone(), reply.clone()))
 }
 
+/// Sends the requests of a batch over an open connection, and returns a reply for each of them.
 async fn send_batch(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, batch: &RequestBatch) -> Replies {
-    let (mut sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
+    let (sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
         Ok(opened) => opened,
         Err(error) => return fail_all(&batch.requests, Duration::ZERO, &error.to_string()).collect(),
     };
-    let asking = pin!(async move {
-        let mut replies = Replies::new();
-        for (i, request) in batch.requests.iter().enumerate() {
-            let begin = Instant::now();
-            let answer =
-                match timeout(batch.endpoint.timeouts.answer, send_request(&mut sender, batch.endpoint.to, request)).await {
-                    Ok(answer) => answer,
-                    Err(_) => Err(format!("no answer to {}", request.name)),
-                };
-            match answer {
-                Ok(answer) => {
-                    replies.insert(request.name.clone(), Reply { seconds: begin.elapsed().as_secs_f64(), answer: Ok(answer) })
-                }
-                Err(why) => {
-                    replies.extend(fail_all(&batch.requests[i..], begin.elapsed(), &why));
-                    break;
-                }
-            };
-        }
-        replies
-    });
-    // If the connection ends first, the pending request still returns with an error.
-    match select(asking, pin!(connection)).await {
+    // hyper makes progress only while `connection` is polled. If it ends first, the pending request still returns with an error.
+    match select(pin!(send_in_turn(sender, batch)), pin!(connection)).await {
         Either::Left((replies, _)) => replies,
-        Either::Right((_, asking)) => asking.await,
+        Either::Right((_, sending)) => sending.await,
     }
 }
 
+/// Stops at the first request without a response, because the connection is then in an unknown state.
+async fn send_in_turn(mut sender: SendRequest<Full<Bytes>>, batch: &RequestBatch) -> Replies {
+    let mut replies = Replies::new();
+    for (index, request) in batch.requests.iter().enumerate() {
+        let begin = Instant::now();
+        let answer = timeout(batch.endpoint.timeouts.answer, send_request(&mut sender, batch.endpoint.to, request)).await;
+        let answer = answer.unwrap_or_else(|_| Err(format!("no answer to {}", request.name)));
+        if let Err(why) = &answer {
+            replies.extend(fail_all(&batch.requests[index..], begin.elapsed(), why));
+            break;
+        }
+        replies.insert(request.name.clone(), Reply { seconds: begin.elapsed().as_secs_f64(), answer });
+    }
+    replies
+}
+
+/// Returns the status and the body of the response.
 async fn send_request(
     sender: &mut SendRequest<Full<Bytes>>,
     to: SocketAddr,
@@ -248,10 +252,12 @@ async fn send_request(
     sender.ready().await.map_err(|error| error.to_string())?;
     let response = sender.send_request(message).await.map_err(|error| error.to_string())?;
     let status = response.status().as_u16();
-    let body =
-        Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| match error.is::<LengthLimitError>() {
-            true => format!("the response is longer than {} KiB", MAX_BYTES >> 10),
-            false => error.to_string(),
-        })?;
+    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| {
+        if error.is::<LengthLimitError>() {
+            format!("the response is longer than {} KiB", MAX_BYTES >> 10)
+        } else {
+            error.to_string()
+        }
+    })?;
     Ok((status, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
 }

@@ -36,7 +36,7 @@ use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::plan::Plan;
 
 /// Checks all nodes concurrently. Never fails: a check without an answer is `Unknown`. Takes one or two seconds on a healthy cluster, and
-/// at most three times `script::Deadlines::script`. `since`: recent events, after which some data must have been renewed.
+/// at most three times `script::Deadlines::script`. `since` names recent events, after which some data must have been renewed.
 pub async fn verify(
     plan: &Plan,
     guest: &dyn Guest,

@@ -9,7 +9,10 @@ use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// State of one member. IDs are hexadecimal, as in the output of etcdctl.
+/// In a request to etcd, revision 0 means the latest.
+const LATEST_REVISION: i64 = 0;
+
+/// The state of one member. IDs are hexadecimal, as in the output of etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedMember {
     /// The member's own ID, without leading zeros.
@@ -28,35 +31,39 @@ pub struct ObservedMember {
     pub compacted: i64,
 }
 
-/// Reads all members. `at`: the revision to hash; `None`: the latest revision that all responding members have.
-pub async fn members(plan: &Plan, web: &dyn NodeHttp, at: Option<i64>) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
-    let at = match at {
-        Some(at) => at,
-        // For etcd, revision 0 means the latest.
+/// Reads all members, with the hash of their data up to `revision`. The default is the latest revision that all responding members have.
+pub async fn members(
+    plan: &Plan,
+    web: &dyn NodeHttp,
+    revision: Option<i64>,
+) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
+    let revision = match revision {
+        Some(revision) => revision,
         None => {
-            let all = round(plan, web, 0).await;
-            all.values().filter_map(|seen| seen.as_ref().ok()).map(|seen| seen.revision).min().unwrap_or(0)
+            let members = ask_all(plan, web, LATEST_REVISION).await;
+            members.values().flatten().map(|member| member.revision).min().unwrap_or(LATEST_REVISION)
         }
     };
-    round(plan, web, at).await
+    ask_all(plan, web, revision).await
 }
 
-async fn round(plan: &Plan, web: &dyn NodeHttp, at: i64) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
+async fn ask_all(plan: &Plan, web: &dyn NodeHttp, revision: i64) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
     let asked = plan.controllers().map(|node| async move {
-        let answer = web.ask(&node.name, requests::hash(plan, node, at)).await;
-        (node.name.clone(), answer.and_then(|replies| seen(&replies, at)))
+        let answer = web.ask(&node.name, requests::hash(plan, node, revision)).await;
+        (node.name.clone(), answer.and_then(|replies| read_member(&replies, revision)))
     });
     join_all(asked).await.into_iter().collect()
 }
 
-fn seen(replies: &Replies, at: i64) -> Result<ObservedMember, String> {
-    let (status, hash) = (read_status(replies)?, read_hash(replies)?);
+fn read_member(replies: &Replies, revision: i64) -> Result<ObservedMember, String> {
+    let status = read_status(replies)?;
+    let hash = read_hash(replies)?;
     Ok(ObservedMember {
         id: format!("{:x}", status.id.0),
         leader: format!("{:x}", status.leader.0),
         term: status.term,
         revision: status.revision,
-        hashed: at,
+        hashed: revision,
         hash: hash.hash.into(),
         compacted: hash.compact_revision,
     })

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 /// The output of the probe script, or why there is none.
 pub type Answer = Result<Sections, String>;
 
-/// Synchronizes a node's clock. Not a unit of the plan, but queried together with them.
+/// The unit that synchronizes a node's clock. It is not in the plan, but is queried together with the plan's units.
 pub(super) const TIME_DAEMON: &str = "systemd-timesyncd.service";
 
-/// Active once the node has booted. Queried together with the plan's units.
+/// The unit that is active once the node has booted. It is queried together with the plan's units.
 pub(super) const BOOTED: &str = "multi-user.target";
 
 /// The SSH connection to a node.
@@ -60,24 +60,33 @@ pub struct ObservedPod {
     pub via: NodeName,
     /// The pod's name, without its namespace.
     pub pod: String,
-    /// Its log, and its page.
+    /// The replies to the requests for its log and its web page.
     pub log: BatchReply,
-    /// The result of the tests inside the pod. `Err`: the request could not be sent from `via`.
+    /// The result of the tests inside the pod. An error means that the request could not be sent from `via`.
     pub exec: Result<ExecResult, String>,
+}
+
+/// One attempt to compare the data of the etcd members.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HashRound {
+    /// The revision up to which each member has hashed its data.
+    pub revision: i64,
+    /// The hash and the status of each member, by its node.
+    pub answers: BTreeMap<NodeName, BatchReply>,
 }
 
 /// All data that one run of `verify` has collected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Observed {
-    /// Unique for this run: marks the sections of the probe output, and is the value written to etcd.
+    /// A text that is unique for this run. It marks the sections of the probe output, and is the value written to etcd.
     pub token: String,
     /// The answers of each checked node, with an entry also for one that was not reached.
     pub nodes: BTreeMap<NodeName, ObservedNode>,
-    /// Rounds of reading etcd hashes: the revision, and the answer of each member.
-    pub rounds: Vec<(i64, BTreeMap<NodeName, BatchReply>)>,
-    /// By worker.
+    /// The attempts to compare the data of the etcd members. The last one counts.
+    pub rounds: Vec<HashRound>,
+    /// The answers of the smoke-test pods, by their worker.
     pub pods: BTreeMap<NodeName, ObservedPod>,
-    /// Set if VMs were resumed.
+    /// The leases after a resume. This is `None` if no VM was resumed.
     pub resumed: Option<Resumed>,
     /// When all VMs were restored from a memory image, if they were.
     pub restored: Option<Timestamp>,
@@ -108,8 +117,18 @@ impl Since {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Resumed {
     pub(crate) since: Timestamp,
-    /// The leases after both were renewed, with the queried node and the time of the request. `None`: they were not renewed in time.
-    pub(crate) leases: Option<(NodeName, Timestamp, Replies)>,
+    /// This is `None` if the leases were not renewed in time.
+    pub(crate) leases: Option<RenewedLeases>,
+}
+
+/// The first answer in which both leases were renewed.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct RenewedLeases {
+    /// The control plane node that has answered.
+    pub via: NodeName,
+    /// When the request was sent, by the host's clock.
+    pub asked: Timestamp,
+    pub replies: Replies,
 }
 
 impl Observed {
@@ -125,9 +144,9 @@ impl Observed {
     }
 
     /// The replies to a node's HTTPS requests about a topic, or why it could not send them.
-    pub(crate) fn answers(&self, node: &NodeName, about: &str) -> Result<&Replies, String> {
+    pub(crate) fn answers(&self, node: &NodeName, topic: &str) -> Result<&Replies, String> {
         let seen = self.nodes.get(node).ok_or("the node was not checked")?;
-        match (seen.answers.get(about), &seen.probe) {
+        match (seen.answers.get(topic), &seen.probe) {
             (Some(answer), _) => answer.as_ref().map_err(Clone::clone),
             (None, Err(why)) => Err(why.clone()),
             (None, Ok(_)) => Err("not tested on this node".to_owned()),

@@ -1,6 +1,6 @@
 //! Formats a report as text or JSON.
 
-use super::report::{Check, Report};
+use super::report::{Check, Group, Report};
 use anstyle::{AnsiColor, Style};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
@@ -32,105 +32,117 @@ pub fn table(report: &Report) -> String {
 /// A table by group. Nodes that passed the same check share a line. Checks that did not pass, or passed with a hint, have their own.
 pub fn text(report: &Report, show: Show) -> String {
     let rows = rows(&report.checks, show);
-    let id = rows.iter().map(|row| row.id.chars().count()).max().unwrap_or(0);
-    let nodes = rows.iter().map(|row| row.nodes.chars().count()).max().unwrap_or(0);
+    let id_width = rows.iter().map(|row| row.id.chars().count()).max().unwrap_or(0);
+    let nodes_width = rows.iter().map(|row| row.nodes.chars().count()).max().unwrap_or(0);
     let mut out = String::new();
-    let mut group = None;
-    for row in &rows {
-        if group != Some(row.first.group) {
-            group = Some(row.first.group);
-            let _ = writeln!(out, "{}{}{}", bold(show), row.first.group, reset(show));
-        }
-        let verdict = row.first.verdict;
-        let line = format!("{:id$}  {:nodes$}  {}", row.id, row.nodes, row.summary);
-        let _ = writeln!(out, "  {}{verdict:7}{}  {}", paint(verdict, show), reset(show), line.trim_end());
-        if verdict != Verdict::Pass || show.all {
-            for line in row.first.evidence.lines() {
-                let _ = writeln!(out, "             {line}");
+    for group in rows.chunk_by(|left, right| left.first.group == right.first.group) {
+        let _ = writeln!(out, "{}{}{}", bold(show), group[0].first.group, reset(show));
+        for row in group {
+            let verdict = row.first.verdict;
+            let line = format!("{:id_width$}  {:nodes_width$}  {}", row.id, row.nodes, row.summary);
+            let _ = writeln!(out, "  {}{verdict:7}{}  {}", paint(verdict, show), reset(show), line.trim_end());
+            if verdict != Verdict::Pass || show.all {
+                for line in row.first.evidence.lines() {
+                    let _ = writeln!(out, "             {line}");
+                }
             }
-        }
-        if let Some(hint) = &row.first.hint {
-            let _ = writeln!(out, "             hint: {hint}");
+            if let Some(hint) = &row.first.hint {
+                let _ = writeln!(out, "             hint: {hint}");
+            }
         }
     }
     let verdict = report.verdict();
-    let counts = [(Verdict::Fail, "failed"), (Verdict::Unknown, "unknown"), (Verdict::Pass, "passed")]
-        .map(|(verdict, word)| (report.count(verdict), word));
-    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
-    let _ = writeln!(
-        out,
-        "{}{verdict}{}: {} in {:.1} s",
-        paint(verdict, show),
-        reset(show),
-        if counts.is_empty() { "no checks".to_owned() } else { counts.join(", ") },
-        report.elapsed.as_secs_f64()
-    );
+    let seconds = report.elapsed.as_secs_f64();
+    let _ = writeln!(out, "{}{verdict}{}: {} in {seconds:.1} s", paint(verdict, show), reset(show), totals(report));
     out
 }
 
+/// Counts the checks by verdict, as in `1 failed, 96 passed`.
+fn totals(report: &Report) -> String {
+    let mut totals = Vec::new();
+    for (verdict, word) in [(Verdict::Fail, "failed"), (Verdict::Unknown, "unknown"), (Verdict::Pass, "passed")] {
+        let count = report.count(verdict);
+        if count > 0 {
+            totals.push(format!("{count} {word}"));
+        }
+    }
+    if totals.is_empty() { "no checks".to_owned() } else { totals.join(", ") }
+}
+
+/// One line of the table, which stands for one or more checks.
 struct Row<'a> {
+    /// The first of those checks supplies the verdict, the evidence and the hint.
     first: &'a Check,
     id: Cow<'a, str>,
     nodes: String,
     summary: Cow<'a, str>,
 }
 
-/// Minimum number of checks of one node that share a line if they are unknown for the same reason.
+/// Checks of one node that are unknown for the same reason share a line if there are at least this many.
 const MIN_SAME_REASON: usize = 3;
 
-/// Rows in the order of groups, then of the first appearance of each ID.
+/// Arranges the checks in rows. Unless `show.all` is set, plain passes of the same check share a row, and so do many checks of one
+/// node that are unknown for the same reason.
 fn rows(checks: &[Check], show: Show) -> Vec<Row<'_>> {
-    let mut ids: Vec<(super::Group, &str)> = Vec::new();
-    for check in checks {
-        if !ids.contains(&(check.group, check.id.as_str())) {
-            ids.push((check.group, &check.id));
-        }
-    }
-    ids.sort_by_key(|(group, _)| *group);
     let mut rows = Vec::new();
-    let mut shown_reasons: Vec<(&NodeName, &str)> = Vec::new();
-    for (group, id) in ids {
-        let same: Vec<&Check> = checks.iter().filter(|check| check.group == group && check.id == id).collect();
-        let (passed, rest): (Vec<&Check>, Vec<&Check>) =
-            same.into_iter().partition(|check| check.verdict == Verdict::Pass && check.hint.is_none() && !show.all);
-        match passed.as_slice() {
-            [] => {}
-            [first, ..] if passed.iter().all(|check| check.summary == first.summary) => {
-                rows.push(row(&passed, id, &first.summary))
-            }
-            // The summaries differ in details: show the first one, with its node.
-            [first, ..] => {
-                let node = first.node.as_ref().map_or_else(|| "cluster".to_owned(), NodeName::to_string);
-                rows.push(row(&passed, id, format!("{node}: {}; …", first.summary)));
-            }
-        }
-        for check in rest {
-            let (1.., Some(node)) = (if show.all { 0 } else { same_reason(checks, check) }, &check.node) else {
+    let mut shown_reasons: Vec<(&Option<NodeName>, &str)> = Vec::new();
+    for (group, id) in ids_in_display_order(checks) {
+        let with_this_id = checks.iter().filter(|check| check.group == group && check.id == id);
+        let (plain_passes, others): (Vec<&Check>, Vec<&Check>) =
+            with_this_id.partition(|check| check.verdict == Verdict::Pass && check.hint.is_none() && !show.all);
+        rows.extend(shared_row(&plain_passes));
+        for check in others {
+            let with_same_reason = count_with_same_reason(checks, check);
+            let reason = (&check.node, check.summary.as_str());
+            if show.all || with_same_reason < MIN_SAME_REASON {
                 rows.push(row(&[check], id, &check.summary));
-                continue;
-            };
-            let reason = (node, check.summary.as_str());
-            if !shown_reasons.contains(&reason) {
+            } else if !shown_reasons.contains(&reason) {
                 shown_reasons.push(reason);
-                rows.push(row(&[check], format!("{} checks", same_reason(checks, check)), &check.summary));
+                rows.push(row(&[check], format!("{with_same_reason} checks"), &check.summary));
             }
         }
     }
     rows
 }
 
+/// The distinct IDs, in the order of their groups, and then of their first appearance.
+fn ids_in_display_order(checks: &[Check]) -> Vec<(Group, &str)> {
+    let mut ids: Vec<(Group, &str)> = Vec::new();
+    for check in checks {
+        if !ids.contains(&(check.group, check.id.as_str())) {
+            ids.push((check.group, &check.id));
+        }
+    }
+    ids.sort_by_key(|(group, _)| *group);
+    ids
+}
+
+/// One row for the passes of the same check. If their summaries differ in details, it shows the first one with its node.
+fn shared_row<'a>(passes: &[&'a Check]) -> Option<Row<'a>> {
+    let first = *passes.first()?;
+    if passes.iter().all(|check| check.summary == first.summary) {
+        return Some(row(passes, &first.id, &first.summary));
+    }
+    let node = first.node.as_ref().map_or_else(|| "cluster".to_owned(), NodeName::to_string);
+    Some(row(passes, &first.id, format!("{node}: {}; …", first.summary)))
+}
+
 fn row<'a>(checks: &[&'a Check], id: impl Into<Cow<'a, str>>, summary: impl Into<Cow<'a, str>>) -> Row<'a> {
     Row { first: checks[0], id: id.into(), nodes: node_ranges(checks), summary: summary.into() }
 }
 
-/// Number of checks of the same node that are unknown for the same reason; 0 if they are too few to share a line.
-fn same_reason(checks: &[Check], one: &Check) -> usize {
-    let same = |check: &&Check| check.verdict == Verdict::Unknown && check.node == one.node && check.summary == one.summary;
-    let count = if one.verdict == Verdict::Unknown && one.node.is_some() { checks.iter().filter(same).count() } else { 0 };
-    if count < MIN_SAME_REASON { 0 } else { count }
+/// If `check` is an unknown check of a node, counts the checks of that node that are unknown for the same reason. Otherwise returns 0.
+fn count_with_same_reason(checks: &[Check], check: &Check) -> usize {
+    if check.verdict != Verdict::Unknown || check.node.is_none() {
+        return 0;
+    }
+    checks
+        .iter()
+        .filter(|other| other.verdict == Verdict::Unknown && other.node == check.node && other.summary == check.summary)
+        .count()
 }
 
-/// `controller-0…2, worker-0`: consecutive nodes are shown as a range.
+/// Lists the nodes of the checks, with consecutive ones as a range: `controller-0…2, worker-0`.
 fn node_ranges(checks: &[&Check]) -> String {
     let nodes: Vec<&NodeName> = checks.iter().filter_map(|check| check.node.as_ref()).collect();
     let mut runs: Vec<(NodeName, u8)> = Vec::new();

@@ -39,9 +39,6 @@ impl fmt::Display for Group {
     }
 }
 
-/// How the summary ends if a unit has not run for long enough since its restart.
-pub(super) const TOO_EARLY: &str = "too early to tell whether it is stable";
-
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
@@ -59,6 +56,9 @@ pub struct Check {
     pub evidence: String,
     /// A command to run next. Set if the verdict is not `pass`, or if a pass needs attention.
     pub hint: Option<String>,
+    /// The verdict is `unknown` only because a unit has restarted a moment ago. A saved report does not keep this.
+    #[serde(skip)]
+    pub is_too_early: bool,
 }
 
 /// All checks of one run.
@@ -75,36 +75,35 @@ pub struct Report {
 }
 
 impl Report {
-    /// `Fail` if any check failed; `Pass` only if there are checks and all passed.
+    /// Returns `Fail` if any check failed, and `Pass` only if there are checks and all of them passed.
     pub fn verdict(&self) -> Verdict {
         verdict_of(self.checks.iter().map(|check| check.verdict))
     }
-    /// Number of checks with this verdict.
+    /// The number of checks with this verdict.
     pub(crate) fn count(&self, verdict: Verdict) -> usize {
         self.checks.iter().filter(|check| check.verdict == verdict).count()
     }
-    /// Checks that did not pass, in display order.
+    /// The checks that did not pass, in display order.
     pub fn problems(&self) -> impl Iterator<Item = &Check> {
         self.checks.iter().filter(|check| check.verdict != Verdict::Pass)
     }
     /// Whether the only problem is that some units have not run for long enough since a restart. A later run can then decide.
     pub fn is_too_early(&self) -> bool {
-        self.problems().next().is_some() && self.problems().all(|check| check.summary.ends_with(TOO_EARLY))
+        self.problems().next().is_some() && self.problems().all(|check| check.is_too_early)
     }
 }
 
-/// The worst of the verdicts; `Unknown` if there are none.
+/// Returns the worst of the verdicts, or `Unknown` if there are none.
 pub(super) fn verdict_of(verdicts: impl IntoIterator<Item = Verdict>) -> Verdict {
-    let mut all = Verdict::Unknown;
-    for (i, verdict) in verdicts.into_iter().enumerate() {
-        all = match (i, all, verdict) {
-            (0, _, first) => first,
-            (_, Verdict::Fail, _) | (_, _, Verdict::Fail) => Verdict::Fail,
-            (_, Verdict::Unknown, _) | (_, _, Verdict::Unknown) => Verdict::Unknown,
-            _ => Verdict::Pass,
-        };
+    verdicts.into_iter().reduce(worse).unwrap_or(Verdict::Unknown)
+}
+
+fn worse(left: Verdict, right: Verdict) -> Verdict {
+    match (left, right) {
+        (Verdict::Fail, _) | (_, Verdict::Fail) => Verdict::Fail,
+        (Verdict::Unknown, _) | (_, Verdict::Unknown) => Verdict::Unknown,
+        (Verdict::Pass, Verdict::Pass) => Verdict::Pass,
     }
-    all
 }
 
 mod millis {
@@ -126,13 +125,21 @@ pub(super) struct Finding {
     pub summary: String,
     pub evidence: Vec<String>,
     pub hint: Option<String>,
-    /// A pass that needs attention.
-    notice: bool,
+    /// The check has passed, but needs attention.
+    has_notice: bool,
+    is_too_early: bool,
 }
 
 impl Finding {
     pub(crate) fn new(verdict: Verdict, summary: impl Into<String>) -> Self {
-        Self { verdict, summary: one_line(&summary.into()), evidence: Vec::new(), hint: None, notice: false }
+        Self {
+            verdict,
+            summary: one_line(&summary.into()),
+            evidence: Vec::new(),
+            hint: None,
+            has_notice: false,
+            is_too_early: false,
+        }
     }
     pub(crate) fn pass(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Pass, summary)
@@ -143,6 +150,14 @@ impl Finding {
     pub(crate) fn unknown(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Unknown, summary)
     }
+    /// An unknown result that a later run can decide.
+    pub(crate) fn too_early(summary: impl Into<String>) -> Self {
+        Self { is_too_early: true, ..Self::unknown(summary) }
+    }
+    /// A failure that names the first problem, and counts the others.
+    pub(crate) fn fail_with_first(first: &str, others: &[String]) -> Self {
+        if others.is_empty() { Self::fail(first) } else { Self::fail(format!("{first} (and {} more)", others.len())) }
+    }
     pub(crate) fn evidence(mut self, facts: impl IntoIterator<Item = String>) -> Self {
         self.evidence.extend(facts);
         self
@@ -152,13 +167,13 @@ impl Finding {
     pub(crate) fn with_notice(mut self, what: &str) -> Self {
         if self.verdict == Verdict::Pass {
             self.summary = one_line(&format!("{}: {what}", self.summary));
-            self.notice = true;
+            self.has_notice = true;
         }
         self
     }
-    /// Ignored for a pass without a notice.
+    /// Sets the command to run next. A pass without a notice needs none, and ignores it.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
-        if self.verdict != Verdict::Pass || self.notice {
+        if self.verdict != Verdict::Pass || self.has_notice {
             self.hint = Some(hint.into());
         }
         self
@@ -172,17 +187,18 @@ impl Finding {
             summary: self.summary,
             evidence: self.evidence.join("\n"),
             hint: self.hint,
+            is_too_early: self.is_too_early,
         }
     }
 }
 
-/// `1 node`, `2 nodes`.
+/// Writes a number with its noun, as in `1 node` or `2 nodes`.
 pub(super) fn count<N: fmt::Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
     let plural = if number == N::from(1) { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
 
-/// `a, b and c`.
+/// Joins items as in `a, b and c`. An empty list becomes `none`.
 pub(super) fn list<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     match items.pop() {
@@ -217,7 +233,7 @@ mod tests {
             let checks = findings.iter().map(|finding| finding.clone().into_check(Group::Vms, "unit.etcd", None)).collect();
             Report { cluster: "ktcw".to_owned(), checks, elapsed: Duration::ZERO }.is_too_early()
         };
-        let restarted = Finding::unknown(format!("restarted 6 s ago; {TOO_EARLY}"));
+        let restarted = Finding::too_early("restarted 6 s ago");
         assert!(is_too_early(&[restarted.clone(), Finding::pass("active")]));
         assert!(!is_too_early(&[Finding::pass("active")]));
         for other in [Finding::fail("keeps restarting"), Finding::unknown("no answer")] {

@@ -7,25 +7,32 @@ use crate::https::exec::Exec;
 use ktcw_adapters::kube::objects::LEASES;
 use ktcw_adapters::ssh::quote;
 use ktcw_model::plan::{Ca, ELECTIONS, NodePlan, Plan, Workload};
+use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Namespace of the smoke-test pods and their Service.
+/// The namespace of the smoke-test pods and their Service.
 pub(crate) const NAMESPACE: &str = "ktcw-system";
+/// The name of their Service, their container and their label `app`.
 pub(crate) const WITNESS: &str = "witness";
-/// DNS name of the smoke-test Service.
+/// The DNS name of the smoke-test Service.
 pub(crate) const WITNESS_NAME: &str = "witness.ktcw-system.svc.cluster.local";
 /// The VIP as a target of `MATRIX`.
 pub(crate) const VIP: &str = "vip";
 
-/// Topics of request batches. `MATRIX`: readiness of every API server, from every node.
+/// The topic of the batches with which every node asks every API server whether it is ready.
 pub(crate) const MATRIX: &str = "matrix";
+/// The topic of the requests that an etcd member answers without a quorum.
 pub(crate) const ETCD: &str = "etcd";
+/// The topic of the requests to an etcd member that need a quorum.
 pub(crate) const ETCD_WRITE: &str = "etcd-write";
+/// The topic of the requests for the hash of an etcd member's data.
 pub(crate) const HASH: &str = "hash";
+/// The topic of the requests for Kubernetes objects.
 pub(crate) const API: &str = "api";
+/// The topic of the requests for a smoke-test pod's log and page, and the name of the first of them.
 pub(crate) const LOG: &str = "log";
-/// A request in the batch `LOG`.
+/// The name of the request for a smoke-test pod's page.
 pub(crate) const PAGE: &str = "page";
 
 fn endpoint(plan: &Plan, ca: Ca, ip: Ipv4Addr) -> HttpsEndpoint {
@@ -47,8 +54,9 @@ pub(crate) fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<Request
         }));
     }
     if plan.controllers().any(|member| member.name == node.name) {
-        let batch = |about, requests| RequestBatch { about, endpoint: endpoint(plan, Ca::Etcd, node.ip), requests };
-        all.extend([batch(ETCD, local_requests()), batch(ETCD_WRITE, quorum_requests(node, token))]);
+        let member = endpoint(plan, Ca::Etcd, node.ip);
+        all.push(RequestBatch { about: ETCD, endpoint: member.clone(), requests: local_requests() });
+        all.push(RequestBatch { about: ETCD_WRITE, endpoint: member, requests: quorum_requests(node, token) });
     }
     all
 }
@@ -61,9 +69,14 @@ fn local_requests() -> Vec<HttpsRequest> {
     ]
 }
 
+/// The etcd key that is written and read through the member on `node`.
+pub(crate) fn verify_key(node: &NodeName) -> String {
+    format!("/ktcw/verify/{node}")
+}
+
 /// Requests that need a quorum: a put, a linearizable read of the same key, and the list of alarms.
 fn quorum_requests(node: &NodePlan, token: &str) -> Vec<HttpsRequest> {
-    let key = base64(&format!("/ktcw/verify/{}", node.name));
+    let key = base64(&verify_key(&node.name));
     vec![
         HttpsRequest::post("put", "/v3/kv/put", format!("{{\"key\": \"{key}\", \"value\": \"{}\"}}", base64(token))),
         HttpsRequest::post("range", "/v3/kv/range", format!("{{\"key\": \"{key}\"}}")),

@@ -4,7 +4,7 @@
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeMap;
 
-/// Largest accepted section, in bytes. Larger ones are an error.
+/// The largest accepted section, in bytes. Larger ones are an error.
 pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// The output and exit status of one command.
@@ -24,56 +24,41 @@ pub struct Sections {
 }
 
 impl Sections {
-    /// `truncated`: the output exceeded the size limit, and its end is missing.
-    pub fn parse(output: &[u8], token: &str, truncated: bool) -> Self {
-        let text = String::from_utf8_lossy(output);
-        let prefix = format!("@@{token} ");
-        let mut all = Self { found: BTreeMap::new(), missing_reason: String::new() };
-        let mut open: Option<(String, String)> = None;
-        let mut last = None;
-        let mut done = false;
-        for line in text.split_inclusive('\n') {
-            // A marker needs its newline: a truncated one must not end a section.
-            let marker = line.strip_suffix('\n').and_then(|line| line.strip_prefix(&prefix));
-            match (marker.map(|marker| marker.split(' ').collect::<Vec<_>>()).as_deref(), &mut open) {
-                (Some(["begin", name]), _) => {
-                    if let Some((name, _)) = open.take() {
-                        all.put(name, Err("its end marker is missing".to_owned()));
-                    }
-                    open = Some(((*name).to_owned(), String::new()));
-                }
-                (Some(["end", name, exit]), Some((opened, body))) if opened == name => {
-                    let section = match exit.parse() {
-                        _ if body.len() > MAX_BYTES => Err(format!("longer than {} KiB", MAX_BYTES >> 10)),
-                        Ok(exit) => Ok(Section { body: body.strip_suffix('\n').unwrap_or(body).to_owned(), exit }),
-                        Err(_) => Err(format!("invalid exit status {exit:?}")),
-                    };
-                    last = Some((*name).to_owned());
-                    all.put((*name).to_owned(), section);
-                    open = None;
-                }
-                (Some(["done"]), None) => done = true,
-                (Some(_), _) => {}
-                (None, Some((_, body))) if body.len() <= MAX_BYTES => body.push_str(line),
-                (None, _) => {}
-            }
-        }
-        if let Some((name, _)) = open {
-            all.put(name, Err("truncated".to_owned()));
-        }
-        all.missing_reason = match (done, truncated, last) {
-            (true, ..) => "not in the output".to_owned(),
-            (_, true, _) => "the output is too long".to_owned(),
-            (_, _, Some(last)) => format!("the output ends after {last}"),
-            (_, _, None) if text.trim().is_empty() => "the output is empty".to_owned(),
-            (_, _, None) => "the output is invalid".to_owned(),
-        };
-        all
+    /// Parses all output of the probe script. Lines outside the sections are ignored.
+    pub fn parse(output: &[u8], token: &str) -> Self {
+        Self::parse_text(&String::from_utf8_lossy(output), token, None)
     }
 
-    fn put(&mut self, name: String, section: Result<Section, String>) {
-        let duplicate = self.found.contains_key(&name);
-        self.found.insert(name, if duplicate { Err("duplicate".to_owned()) } else { section });
+    /// Like [`Sections::parse`], for output that has reached the size limit, so that its end is missing.
+    pub(crate) fn parse_truncated(output: &[u8], token: &str) -> Self {
+        Self::parse_text(&String::from_utf8_lossy(output), token, Some("the output is too long"))
+    }
+
+    /// `why_incomplete` explains the missing sections if the last marker is missing too. Without it, the text itself must tell.
+    fn parse_text(text: &str, token: &str, why_incomplete: Option<&str>) -> Self {
+        let prefix = format!("@@{token} ");
+        let mut parser = Parser::default();
+        for line in text.split_inclusive('\n') {
+            // A marker needs its newline: a truncated one must not end a section.
+            match line.strip_suffix('\n').and_then(|line| line.strip_prefix(&prefix)) {
+                Some(marker) => parser.read_marker(marker),
+                None => parser.read_body_line(line),
+            }
+        }
+        parser.abandon_open_section("truncated");
+
+        let missing_reason = if parser.is_done {
+            "not in the output".to_owned()
+        } else if let Some(why) = why_incomplete {
+            why.to_owned()
+        } else if let Some(last) = parser.last_closed {
+            format!("the output ends after {last}")
+        } else if text.trim().is_empty() {
+            "the output is empty".to_owned()
+        } else {
+            "the output is invalid".to_owned()
+        };
+        Self { found: parser.found, missing_reason }
     }
 
     /// A complete section, whatever the exit status of its command.
@@ -102,6 +87,72 @@ impl Sections {
     }
 }
 
+/// A section whose end marker has not been read yet.
+struct OpenSection {
+    name: String,
+    body: String,
+}
+
+impl OpenSection {
+    fn close(self, exit: &str) -> Result<Section, String> {
+        if self.body.len() > MAX_BYTES {
+            return Err(format!("longer than {} KiB", MAX_BYTES >> 10));
+        }
+        let exit = exit.parse().map_err(|_| format!("invalid exit status {exit:?}"))?;
+        Ok(Section { body: self.body.strip_suffix('\n').unwrap_or(&self.body).to_owned(), exit })
+    }
+}
+
+/// Collects sections from one line after another.
+#[derive(Default)]
+struct Parser {
+    found: BTreeMap<String, Result<Section, String>>,
+    open: Option<OpenSection>,
+    /// The name of the last section that had an end marker.
+    last_closed: Option<String>,
+    /// The script has printed its last marker.
+    is_done: bool,
+}
+
+impl Parser {
+    /// Handles what follows the token in a marker line. A marker that does not fit at this point is ignored.
+    fn read_marker(&mut self, marker: &str) {
+        match marker.split(' ').collect::<Vec<_>>()[..] {
+            ["begin", name] => {
+                self.abandon_open_section("its end marker is missing");
+                self.open = Some(OpenSection { name: name.to_owned(), body: String::new() });
+            }
+            ["end", name, exit] => {
+                if let Some(section) = self.open.take_if(|open| open.name == name) {
+                    self.last_closed = Some(name.to_owned());
+                    self.store(name.to_owned(), section.close(exit));
+                }
+            }
+            ["done"] if self.open.is_none() => self.is_done = true,
+            _ => {}
+        }
+    }
+
+    fn read_body_line(&mut self, line: &str) {
+        if let Some(open) = &mut self.open
+            && open.body.len() <= MAX_BYTES
+        {
+            open.body.push_str(line);
+        }
+    }
+
+    fn abandon_open_section(&mut self, why: &str) {
+        if let Some(open) = self.open.take() {
+            self.store(open.name, Err(why.to_owned()));
+        }
+    }
+
+    fn store(&mut self, name: String, section: Result<Section, String>) {
+        let is_duplicate = self.found.contains_key(&name);
+        self.found.insert(name, if is_duplicate { Err("duplicate".to_owned()) } else { section });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,7 +160,7 @@ mod tests {
     const COMPLETE: &str = "@@t begin a\none\ntwo\n\n@@t end a 0\n@@t begin b\n\n@@t end b 3\n@@t done\n";
 
     fn parse(text: &str) -> Sections {
-        Sections::parse(text.as_bytes(), "t", false)
+        Sections::parse(text.as_bytes(), "t")
     }
 
     #[test]
@@ -158,7 +209,7 @@ mod tests {
         let flood = "x\n".repeat(MAX_BYTES);
         let all = parse(&format!("@@t begin flood\n{flood}\n@@t end flood 0\n{COMPLETE}"));
         assert!(all.get("a").is_ok() && all.get("b").is_ok());
-        let truncated = Sections::parse(b"@@t begin a\nxx", "t", true);
+        let truncated = Sections::parse_truncated(b"@@t begin a\nxx", "t");
         assert!(truncated.get("a").is_err());
         let messages = [all.get("flood").expect_err("too long"), truncated.get("b").expect_err("cut off")];
         insta::assert_snapshot!(messages.join("\n"));
@@ -166,7 +217,7 @@ mod tests {
 
     #[test]
     fn invalid_utf8_is_replaced() {
-        let all = Sections::parse(b"\xff\xfe\x00@@t begin a\n@@t begin a\n\xff\n@@t end a 0\n", "t", false);
+        let all = Sections::parse(b"\xff\xfe\x00@@t begin a\n@@t begin a\n\xff\n@@t end a 0\n", "t");
         assert_eq!(all.get("a").map(|s| s.body.as_str()), Ok("\u{fffd}"));
     }
 }

@@ -166,12 +166,12 @@ impl Cluster {
 
     async fn report(&self) -> Report {
         let now = self.now;
-        let good = |_: &CertPlan, pem: &str, ca: &str| match pem.contains("EXPIRED") {
-            true => vec![TrustProblem { what: "expired".to_owned(), warning: false }],
-            false => {
-                assert!(pem.contains("BEGIN CERTIFICATE") && ca.contains("BEGIN CERTIFICATE"), "{pem}{ca}");
-                vec![]
+        let good = |_: &CertPlan, pem: &str, ca: &str| {
+            if pem.contains("EXPIRED") {
+                return vec![TrustProblem { what: "expired".to_owned(), warning: false }];
             }
+            assert!(pem.contains("BEGIN CERTIFICATE") && ca.contains("BEGIN CERTIFICATE"), "{pem}{ca}");
+            vec![]
         };
         let trust = Trust { judge: &good, ca: &|ca| Some(pem(ca.common_name())) };
         verify(&self.plan, self, self, &move || now, Since::default(), trust, &Events::discard()).await
@@ -487,7 +487,7 @@ fn the_probe_does_not_read_private_keys_from_kubeconfigs() {
         }
         let output = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash");
         let text = String::from_utf8_lossy(&output.stdout);
-        let all = super::sections::Sections::parse(&output.stdout, "t", false);
+        let all = super::sections::Sections::parse(&output.stdout, "t");
         assert!(output.stderr.is_empty() && text.ends_with("@@t done\n"), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
         assert!(
             all.ok("kubeconfigs").is_ok_and(|lines| lines.contains("authority-data: Q0E=") && lines.contains("Q0VSVA==")),
@@ -562,7 +562,7 @@ async fn a_clock_read_over_a_slow_connection_is_unknown() {
     assert_eq!(reads.into_inner(), 6, "read three times, twice each");
     let seen = seen.expect("a clock");
     assert!((seen.uncertain_s - 1.5).abs() < 1e-6 && seen.ahead_s < 0.0, "{seen:?}");
-    let finding = vms::clock(&cluster.plan, &cluster.plan.nodes[0], &Ok(seen), false);
+    let finding = vms::judge_clock(&cluster.plan, &cluster.plan.nodes[0], &Ok(seen));
     assert_eq!(finding.verdict, Verdict::Unknown, "{finding:?}");
 }
 

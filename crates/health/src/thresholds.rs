@@ -21,20 +21,21 @@ pub const HOST_MEMORY_PERCENT: Threshold = Threshold { warn: 90.0, fail: 97.0 };
 pub enum Severity {
     /// Nothing needs to be done.
     Pass,
-    /// Needs attention, but does not count as a failure.
+    /// It needs attention, but does not count as a failure.
     Warn,
-    /// Broken, or about to break.
+    /// It is broken, or about to break.
     Fail,
 }
 
 impl Severity {
-    /// The worst severity whose condition holds: `fail` takes precedence over `warn`.
-    pub fn of(warn: bool, fail: bool) -> Severity {
-        match (warn, fail) {
-            (_, true) => Severity::Fail,
-            (true, _) => Severity::Warn,
-            _ => Severity::Pass,
-        }
+    /// Returns `Warn` if the condition holds, and `Pass` otherwise.
+    pub fn warn_if(condition: bool) -> Severity {
+        if condition { Severity::Warn } else { Severity::Pass }
+    }
+
+    /// Returns `Fail` if the condition holds, and `Pass` otherwise.
+    pub fn fail_if(condition: bool) -> Severity {
+        if condition { Severity::Fail } else { Severity::Pass }
     }
 }
 
@@ -46,7 +47,7 @@ pub struct Threshold {
 
 impl Threshold {
     pub(crate) fn judge(&self, value: f64) -> Severity {
-        Severity::of(value >= self.warn, value >= self.fail)
+        Severity::warn_if(value >= self.warn).max(Severity::fail_if(value >= self.fail))
     }
 
     /// Judges `used` as a percentage of `total`. A total of 0 is full.
@@ -55,7 +56,7 @@ impl Threshold {
     }
 }
 
-/// Percentage, rounded down; 100 if `all` is 0.
+/// Returns `used` as a percentage of `all`, rounded down. The result is 100 if `all` is 0.
 pub fn percent(used: u64, all: u64) -> u64 {
     used.saturating_mul(100).checked_div(all).unwrap_or(100)
 }

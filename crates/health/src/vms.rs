@@ -1,10 +1,11 @@
 //! Checks each node on its own: SSH host key, boot, systemd units, clock, and file permissions.
 
 use super::hint;
-use super::report::{Check, Finding, Group, Report, TOO_EARLY, count, list};
+use super::report::{Check, Finding, Group, Report, count, list};
 use super::sections::Sections;
 use crate::observed::{BOOTED, Observed, ObservedNode, SshLink, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
+use jiff::Timestamp;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_adapters::ssh::reseed::{self, Reseeded};
 use ktcw_adapters::ssh::systemd::{Service, Unit, Units};
@@ -13,6 +14,7 @@ use ktcw_model::host::DomainState;
 use ktcw_model::plan::{NodePlan, Plan, VOLUMES_DIR};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,56 +27,69 @@ const RESEED_INTERVAL_S: f64 = 120.0;
 pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let mut checks = Vec::new();
     for node in &plan.nodes {
-        let name = Some(&node.name);
-        let Some(node_seen) = seen.nodes.get(&node.name) else { continue };
-        let (id, finding) = ssh_link(plan, node, node_seen);
-        checks.push(finding.into_check(Group::Vms, id, name));
-        let probe = seen.probe(&node.name);
-        let ssh = hint(plan, &format!("ssh {}", node.name));
-        let unknown = |why: String| Finding::unknown(why).hint(ssh.clone());
-        let units = node_seen.units.as_ref().map_err(Clone::clone);
-        let boot = probe.clone().and_then(|probe| boot(plan, node, probe, units.clone()?));
-        checks.push(boot.unwrap_or_else(unknown).into_check(Group::Vms, "boot.finished", name));
-        let failed = units.clone().and_then(|units| failed_units(plan, node, units));
-        checks.push(failed.unwrap_or_else(unknown).into_check(Group::Vms, "units.failed", name));
-        let stopped = units.clone().is_ok_and(time_daemon_stopped);
-        checks.push(clock(plan, node, &node_seen.clock, stopped).into_check(Group::Vms, "clock.offset", name));
-        if let Some(restored) = seen.restored {
-            let ago_s = plan.resolved.dilation.to_cluster_s(node_seen.asked.duration_since(restored).as_secs_f64());
-            let finding = probe.clone().and_then(|probe| reseeded(probe, ago_s));
-            let finding = finding.unwrap_or_else(unknown).hint(hint(plan, "resume"));
-            checks.push(finding.into_check(Group::Vms, "random.reseeded", name));
-        }
-        let (present, private) = match probe.clone().and_then(|probe| parse_files(&probe.get("files")?.body)) {
-            Ok(files) => (seed_files(plan, node, &files), secret_files(plan, node, &files)),
-            Err(why) => (unknown(why.clone()), unknown(why)),
-        };
-        checks.push(present.into_check(Group::Vms, "files.seed", name));
-        checks.push(private.into_check(Group::Vms, "files.secret", name));
-        if node.has_kubelet() {
-            let finding = probe.clone().and_then(|probe| Ok(volume_disk(plan, node, &probe.get("volume-disk")?.body)));
-            checks.push(finding.unwrap_or_else(unknown).into_check(Group::Vms, "disk.volumes", name));
-        }
-        let units = units.and_then(|units| Ok((units, uptime(probe?)?)));
-        for wanted in &node.units {
-            let logs = hint(plan, &format!("logs {} {}", node.name, short_name(wanted)));
-            let finding = match &units {
-                Err(why) => Finding::unknown(why.clone()),
-                Ok((units, uptime)) => match units.get(wanted.as_str()) {
-                    None => Finding::unknown("systemd did not report this unit"),
-                    Some(unit) => judge_unit(unit, *uptime, MinUptime::of(plan)),
-                },
-            };
-            checks.push(finding.hint(logs).into_check(Group::Vms, format!("unit.{}", short_name(wanted)), name));
-        }
+        let Some(observed) = seen.nodes.get(&node.name) else { continue };
+        checks.extend(system_checks(plan, node, observed, seen.restored));
+        checks.extend(unit_checks(plan, node, observed));
     }
     checks
 }
 
-/// First step after a VM was paused because of a full disk: without free space, a resumed VM is paused again.
+/// Checks a node's operating system. A check whose data is missing is unknown. `restored` is the time of a recent restore from a memory
+/// image, after which the kernel must have reseeded its random numbers.
+fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Option<Timestamp>) -> Vec<Check> {
+    let probe = seen.probe.as_ref().map_err(Clone::clone);
+    let units = seen.units.as_ref().map_err(Clone::clone);
+    let unknown = |why: String| Finding::unknown(why).hint(hint(plan, &format!("ssh {}", node.name)));
+
+    let mut findings = vec![judge_ssh_link(plan, node, &seen.link)];
+    let boot = probe.clone().and_then(|probe| judge_boot(plan, node, probe, units.clone()?));
+    findings.push(("boot.finished", boot.unwrap_or_else(unknown)));
+    let failed_units = units.clone().and_then(|units| judge_failed_units(plan, node, units));
+    findings.push(("units.failed", failed_units.unwrap_or_else(unknown)));
+    let clock = if units.is_ok_and(is_time_daemon_stopped) {
+        stopped_time_daemon(plan, &seen.clock)
+    } else {
+        judge_clock(plan, node, &seen.clock)
+    };
+    findings.push(("clock.offset", clock));
+    if let Some(restored) = restored {
+        let ago_s = plan.resolved.dilation.to_cluster_s(seen.asked.duration_since(restored).as_secs_f64());
+        let reseeding = probe.clone().and_then(|probe| judge_reseeding(probe, ago_s));
+        findings.push(("random.reseeded", reseeding.unwrap_or_else(unknown).hint(hint(plan, "resume"))));
+    }
+    let files = probe.clone().and_then(|probe| parse_files(&probe.get("files")?.body));
+    let files = files.as_ref().map_err(Clone::clone);
+    findings.push(("files.seed", files.clone().map_or_else(unknown, |files| judge_seed_files(plan, node, files))));
+    findings.push(("files.secret", files.map_or_else(unknown, |files| judge_secret_files(plan, node, files))));
+    if node.has_kubelet() {
+        let mounts = probe.and_then(|probe| probe.get("volume-disk"));
+        findings.push(("disk.volumes", mounts.map_or_else(unknown, |mounts| judge_volume_disk(plan, node, &mounts.body))));
+    }
+    findings.into_iter().map(|(id, finding)| finding.into_check(Group::Vms, id, Some(&node.name))).collect()
+}
+
+/// Checks each systemd unit that the plan has for a node.
+fn unit_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> Vec<Check> {
+    let uptime_s = seen.probe.as_ref().map_err(Clone::clone).and_then(uptime);
+    let mut checks = Vec::new();
+    for name in &node.units {
+        let finding = match (&seen.units, &uptime_s) {
+            (Err(why), _) | (_, Err(why)) => Finding::unknown(why.clone()),
+            (Ok(units), Ok(uptime_s)) => match units.get(name.as_str()) {
+                Some(unit) => judge_unit(unit, *uptime_s, MinUptime::of(plan)),
+                None => Finding::unknown("systemd did not report this unit"),
+            },
+        };
+        let logs = hint(plan, &format!("logs {} {}", node.name, short_name(name)));
+        checks.push(finding.hint(logs).into_check(Group::Vms, format!("unit.{}", short_name(name)), Some(&node.name)));
+    }
+    checks
+}
+
+/// The first step after a VM was paused because of a full disk. Without free space, a resumed VM is paused again.
 pub const FREE_DISK_SPACE: &str = "free disk space for the storage pool (df -h)";
 
-/// Why a VM in this libvirt state does not respond, and what to do next. `None`: it is running.
+/// Why a VM in this libvirt state does not respond, and what to do next. Returns `None` if it is running.
 pub fn explain_state(plan: &Plan, state: DomainState) -> Option<(&'static str, String)> {
     let again = hint(plan, "up");
     Some(match state {
@@ -102,13 +117,14 @@ pub fn explain_unreachable(report: &mut Report, plan: &Plan, states: &BTreeMap<N
     }
 }
 
-/// `etcd` for `etcd.service`, as used on the command line.
+/// Turns `etcd.service` into `etcd`, as it is written on the command line.
 fn short_name(unit: &str) -> &str {
     unit.strip_suffix(".service").unwrap_or(unit)
 }
 
-fn ssh_link(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> (&'static str, Finding) {
-    match &seen.link {
+/// Returns the ID of the check with its result, because a wrong host key has an ID of its own.
+fn judge_ssh_link(plan: &Plan, node: &NodePlan, link: &SshLink) -> (&'static str, Finding) {
+    match link {
         SshLink::Up => {
             let finding = Finding::pass(format!("SSH to {} works and the host key matches", node.ip));
             ("ssh.reachable", finding)
@@ -156,8 +172,8 @@ fn uptime(probe: &Sections) -> Result<f64, String> {
 }
 
 /// VMs restored from the same memory image produce the same random numbers until their kernels reseed.
-/// `ago_s`: seconds of cluster time since the restore.
-fn reseeded(probe: &Sections, ago_s: f64) -> Result<Finding, String> {
+/// The restore was `ago_s` seconds of cluster time ago.
+fn judge_reseeding(probe: &Sections, ago_s: f64) -> Result<Finding, String> {
     let up_s = uptime(probe)?;
     let restored_s = up_s - ago_s;
     if restored_s < 0.0 {
@@ -172,67 +188,80 @@ fn reseeded(probe: &Sections, ago_s: f64) -> Result<Finding, String> {
     };
     let Reseeded { at_s, by_kernel } =
         Reseeded::parse(text).ok_or_else(|| format!("invalid content of {}: {:?}", reseed::RECORD, one_line(text)))?;
-    Ok(match (at_s >= restored_s - RESTORE_SLACK_S, by_kernel) {
-        (false, _) => {
-            Finding::fail(format!("the kernel's random numbers were last reseeded {:.0} s before the restore", restored_s - at_s))
-        }
-        (true, true) => Finding::pass("the kernel reseeded its random numbers during the restore"),
-        (true, false) => Finding::pass("the kernel's random numbers were reseeded after the restore"),
+    let is_after_restore = at_s >= restored_s - RESTORE_SLACK_S;
+    Ok(if !is_after_restore {
+        Finding::fail(format!("the kernel's random numbers were last reseeded {:.0} s before the restore", restored_s - at_s))
+    } else if by_kernel {
+        Finding::pass("the kernel reseeded its random numbers during the restore")
+    } else {
+        Finding::pass("the kernel's random numbers were reseeded after the restore")
     })
 }
 
-/// cloud-init finished without errors, systemd reached `BOOTED`, and the hostname is correct.
-fn boot(plan: &Plan, node: &NodePlan, probe: &Sections, units: &Units) -> Result<Finding, String> {
+/// What cloud-init has written to `result.json` at its end.
+struct CloudInitResult {
+    errors: Vec<String>,
+    datasource: String,
+}
+
+impl CloudInitResult {
+    fn parse(json: &str) -> Result<CloudInitResult, String> {
+        let result: Value = serde_json::from_str(json).map_err(|error| format!("invalid cloud-init result.json: {error}"))?;
+        let v1 = result.get("v1").ok_or("invalid cloud-init result.json: no v1 field")?;
+        let errors = v1.get("errors").and_then(Value::as_array).ok_or("invalid cloud-init result.json: no errors field")?;
+        Ok(CloudInitResult {
+            errors: errors.iter().map(|error| error.as_str().map_or_else(|| one_line(&error.to_string()), one_line)).collect(),
+            datasource: one_line(v1.get("datasource").and_then(Value::as_str).unwrap_or("an unknown datasource")),
+        })
+    }
+}
+
+/// The hostname must be correct, cloud-init must have finished without errors, and systemd must have reached `BOOTED`.
+/// An error means that the node has not reported enough to decide.
+fn judge_boot(plan: &Plan, node: &NodePlan, probe: &Sections, units: &Units) -> Result<Finding, String> {
     let files = by_path(&probe.get("state")?.body);
-    let up = uptime(probe)?;
-    let state = state(units, BOOTED).ok_or("systemd did not report the state of the boot")?;
-    let logs = hint(plan, &format!("ssh {} -- cloud-init status --long", node.name));
-    let fail = |what: String| Ok(Finding::fail(what).hint(logs.clone()));
+    let up_s = uptime(probe)?;
+    let boot_state = active_state(units, BOOTED).ok_or("systemd did not report the state of the boot")?;
     let hostname = files.get("/proc/sys/kernel/hostname").ok_or("the node did not report its hostname")?.trim();
-    if hostname != node.name.to_string() {
-        return fail(format!("the hostname is {:?}, expected {}", one_line(hostname), node.name));
-    }
-    let Some(result) = files.get("/run/cloud-init/result.json") else {
-        return fail(format!("cloud-init has not finished {up:.0} s after boot"));
+
+    let finding = if hostname != node.name.to_string() {
+        Finding::fail(format!("the hostname is {:?}, expected {}", one_line(hostname), node.name))
+    } else if let Some(result) = files.get("/run/cloud-init/result.json") {
+        let CloudInitResult { errors, datasource } = CloudInitResult::parse(result)?;
+        if !errors.is_empty() {
+            Finding::fail(format!("cloud-init finished with errors: {}", list(&errors))).evidence(errors)
+        } else if boot_state != "active" {
+            Finding::fail(format!("{BOOTED} is {} {up_s:.0} s after boot", one_line(boot_state)))
+        } else {
+            Finding::pass(format!("up for {up_s:.0} s; cloud-init finished without errors"))
+                .evidence([format!("{BOOTED} is active; cloud-init used {datasource}")])
+        }
+    } else {
+        Finding::fail(format!("cloud-init has not finished {up_s:.0} s after boot"))
     };
-    let result: serde_json::Value =
-        serde_json::from_str(result).map_err(|error| format!("invalid cloud-init result.json: {error}"))?;
-    let v1 = result.get("v1").ok_or("invalid cloud-init result.json: no v1 field")?;
-    let errors =
-        v1.get("errors").and_then(|errors| errors.as_array()).ok_or("invalid cloud-init result.json: no errors field")?;
-    if !errors.is_empty() {
-        let errors: Vec<String> =
-            errors.iter().map(|error| one_line(&error.as_str().map_or_else(|| error.to_string(), str::to_owned))).collect();
-        return Ok(Finding::fail(format!("cloud-init finished with errors: {}", list(&errors))).evidence(errors).hint(logs));
-    }
-    if state != "active" {
-        return fail(format!("{BOOTED} is {} {up:.0} s after boot", one_line(state)));
-    }
-    let source = v1.get("datasource").and_then(|source| source.as_str()).unwrap_or("an unknown datasource");
-    Ok(Finding::pass(format!("up for {up:.0} s; cloud-init finished without errors"))
-        .evidence([format!("{BOOTED} is active; cloud-init used {}", one_line(source))]))
+    Ok(finding.hint(hint(plan, &format!("ssh {} -- cloud-init status --long", node.name))))
 }
 
-/// `mounts`: the lines of `/proc/self/mounts` for the volumes' directory.
-fn volume_disk(plan: &Plan, node: &NodePlan, mounts: &str) -> Finding {
-    match mounts.contains("/dev/mapper/volumes ") {
-        true => Finding::pass(format!("mounted at {VOLUMES_DIR}")),
-        false => Finding::fail("the volume disk is not mounted, so pods cannot start here")
-            .hint(hint(plan, &format!("ssh {} -- journalctl -b -u ktcw-disk@volumes -u var-lib-volumes.mount", node.name))),
+/// `mounts` has the lines of `/proc/self/mounts` for the directory of the volumes.
+fn judge_volume_disk(plan: &Plan, node: &NodePlan, mounts: &str) -> Finding {
+    if mounts.contains("/dev/mapper/volumes ") {
+        return Finding::pass(format!("mounted at {VOLUMES_DIR}"));
     }
+    Finding::fail("the volume disk is not mounted, so pods cannot start here")
+        .hint(hint(plan, &format!("ssh {} -- journalctl -b -u ktcw-disk@volumes -u var-lib-volumes.mount", node.name)))
 }
 
-fn failed_units(plan: &Plan, node: &NodePlan, units: &Units) -> Result<Finding, String> {
+fn judge_failed_units(plan: &Plan, node: &NodePlan, units: &Units) -> Result<Finding, String> {
     // This unit always exists: without it, the list is not valid.
-    state(units, BOOTED).ok_or("systemd did not report its units")?;
+    active_state(units, BOOTED).ok_or("systemd did not report its units")?;
     let failed: Vec<String> =
-        units.keys().filter(|unit| state(units, unit) == Some("failed")).map(|unit| one_line(unit)).collect();
+        units.keys().filter(|unit| active_state(units, unit) == Some("failed")).map(|unit| one_line(unit)).collect();
     let Some(first) = failed.first() else { return Ok(Finding::pass("no failed units")) };
     let look = hint(plan, &format!("ssh {} -- systemctl status {first}", node.name));
     Ok(Finding::fail(format!("failed units: {}", list(&failed))).hint(look))
 }
 
-fn state<'a>(units: &'a Units, unit: &str) -> Option<&'a str> {
+fn active_state<'a>(units: &'a Units, unit: &str) -> Option<&'a str> {
     units.get(unit).map(|unit| unit.active.as_str())
 }
 
@@ -262,149 +291,175 @@ pub(super) fn may_be_crash_looping(restarts: u32, up_s: f64, uptime_s: f64) -> b
     restarts >= CRASH_LOOP_RESTARTS && up_s < (2.0 * before_s).min(STABLE_S)
 }
 
-fn judge_unit(unit: &Unit, uptime_s: f64, steady: MinUptime) -> Finding {
+/// A unit must be loaded and running. If it has restarted, it must also have stayed up for the time that `min_uptime` demands.
+/// The node has booted `uptime_s` seconds ago.
+fn judge_unit(unit: &Unit, uptime_s: f64, min_uptime: MinUptime) -> Finding {
     let Unit { load, active, sub, since_us, service } = unit;
-    let Some(Service { kind, result, restarts }) = service else {
+    let Some(service) = service else {
         return Finding::unknown(format!("{active} ({sub}), but not a service"));
     };
+    let Service { kind, result, restarts } = service;
     let restarts = *restarts;
-    let facts = [
-        format!("LoadState={load}"),
-        format!("ActiveState={active}"),
-        format!("SubState={sub}"),
-        format!("ActiveEnterTimestampMonotonic={since_us}"),
-        format!("Type={kind}"),
-        format!("Result={result}"),
-        format!("NRestarts={restarts}"),
-    ];
-    if load != "loaded" {
-        return Finding::fail(format!("the unit is not loaded ({load})")).evidence(facts);
-    }
-    let after = if restarts > 0 { format!(", {}", count(restarts, "restart")) } else { String::new() };
-    if active != "active" || !(sub == "running" || kind == "oneshot" && sub == "exited") {
-        let result = if result == "success" { String::new() } else { format!(", result {result}") };
-        return Finding::fail(format!("{active} ({sub}){result}{after}")).evidence(facts);
-    }
-    let since_s = Duration::from_micros(*since_us).as_secs_f64();
-    let up_s = (uptime_s - since_s).max(0.0);
-    let finding = match restarts {
-        CRASH_LOOP_RESTARTS.. if up_s < steady.after_many => {
-            Finding::fail(format!("keeps restarting: {restarts} restarts, the last {up_s:.0} s ago"))
+    let restart_note = if restarts > 0 { format!(", {}", count(restarts, "restart")) } else { String::new() };
+    let is_running = active == "active" && (sub == "running" || (kind == "oneshot" && sub == "exited"));
+    let up_s = (uptime_s - Duration::from_micros(*since_us).as_secs_f64()).max(0.0);
+
+    let finding = if load != "loaded" {
+        Finding::fail(format!("the unit is not loaded ({load})"))
+    } else if !is_running {
+        let result_note = if result == "success" { String::new() } else { format!(", result {result}") };
+        Finding::fail(format!("{active} ({sub}){result_note}{restart_note}"))
+    } else if restarts >= CRASH_LOOP_RESTARTS && up_s < min_uptime.after_many {
+        Finding::fail(format!("keeps restarting: {restarts} restarts, the last {up_s:.0} s ago"))
+    } else if restarts > 0 && up_s < min_uptime.after_one {
+        Finding::too_early(format!("restarted {up_s:.0} s ago; too early to tell whether it is stable"))
+    } else {
+        let running = Finding::pass(format!("{active} ({sub}) for {up_s:.0} s{restart_note}"));
+        if may_be_crash_looping(restarts, up_s, uptime_s) {
+            running.with_notice("caused by drills or a slow crash loop")
+        } else {
+            running
         }
-        1.. if up_s < steady.after_one => Finding::unknown(format!("restarted {up_s:.0} s ago; {TOO_EARLY}")),
-        _ => Finding::pass(format!("{active} ({sub}) for {up_s:.0} s{after}")),
     };
-    let finding = match may_be_crash_looping(restarts, up_s, uptime_s) {
-        true => finding.with_notice("caused by drills or a slow crash loop"),
-        false => finding,
-    };
-    finding.evidence(facts)
+    finding.evidence(unit_properties(unit, service))
+}
+
+/// The state of a unit as `systemctl show` prints it.
+fn unit_properties(unit: &Unit, service: &Service) -> [String; 7] {
+    [
+        format!("LoadState={}", unit.load),
+        format!("ActiveState={}", unit.active),
+        format!("SubState={}", unit.sub),
+        format!("ActiveEnterTimestampMonotonic={}", unit.since_us),
+        format!("Type={}", service.kind),
+        format!("Result={}", service.result),
+        format!("NRestarts={}", service.restarts),
+    ]
 }
 
 /// Whether the time daemon was stopped after it had run. An image may do without it, so one that never ran is fine.
-fn time_daemon_stopped(units: &Units) -> bool {
+fn is_time_daemon_stopped(units: &Units) -> bool {
     units.get(TIME_DAEMON).is_some_and(|unit| unit.active == "inactive" && unit.since_us > 0)
 }
 
-/// Fails as well if time synchronization is stopped: a correct clock would drift.
-pub(super) fn clock(plan: &Plan, node: &NodePlan, seen: &Result<ClockOffset, String>, stopped: bool) -> Finding {
-    if stopped {
-        let offset = seen.as_ref().map_or_else(Clone::clone, |seen| format!("{:+.3} s relative to the host", seen.ahead_s));
-        return Finding::fail(format!("time synchronization is stopped ({TIME_DAEMON})"))
-            .evidence([offset])
-            .hint(hint(plan, "fault repair"));
-    }
-    let finding = match seen {
-        Err(why) => Finding::unknown(why.clone()),
-        Ok(ClockOffset { ahead_s, uncertain_s }) => {
-            let side = if *ahead_s < 0.0 { "behind" } else { "ahead of" };
-            let (off, limit_s) = (ahead_s.abs(), CLOCK_OFFSET_S.fail + plan.resolved.dilation.wall_clock_error_s());
-            let what = format!("{off:.3} s {side} the host (± {uncertain_s:.3} s)");
-            if off + uncertain_s <= limit_s {
-                Finding::pass(what)
-            } else if off - uncertain_s > limit_s {
-                Finding::fail(format!("{what}; the limit is {limit_s} s"))
-            } else {
-                Finding::unknown(format!("{what}: too imprecise to compare with the limit of {limit_s} s"))
-            }
-        }
+/// A stopped time daemon is a failure whatever the offset is, because even a correct clock would drift.
+fn stopped_time_daemon(plan: &Plan, offset: &Result<ClockOffset, String>) -> Finding {
+    let offset = offset.as_ref().map_or_else(Clone::clone, |offset| format!("{:+.3} s relative to the host", offset.ahead_s));
+    Finding::fail(format!("time synchronization is stopped ({TIME_DAEMON})")).evidence([offset]).hint(hint(plan, "fault repair"))
+}
+
+/// A clock passes or fails only if the error of the measurement leaves no doubt about which side of the limit it is on.
+pub(super) fn judge_clock(plan: &Plan, node: &NodePlan, offset: &Result<ClockOffset, String>) -> Finding {
+    let inspect = hint(plan, &format!("ssh {} -- timedatectl", node.name));
+    let ClockOffset { ahead_s, uncertain_s } = match offset {
+        Ok(offset) => offset,
+        Err(why) => return Finding::unknown(why.clone()).hint(inspect),
     };
-    let next = match finding.verdict {
+    let side = if *ahead_s < 0.0 { "behind" } else { "ahead of" };
+    let offset_s = ahead_s.abs();
+    let limit_s = CLOCK_OFFSET_S.fail + plan.resolved.dilation.wall_clock_error_s();
+    let measured = format!("{offset_s:.3} s {side} the host (± {uncertain_s:.3} s)");
+    if offset_s + uncertain_s <= limit_s {
+        Finding::pass(measured)
+    } else if offset_s - uncertain_s > limit_s {
         // `up` corrects every clock.
-        Verdict::Fail => "up".to_owned(),
-        _ => format!("ssh {} -- timedatectl", node.name),
-    };
-    finding.hint(hint(plan, &next))
+        Finding::fail(format!("{measured}; the limit is {limit_s} s")).hint(hint(plan, "up"))
+    } else {
+        Finding::unknown(format!("{measured}: too imprecise to compare with the limit of {limit_s} s")).hint(inspect)
+    }
 }
 
 /// One line of `stat -c '%f %u %g %s %n'`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ObservedFile {
-    /// `st_mode`: file type and permissions.
+    /// The file's type and permissions, as in `st_mode`.
     mode: u32,
     uid: u32,
     gid: u32,
     size: u64,
 }
 
-/// Files by path. Skips lines that are not file entries, such as `stat`'s errors about missing files; without any file, the answer
-/// is not valid.
-fn parse_files(body: &str) -> Result<BTreeMap<String, ObservedFile>, String> {
-    let line = |line: &str| {
+impl ObservedFile {
+    /// Returns the path and the file, or `None` for any other line, such as an error about a missing file.
+    fn parse(line: &str) -> Option<(String, ObservedFile)> {
         let mut words = line.splitn(5, ' ');
         let mode = u32::from_str_radix(words.next()?, 16).ok()?;
-        let mut number = || words.next()?.parse::<u64>().ok();
-        let (uid, gid, size) = (number()?, number()?, number()?);
+        let uid = words.next()?.parse().ok()?;
+        let gid = words.next()?.parse().ok()?;
+        let size = words.next()?.parse().ok()?;
         let path = words.next().filter(|path| path.starts_with('/'))?;
-        Some((path.to_owned(), ObservedFile { mode, uid: u32::try_from(uid).ok()?, gid: u32::try_from(gid).ok()?, size }))
-    };
-    let all: BTreeMap<_, _> = body.lines().filter_map(line).collect();
-    if all.is_empty() { Err(format!("stat found no files: {}", one_line(body))) } else { Ok(all) }
+        Some((path.to_owned(), ObservedFile { mode, uid, gid, size }))
+    }
+
+    fn is_regular(&self) -> bool {
+        const S_IFMT: u32 = 0o170_000;
+        const S_IFREG: u32 = 0o100_000;
+        self.mode & S_IFMT == S_IFREG
+    }
+
+    fn permissions(&self) -> u32 {
+        self.mode & 0o7777
+    }
+
+    fn is_private_to_root(&self) -> bool {
+        self.permissions() == 0o600 && self.uid == 0 && self.gid == 0
+    }
 }
 
-fn seed_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
-    let mut wrong = Vec::new();
-    for planned in &node.files {
-        match files.get(&planned.path) {
-            None => wrong.push(format!("{} is missing", planned.path)),
-            Some(file) if file.mode & 0o170_000 != 0o100_000 => wrong.push(format!("{} is not a regular file", planned.path)),
-            Some(file) if file.size == 0 => wrong.push(format!("{} is empty", planned.path)),
-            Some(_) => {}
-        }
+/// Parses the output of `stat` into files by path. Without any file, the answer is not valid.
+fn parse_files(body: &str) -> Result<BTreeMap<String, ObservedFile>, String> {
+    let files: BTreeMap<_, _> = body.lines().filter_map(ObservedFile::parse).collect();
+    if files.is_empty() { Err(format!("stat found no files: {}", one_line(body))) } else { Ok(files) }
+}
+
+/// Each file of the plan must be a regular file that is not empty.
+fn judge_seed_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
+    let mut problems = Vec::new();
+    let mut first_wrong_path = None;
+    for path in node.files.iter().map(|planned| &planned.path) {
+        let problem = match files.get(path) {
+            None => "is missing",
+            Some(file) if !file.is_regular() => "is not a regular file",
+            Some(file) if file.size == 0 => "is empty",
+            Some(_) => continue,
+        };
+        problems.push(format!("{path} {problem}"));
+        first_wrong_path.get_or_insert(path);
     }
-    let fix = wrong.first().and_then(|what| what.split(' ').next()).map(|path| format!("plan --show {}:{path}", node.name));
-    match wrong.as_slice() {
-        [] => Finding::pass(format!("all {} files are present", node.files.len())),
-        [only] => Finding::fail(only.clone()),
-        more => Finding::fail(format!("{} of {} files are missing or empty: {}", more.len(), node.files.len(), more[0])),
-    }
-    .evidence(wrong)
-    .hint(hint(plan, &fix.unwrap_or_default()))
+    let Some(path) = first_wrong_path else { return Finding::pass(format!("all {} files are present", node.files.len())) };
+    let summary = match problems.as_slice() {
+        [only] => only.clone(),
+        several => format!("{} of {} files are missing or empty: {}", several.len(), node.files.len(), several[0]),
+    };
+    Finding::fail(summary).evidence(problems).hint(hint(plan, &format!("plan --show {}:{path}", node.name)))
+}
+
+fn looks_secret(path: &str) -> bool {
+    path.ends_with("-key.pem") || path.ends_with(".kubeconfig")
 }
 
 /// All private keys and kubeconfigs, including unplanned ones, must be owned by root with mode 0600.
-fn secret_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
+fn judge_secret_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
     let planned: Vec<&str> = node.files.iter().filter(|file| file.mode == 0o600).map(|file| file.path.as_str()).collect();
-    let looks_secret = |path: &str| path.ends_with("-key.pem") || path.ends_with(".kubeconfig");
-    let secret: Vec<_> = files.iter().filter(|(path, _)| planned.contains(&path.as_str()) || looks_secret(path)).collect();
-    let shown = |(path, file): (&String, &ObservedFile)| format!("{:04o} {}:{} {path}", file.mode & 0o7777, file.uid, file.gid);
-    let wrong: Vec<_> = secret.iter().filter(|(_, file)| file.mode & 0o7777 != 0o600 || file.uid != 0 || file.gid != 0).collect();
+    let secrets: Vec<_> = files.iter().filter(|(path, _)| planned.contains(&path.as_str()) || looks_secret(path)).collect();
+    let exposed: Vec<_> = secrets.iter().filter(|(_, file)| !file.is_private_to_root()).collect();
     let absent = planned.iter().filter(|path| !files.contains_key(**path)).count();
-    let fix = match wrong.first() {
-        Some((path, _)) => hint(plan, &format!("ssh {} -- 'chown root:root {path} && chmod 600 {path}'", node.name)),
-        None => hint(plan, &format!("ssh {}", node.name)),
-    };
-    match wrong.as_slice() {
+
+    let finding = match exposed.as_slice() {
         [] if absent > 0 => Finding::unknown(format!("{absent} of {} secret files are missing", planned.len())),
-        [] => Finding::pass(format!("all {} secret files have mode 0600 and owner root", secret.len())),
+        [] => Finding::pass(format!("all {} secret files have mode 0600 and owner root", secrets.len())),
         [(path, file)] => Finding::fail(format!(
             "{path} has mode {:04o} and owner {}:{}, expected 0600 and 0:0",
-            file.mode & 0o7777,
+            file.permissions(),
             file.uid,
             file.gid
         )),
         [(path, _), rest @ ..] => Finding::fail(format!("{path} and {} more do not have mode 0600 and owner root", rest.len())),
-    }
-    .evidence(secret.iter().map(|(path, file)| shown((path, file))))
-    .hint(fix)
+    };
+    let remedy = match exposed.first() {
+        Some((path, _)) => format!("ssh {} -- 'chown root:root {path} && chmod 600 {path}'", node.name),
+        None => format!("ssh {}", node.name),
+    };
+    let facts = secrets.iter().map(|(path, file)| format!("{:04o} {}:{} {path}", file.permissions(), file.uid, file.gid));
+    finding.evidence(facts).hint(hint(plan, &remedy))
 }

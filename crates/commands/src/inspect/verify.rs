@@ -169,7 +169,16 @@ fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
 }
 
 fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
-    Check { id: id.to_owned(), group: Group::Vms, node: None, verdict: Verdict::Fail, summary, evidence: String::new(), hint }
+    Check {
+        id: id.to_owned(),
+        group: Group::Vms,
+        node: None,
+        verdict: Verdict::Fail,
+        summary,
+        evidence: String::new(),
+        hint,
+        is_too_early: false,
+    }
 }
 
 /// Failed checks for an interrupted restore or `stop`, because these explain other failures.

@@ -25,6 +25,7 @@ pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterNam
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
     let check = |(node, word): (&NodeName, &'static str)| Check {
         id: "vm.running".to_owned(),
+        is_too_early: false,
         group: Group::Vms,
         node: Some(node.clone()),
         verdict: Verdict::Fail,

@@ -218,7 +218,7 @@ mod tests {
             let seen = ObservedNode {
                 link: SshLink::Up,
                 clock: Err(String::new()),
-                probe: Ok(Sections::parse(output.as_bytes(), "t", false)),
+                probe: Ok(Sections::parse(output.as_bytes(), "t")),
                 units: Ok([(node.units[0].clone(), unit)].into()),
                 asked: Timestamp::UNIX_EPOCH,
                 answers: BTreeMap::new(),

@@ -14,14 +14,17 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 /// The first byte of each binary message is the channel, and the last message is a `Status` in JSON. Defined in
 /// `k8s.io/apiserver/pkg/util/wsstream` and `k8s.io/apimachinery/pkg/util/remotecommand`.
 const PROTOCOL: &str = "v4.channel.k8s.io";
+const STDOUT_CHANNEL: u8 = 1;
+const STDERR_CHANNEL: u8 = 2;
+const STATUS_CHANNEL: u8 = 3;
 
 /// A request to a pod's `exec` subresource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exec {
     pub(crate) endpoint: HttpsEndpoint,
-    /// Includes the query with container, streams and command.
+    /// The path, including the query that names the container, the streams and the command.
     pub path: String,
-    /// For the whole request, including the command.
+    /// The time limit for the whole request, including the command.
     pub(crate) deadline: Duration,
 }
 
@@ -66,7 +69,7 @@ fn parse_exit_status(json: &[u8]) -> Result<u32, String> {
     }
 }
 
-/// Returns the output so far if the deadline passes.
+/// Runs the command over an open connection. Returns the output so far if the deadline passes.
 pub(super) async fn run(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec) -> ExecResult {
     let mut output = Vec::new();
     let exit = match timeout(exec.deadline, read_output(stream, exec, &mut output)).await {
@@ -76,6 +79,7 @@ pub(super) async fn run(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec
     ExecResult { output: String::from_utf8_lossy(&output).into_owned(), exit }
 }
 
+/// Opens the WebSocket, appends all that the command prints to `output`, and returns its exit status.
 async fn read_output(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec, output: &mut Vec<u8>) -> Result<u32, String> {
     let mut request =
         format!("wss://{}{}", exec.endpoint.to, exec.path).into_client_request().map_err(|error| error.to_string())?;
@@ -92,11 +96,11 @@ async fn read_output(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec, o
     while let Some(message) = socket.next().await {
         let Message::Binary(message) = message.map_err(|error| error.to_string())? else { continue };
         match message.split_first() {
-            Some((1 | 2, more)) if output.len() + more.len() > MAX_BYTES => {
+            Some((&(STDOUT_CHANNEL | STDERR_CHANNEL), more)) if output.len() + more.len() > MAX_BYTES => {
                 return Err(format!("the output is longer than {} KiB", MAX_BYTES >> 10));
             }
-            Some((1 | 2, more)) => output.extend_from_slice(more),
-            Some((3, status)) => return parse_exit_status(status),
+            Some((&(STDOUT_CHANNEL | STDERR_CHANNEL), more)) => output.extend_from_slice(more),
+            Some((&STATUS_CHANNEL, status)) => return parse_exit_status(status),
             _ => {}
         }
     }

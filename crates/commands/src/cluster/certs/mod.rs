@@ -45,6 +45,7 @@ fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Ch
     let verb = if wrong.iter().all(old) { "certs renew" } else { "up" };
     Check {
         id: "certs.here".to_owned(),
+        is_too_early: false,
         group: Group::Certificates,
         node: None,
         verdict: if wrong.is_empty() { Verdict::Pass } else { Verdict::Fail },

@@ -18,7 +18,12 @@ use ktcw_model::step::{ClusterStep, NamedStep, NodeStep, StepId};
 use ktcw_state::journal::Entry;
 use std::collections::BTreeSet;
 
+/// A certificate that expires within this many days gets a warning.
 const SOON_DAYS: i64 = 30;
+/// Less free space than this on the host is a warning.
+const LOW_DISK_MIB: u64 = 4096;
+/// Less free space than this on the host is a failure.
+const FULL_DISK_MIB: u64 = 1024;
 
 /// Mount point of etcd's disk.
 const ETCD_DISK: &str = "/var/lib/etcd";
@@ -79,7 +84,8 @@ fn network(facts: &Facts) -> Vec<Line> {
         lines.push(line("route", Severity::Fail, conflict.message.clone(), conflict.hint.clone()));
     }
     for blocked in &facts.blocked {
-        lines.push(line("firewall", Severity::of(true, blocked.is_fatal), blocked.message.clone(), blocked.hint.clone()));
+        let severity = if blocked.is_fatal { Severity::Fail } else { Severity::Warn };
+        lines.push(line("firewall", severity, blocked.message.clone(), blocked.hint.clone()));
     }
     lines
 }
@@ -170,13 +176,14 @@ fn alarms(plan: &Plan, facts: &Facts) -> Line {
     let answered = facts.nodes.values().filter_map(|node| node.etcd.as_ref()?.as_ref().ok());
     let answers: BTreeSet<&str> = answered.map(|(_, alarms)| alarms.as_str()).collect();
     let raised: Vec<&str> = answers.iter().copied().filter(|alarms| !alarms.is_empty()).collect();
-    let text = match (answers.is_empty(), raised.is_empty()) {
-        (true, _) => "unknown: no etcd member answered".to_owned(),
-        (_, true) => "none raised".to_owned(),
-        _ => raised.join(" "),
-    };
     let next = command_with_cluster_first(plan, "etcdctl alarm list");
-    line("alarms", Severity::of(answers.is_empty(), !raised.is_empty()), text, next)
+    if answers.is_empty() {
+        line("alarms", Severity::Warn, "unknown: no etcd member answered".to_owned(), next)
+    } else if raised.is_empty() {
+        line("alarms", Severity::Pass, "none raised".to_owned(), next)
+    } else {
+        line("alarms", Severity::Fail, raised.join(" "), next)
+    }
 }
 
 fn certificate_expiry(plan: &Plan, facts: &Facts) -> Line {
@@ -186,19 +193,23 @@ fn certificate_expiry(plan: &Plan, facts: &Facts) -> Line {
     };
     let text = format!("the first to expire is {}, in {} days", first.id, first.days_left);
     let next = command(plan, &format!("certs renew --within {SOON_DAYS}"));
-    line("certificates", Severity::of(first.days_left < SOON_DAYS, first.days_left < 1), text, next)
+    let severity = Severity::warn_if(first.days_left < SOON_DAYS).max(Severity::fail_if(first.days_left < 1));
+    line("certificates", severity, text, next)
 }
 
+/// An even number of members gets a warning, because it tolerates no more failures than the odd number below it.
 fn member_count(plan: &Plan) -> Line {
+    if plan.spec.membership.is_changing() {
+        return line("members", Severity::Warn, "a node is being added or removed".to_owned(), command(plan, "up"));
+    }
     let members = plan.controllers().count();
-    let is_changing = plan.spec.membership.is_changing();
-    let text = match (is_changing, members % 2) {
-        (true, _) => "a node is being added or removed".to_owned(),
-        (_, 0) => format!("{}, the same as {}", tolerated(members), counted(members - 1, "member")),
-        _ => tolerated(members),
+    let is_even = members.is_multiple_of(2);
+    let text = if is_even {
+        format!("{}, the same as {}", tolerated(members), counted(members - 1, "member"))
+    } else {
+        tolerated(members)
     };
-    let next = command(plan, if is_changing { "up" } else { "node add --role etcd" });
-    line("members", Severity::of(is_changing || members.is_multiple_of(2), false), text, next)
+    line("members", Severity::warn_if(is_even), text, command(plan, "node add --role etcd"))
 }
 
 fn active_faults(plan: &Plan, facts: &Facts) -> Result<Line, OpError> {
@@ -208,7 +219,7 @@ fn active_faults(plan: &Plan, facts: &Facts) -> Result<Line, OpError> {
         Some(fault) if fault.until.is_some() => format!("injected: {fault}"),
         Some(fault) => format!("the fault of {fault} is active"),
     };
-    Ok(line("faults", Severity::of(false, !faults.is_empty()), text, command(plan, "fault repair")))
+    Ok(line("faults", Severity::fail_if(!faults.is_empty()), text, command(plan, "fault repair")))
 }
 
 fn open_lab(plan: &Plan, facts: &Facts) -> Line {
@@ -224,7 +235,7 @@ fn snapshots(plan: &Plan, facts: &Facts) -> Line {
     let has_incomplete = facts.snapshots.iter().any(|record| record.state != State::Complete);
     let text = format!("{} take {mib} MiB{}", facts.snapshots.len(), if has_incomplete { ", some are incomplete" } else { "" });
     let are_large = free_disk_mib(facts).is_some_and(|free| mib > free);
-    line("snapshots", Severity::of(has_incomplete || are_large, false), text, command(plan, "snapshot list"))
+    line("snapshots", Severity::warn_if(has_incomplete || are_large), text, command(plan, "snapshot list"))
 }
 
 fn host_memory(facts: &Facts) -> Line {
@@ -241,7 +252,8 @@ fn host_disk(facts: &Facts) -> Line {
     let volumes = facts.pool.iter().flat_map(|pool| &pool.volumes);
     let growth: u64 = volumes.map(|volume| volume.capacity.saturating_sub(volume.allocation) >> 20).sum();
     let text = format!("{free} MiB free; the VMs' disks may grow by {growth} MiB");
-    line("host disk", Severity::of(free < 4096, free < 1024), text, "ktcw-vm image prune; ktcw-vm snapshot delete".to_owned())
+    let severity = Severity::warn_if(free < LOW_DISK_MIB).max(Severity::fail_if(free < FULL_DISK_MIB));
+    line("host disk", severity, text, "ktcw-vm image prune; ktcw-vm snapshot delete".to_owned())
 }
 
 fn free_disk_mib(facts: &Facts) -> Option<u64> {

@@ -1,0 +1,28 @@
+# shellcheck shell=bash
+# The functions of the probe script. script.rs sets `token` before this text, and adds the calls after it.
+export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+shopt -s nullglob
+
+# section NAME COMMAND...: prints the output of the command between two markers. The second one has its exit status.
+section() {
+  local name=$1 exit
+  shift
+  printf '@@%s begin %s\n' "${token:?}" "$name"
+  "$@" 2>&1
+  exit=$?
+  printf '\n@@%s end %s %d\n' "$token" "$name" "$exit"
+}
+
+# lines PATTERN FILE...: works like `grep -H`, but without a process. It prints once at the end, because sshd sends a packet for each write.
+lines() {
+  local pattern=$1 file line all found=()
+  shift
+  for file; do
+    mapfile -t all <"$file" || continue
+    for line in "${all[@]}"; do
+      # shellcheck disable=SC2053 # the pattern is a glob
+      if [[ $line == $pattern ]]; then found+=("$file:$line"); fi
+    done
+  done
+  printf '%s\n' "${found[@]}"
+}
