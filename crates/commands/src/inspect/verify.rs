@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-/// Between two runs while a restarted unit has to prove that it stays up.
+/// The pause between two runs while a restarted unit has to prove that it stays up.
 const RECHECK: Duration = Duration::from_secs(2);
 
 /// Checks the cluster from inside every node. If a unit has just restarted, as the controller manager does after some drills, this waits
@@ -37,24 +37,26 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// Only if the cluster [cannot be opened](crate#errors), or its journal or lab records cannot be read. `Ok` does not mean healthy: the
 /// report has the verdict.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
-    let (observer, begin) = (Observer::open(env)?, host_time::now());
+    let observer = Observer::open(env)?;
+    let begin = host_time::now();
     let mut report = check_once(&observer, begin).await?;
-    let (limit, first) =
-        (Duration::from_secs(observer.session.plan.timers.lease_duration_s.into()), cluster_time::Instant::now());
+    let limit = Duration::from_secs(observer.session.plan.timers.lease_duration_s.into());
+    let waiting_since = cluster_time::Instant::now();
     if report.is_too_early() {
         env.status(&format!(
             "a unit has just restarted; waiting up to {} to see whether it stays up",
             cluster_time::describe(limit)
         ));
     }
-    while report.is_too_early() && first.elapsed() < limit {
+    while report.is_too_early() && waiting_since.elapsed() < limit {
         cluster_time::sleep(RECHECK).await;
         report = check_once(&observer, begin).await?;
     }
     Ok(report)
 }
 
-/// `begin`: when the first run began, so that the report's duration includes the wait.
+/// Runs all checks once. The report's duration counts from `begin`, so that it includes earlier runs and the wait between them.
+/// If a check does not pass, problems of the host's network come first, because they may be the cause.
 async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Report, OpError> {
     let session = &observer.session;
     let cluster = &session.plan.cluster;
@@ -66,22 +68,18 @@ async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Re
                 explain_unreachable(&mut report, &session.plan, &power.states());
             }
             checks.append(&mut report.checks);
+            let api_answers = checks.iter().any(|check| check.group == Group::Apiserver && check.verdict == Verdict::Pass);
             // In a lab, a list of changes would give away what is broken.
             let lists_changes = load_lab_records(&session.dir)?.blocking_lab().is_none();
-            if checks.iter().any(|check| check.group == Group::Apiserver && check.verdict == Verdict::Pass) {
-                let (api, plan) = (&observer.api, &session.plan);
-                checks.extend(notices("addons.needed", addon_warnings::missing(api, plan).await));
-                if lists_changes {
-                    checks.extend(notices("addons.changed", addon_warnings::changed(api, plan).await));
-                    checks.extend(notices("workers.labels", unlabelled_nodes(api, plan).await));
-                }
+            if api_answers {
+                checks.extend(notices("addons.needed", addon_warnings::missing(&observer.api, &session.plan).await));
+            }
+            if api_answers && lists_changes {
+                checks.extend(notices("addons.changed", addon_warnings::changed(&observer.api, &session.plan).await));
+                checks.extend(notices("workers.labels", unlabelled_nodes(&observer.api, &session.plan).await));
             }
             if lists_changes {
-                let (plan, guests) = (&session.plan, &*observer.guests);
-                let (edited, keys) =
-                    join(apply::edited_files(plan, guests, &session.keyring), NodeKeys::read(plan, guests, |_| true)).await;
-                checks.extend(edited.into_iter().map(|(node, files)| files_as_planned(node, &files, cluster)));
-                checks.extend((!keys.is_empty()).then(|| keys_are_stored(keys.ensure_stored(plan, &session.keyring))));
+                checks.extend(file_checks(observer).await);
             }
         }
         Answers::NoneRunning(power) => {
@@ -96,6 +94,16 @@ async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Re
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }
 
+/// Checks that nobody has edited the files on the nodes, and that the cluster's directory has their encryption keys.
+async fn file_checks(observer: &Observer) -> Vec<Check> {
+    let Session { plan, keyring, .. } = &observer.session;
+    let guests = &*observer.guests;
+    let (edited, keys) = join(apply::edited_files(plan, guests, keyring), NodeKeys::read(plan, guests, |_| true)).await;
+    let mut checks: Vec<Check> = edited.into_iter().map(|(node, files)| files_as_planned(node, &files, &plan.cluster)).collect();
+    checks.extend((!keys.is_empty()).then(|| keys_are_stored(keys.ensure_stored(plan, keyring))));
+    checks
+}
+
 /// A Node that was deleted and has registered again has only what its kubelet sets.
 async fn unlabelled_nodes(api: &Api, plan: &Plan) -> Vec<addon_warnings::Warning> {
     let warnings = plan.kubelets().map(|node| async move {
@@ -108,10 +116,13 @@ async fn unlabelled_nodes(api: &Api, plan: &Plan) -> Vec<addon_warnings::Warning
     join_all(warnings).await.into_iter().flatten().collect()
 }
 
-/// Checks that are shown, but pass.
+/// Turns warnings into checks that are shown, but pass.
 fn notices(id: &str, warnings: Vec<addon_warnings::Warning>) -> impl Iterator<Item = Check> {
-    let check = |warning: addon_warnings::Warning| host_check(id, warning.summary, Some(warning.hint));
-    warnings.into_iter().map(check).map(|check| Check { group: Group::Workers, verdict: Verdict::Pass, ..check })
+    warnings.into_iter().map(move |warning| Check {
+        group: Group::Workers,
+        verdict: Verdict::Pass,
+        ..host_check(id, warning.summary, Some(warning.hint))
+    })
 }
 
 /// Answers of the VMs, or only libvirt's if no VM runs.
@@ -135,19 +146,17 @@ async fn collect_answers(observer: &Observer) -> Result<Answers, OpError> {
     })
 }
 
-/// Whether somebody has edited files on a node. The next change of settings would overwrite them.
+/// Fails if somebody has edited files on a node, because the next change of settings would overwrite them.
 fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &ClusterName) -> Check {
-    let all: Vec<&str> = edited.iter().map(String::as_str).collect();
-    let (verdict, summary, hint) = match all.first() {
-        None => (Verdict::Pass, "all configuration files are as planned".to_owned(), None),
-        Some(first) => {
-            let hint = format!(
-                "to see the planned file: ktcw-vm plan -c {cluster} --show {node}:{first}; to change it for good: --config"
-            );
-            (Verdict::Fail, format!("edited on the node: {}", all.join(", ")), Some(hint))
-        }
+    let id = "files.planned";
+    let Some(first) = edited.first() else {
+        let summary = "all configuration files are as planned".to_owned();
+        return Check { node: Some(node), verdict: Verdict::Pass, ..host_check(id, summary, None) };
     };
-    Check { node: Some(node), verdict, ..host_check("files.planned", summary, hint) }
+    let paths: Vec<&str> = edited.iter().map(String::as_str).collect();
+    let hint =
+        format!("to see the planned file: ktcw-vm plan -c {cluster} --show {node}:{first}; to change it for good: --config");
+    Check { node: Some(node), ..host_check(id, format!("edited on the node: {}", paths.join(", ")), Some(hint)) }
 }
 
 fn keys_are_stored(result: Result<(), OpError>) -> Check {
@@ -164,10 +173,13 @@ fn keys_are_stored(result: Result<(), OpError>) -> Check {
 fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
     let unknown = plan.nodes.iter().filter(|node| power.get(&node.name) == Some(DomainState::Unknown));
     let hosts: BTreeSet<_> = unknown.filter_map(|node| node.domain.host.as_ref()).collect();
-    let check = |host| host_check("host.reachable", format!("host {host} is unreachable"), Some("ktcw-vm host list".to_owned()));
-    hosts.into_iter().map(check).collect()
+    hosts
+        .into_iter()
+        .map(|host| host_check("host.reachable", format!("host {host} is unreachable"), Some("ktcw-vm host list".to_owned())))
+        .collect()
 }
 
+/// A failed check that belongs to no node.
 fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
     Check {
         id: id.to_owned(),
@@ -183,7 +195,9 @@ fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
 
 /// Failed checks for an interrupted restore or `stop`, because these explain other failures.
 fn interrupted_operations(session: &Session) -> Result<Vec<Check>, OpError> {
-    let (history, cluster, mut checks) = (session.dir.history()?, session.plan.cluster.as_str(), Vec::new());
+    let history = session.dir.history()?;
+    let cluster = session.plan.cluster.as_str();
+    let mut checks = Vec::new();
     if let Some(open) = open_restore(&history) {
         let hint = command_to_finish(&open, &load_lab_records(&session.dir)?, cluster);
         checks.push(host_check("snapshot.restore", open.to_string(), Some(hint)));

@@ -2,7 +2,7 @@
 
 use ktcw_adapters::hosts::in_parallel;
 use ktcw_adapters::libvirt::client::is_local;
-use ktcw_adapters::libvirt::{Host, HostFacts};
+use ktcw_adapters::libvirt::{Fleet, Host, HostFacts};
 use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
@@ -17,12 +17,15 @@ use ktcw_image::accel::{self, Verdict};
 use ktcw_image::distro::{self, Family, Init};
 use ktcw_image::requirements::{self, Requirement};
 use ktcw_model::event::Events;
-use ktcw_model::host::HostError;
+use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::{Accel, CpuModel, plan};
 use ktcw_model::spec::{AccelChoice, ClusterName, ClusterSpec};
 use ktcw_state::ClusterDir;
 
 pub mod running;
+
+/// The remaining checks assume this if it is not known whether KVM works.
+const ASSUMED_KVM: Accel = Accel::Kvm { cpu: CpuModel::HostPassthrough };
 
 /// Checks what `up` with the same flags would need. If an image exists, boots its kernel (or `--kernel`) to test KVM.
 ///
@@ -30,36 +33,14 @@ pub mod running;
 /// `Reason::NotFound` if `spec` names a host that was not added, `Kind::Failed` if the host registry or the existing cluster cannot be
 /// read. An unmet requirement is a finding, not an error.
 pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
-    let found = ktcw_image::find(&ktcw_image::cache_dir());
-    let there = found.as_ref().ok().and_then(Option::as_ref);
-    let mut findings = Vec::new();
-    let family = distro::current();
-    if let Some(placement) = &spec.placement {
-        let fleet = env.fleet(placement)?;
-        let errors = in_parallel(fleet.members(), |member| member.libvirt().err());
-        let unreachable = |error: &HostError| Finding::missing("host", error.to_string(), error.hint().unwrap_or_default());
-        findings.extend(errors.iter().flatten().map(unreachable));
-        if findings.is_empty() {
-            findings = libvirt(env, spec, &fleet, there, family)?;
-        }
-    } else {
-        match env.connect() {
-            Ok(host) => findings.extend(libvirt(env, spec, &*host, there, family)?),
-            Err(error) => {
-                let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
-                findings.push(Finding::missing("libvirt", error.message, solution));
-                // Perhaps libvirt is not installed.
-                if env.libvirt.as_deref().is_none_or(is_local) {
-                    findings.extend(programs(family, distro::init_system(), requirements::exists));
-                    findings.extend(processor());
-                }
-            }
-        }
-    }
-    if let Some((text, solution)) = interrupted_snapshot(env, &spec.name)? {
-        findings.push(Finding::note("snapshots", text, solution));
-    }
-    findings.push(match &found {
+    let image_lookup = ktcw_image::find(&ktcw_image::cache_dir());
+    let doctor = Doctor { env, spec, image: image_lookup.as_ref().ok().and_then(Option::as_ref), family: distro::current() };
+    let mut findings = match &spec.placement {
+        Some(placement) => doctor.examine_fleet(&env.fleet(placement)?)?,
+        None => doctor.examine_single_host()?,
+    };
+    findings.extend(interrupted_snapshot(env, &spec.name)?);
+    findings.push(match &image_lookup {
         Err(error) => Finding::missing("image", error.to_string(), error.hint().unwrap_or_default()),
         Ok(Some(image)) => Finding::ok("image", format!("{}, {} MiB", ktcw_image::short(&image.key), image.size_bytes >> 20)),
         Ok(None) => match ktcw_image::preflight(None) {
@@ -70,28 +51,165 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
     Ok(findings)
 }
 
-/// Checks the host of libvirt with the preflight checks of `up`.
-fn libvirt(
-    env: &Env,
-    spec: &ClusterSpec,
-    host: &dyn Host,
-    image: Option<&ktcw_image::Image>,
+/// What all checks of one `doctor` share.
+struct Doctor<'a> {
+    env: &'a Env,
+    spec: &'a ClusterSpec,
+    /// The VM image, if one is built.
+    image: Option<&'a ktcw_image::Image>,
+    /// The distribution of this host, which decides how packages are installed.
     family: Family,
-) -> Result<Vec<Finding>, OpError> {
-    let mut findings = Vec::new();
-    let facts = match host.facts() {
-        Ok(facts) => facts,
-        Err(error) => {
-            let again = match distro::init_system() {
-                Init::Systemd => "sudo systemctl restart libvirtd",
-                Init::None => "restart libvirtd",
-            };
-            let solution = format!("{}; then: {again}", family.install(&["qemu-system-x86_64", "qemu-img"]));
-            return Ok(vec![Finding::missing("qemu", error.to_string(), solution)]);
+}
+
+impl Doctor<'_> {
+    /// If a host is unreachable, only that is reported.
+    fn examine_fleet(&self, fleet: &Fleet) -> Result<Vec<Finding>, OpError> {
+        let errors = in_parallel(fleet.members(), |member| member.libvirt().err());
+        let unreachable: Vec<Finding> = errors
+            .iter()
+            .flatten()
+            .map(|error| Finding::missing("host", error.to_string(), error.hint().unwrap_or_default()))
+            .collect();
+        if unreachable.is_empty() { self.examine_libvirt(fleet) } else { Ok(unreachable) }
+    }
+
+    fn examine_single_host(&self) -> Result<Vec<Finding>, OpError> {
+        let error = match self.env.connect() {
+            Ok(host) => return self.examine_libvirt(&*host),
+            Err(error) => error,
+        };
+        let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
+        let mut findings = vec![Finding::missing("libvirt", error.message, solution)];
+        // Perhaps libvirt is not installed.
+        if self.env.libvirt.as_deref().is_none_or(is_local) {
+            findings.extend(self.local_requirements());
         }
+        Ok(findings)
+    }
+
+    /// The programs and the processor that this computer lacks for running VMs.
+    fn local_requirements(&self) -> impl Iterator<Item = Finding> {
+        programs(self.family, distro::init_system(), requirements::exists).into_iter().chain(processor())
+    }
+
+    /// Checks a libvirt that answers: its versions, the host's programs, KVM, and whether the cluster would fit.
+    /// If libvirt fails to answer a question, the findings end there.
+    fn examine_libvirt(&self, host: &dyn Host) -> Result<Vec<Finding>, OpError> {
+        let facts = match host.facts() {
+            Ok(facts) => facts,
+            Err(error) => return Ok(vec![Finding::missing("qemu", error.to_string(), install_qemu(self.family))]),
+        };
+        let mut findings = versions_and_clocks(&facts);
+        if host.is_local() {
+            findings.extend(self.local_requirements());
+        }
+        let accel = self.find_accel(&facts, &mut findings);
+        match host.observe() {
+            Ok(seen) => findings.extend(self.preflight(host, &facts, &seen, accel)?),
+            Err(error) => {
+                let solution = "for details: virsh list --all; virsh net-list; virsh pool-list";
+                findings.push(Finding::missing("libvirt", error.to_string(), solution));
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Plans the cluster as `up` would, and runs the preflight checks of `up` on that plan. It also reports the memory and the disk
+    /// space if they suffice.
+    fn preflight(&self, host: &dyn Host, facts: &HostFacts, seen: &ObservedHost, accel: Accel) -> Result<Vec<Finding>, OpError> {
+        let Doctor { env, spec, image, .. } = *self;
+        let dir = existing_cluster(env, &spec.name)?;
+        let owner = dir.as_ref().map(ClusterDir::owner);
+        let (mut resolved, mut refusals) = resolve::draft(spec, facts, seen, image);
+        // `find_accel` has already reported these.
+        refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
+        resolved.dilation = resolve::dilation::assume(spec, &accel);
+        resolved.accel = accel;
+        let plan = plan(spec, &resolved);
+        let base_mib = resolve::base_mib(image);
+        // A damaged journal must not hide the findings about the host.
+        let measured = dir.as_ref().and_then(|dir| Measured::of_cluster(dir).ok()).unwrap_or_default();
+        refusals.extend(preflight::judge(&plan, facts, seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()));
+
+        let mut findings = Vec::new();
+        if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
+            let vms = format!("{} + {} VMs", spec.etcd, spec.workers);
+            findings.push(Finding::ok(
+                "memory",
+                format!("{} MiB free of {}: enough for {vms}", facts.free_memory_mib, facts.memory_mib),
+            ));
+        }
+        if let saved @ 1.. = ktcw_adapters::ksm::Ksm::of_host().saved_mib() {
+            findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
+        }
+        if !refusals.iter().any(|refusal| refusal.about == Subject::Disk)
+            && let Some(free) = host.free_disk_mib()
+        {
+            findings.push(Finding::ok("disk", format!("{free} MiB free for the disks")));
+        }
+        if let Some(text) = preflight::golden(&plan, seen, owner.as_ref(), base_mib, host.free_disk_mib()) {
+            findings.push(Finding::note("golden", text, "free disk space, or use up --no-golden"));
+        }
+        findings
+            .extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)));
+        findings.extend(dir.as_ref().and_then(|dir| route_conflict(dir, host)));
+        Ok(findings)
+    }
+
+    /// Returns whether guests would use KVM or emulation, and adds what it has found about KVM and QEMU to `findings`.
+    /// If there is an image, it boots a test guest. If the question stays open, it assumes KVM.
+    fn find_accel(&self, facts: &HostFacts, findings: &mut Vec<Finding>) -> Accel {
+        let accel = if self.spec.accel == AccelChoice::Tcg {
+            Accel::Tcg
+        } else {
+            match self.test_kvm(facts) {
+                Ok(Some(verdict)) => {
+                    let (accel, finding) = judge_kvm(self.spec.accel, &verdict, facts.kvm_listed);
+                    findings.push(finding);
+                    accel
+                }
+                Ok(None) => {
+                    findings.extend(untested_kvm(facts, self.family));
+                    ASSUMED_KVM
+                }
+                Err(error) => {
+                    findings.push(Finding::missing("kvm", error.message, error.hint.unwrap_or_default()));
+                    return ASSUMED_KVM;
+                }
+            }
+        };
+        if let Err(refusal) = accel::check_qemu(&facts.qemu_version, &accel) {
+            findings.push(Finding::missing("qemu", refusal.to_string(), newer_qemu(self.family)));
+        }
+        accel
+    }
+
+    /// Returns `None` if only a test boot could tell whether KVM works, and there is no image for it.
+    fn test_kvm(&self, facts: &HostFacts) -> Result<Option<Verdict>, OpError> {
+        if self.image.is_none() {
+            return Ok(accel::verdict_without_boot(facts));
+        }
+        resolve::probe_kvm(self.spec, facts, &resolve::files(self.spec, self.image), &Events::discard()).map(Some)
+    }
+}
+
+fn existing_cluster(env: &Env, name: &ClusterName) -> Result<Option<ClusterDir>, OpError> {
+    Ok(ClusterDir::exists(&env.state_dir, name).then(|| ClusterDir::open(&env.state_dir, name)).transpose()?)
+}
+
+fn install_qemu(family: Family) -> String {
+    let restart = match distro::init_system() {
+        Init::Systemd => "sudo systemctl restart libvirtd",
+        Init::None => "restart libvirtd",
     };
+    format!("{}; then: {restart}", family.install(&["qemu-system-x86_64", "qemu-img"]))
+}
+
+/// Reports the versions of libvirt and QEMU on each host, and the hosts of a fleet whose clock is wrong.
+fn versions_and_clocks(facts: &HostFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let members = facts.members.values().map(|member| &member.libvirt);
-    for facts in members.chain(facts.members.is_empty().then_some(&facts)) {
+    for facts in members.chain(facts.members.is_empty().then_some(facts)) {
         findings.push(Finding::ok("libvirt", format!("{} at {}", facts.libvirt_version, facts.uri)));
         findings.push(Finding::ok("qemu", format!("{} ({})", facts.qemu_version, facts.emulator)));
     }
@@ -99,54 +217,18 @@ fn libvirt(
         let problem = preflight::hosts::clock_problem(&member.system);
         findings.extend(problem.map(|problem| Finding::note("clock", format!("{name}: {problem}"), preflight::hosts::SET_CLOCK)));
     }
-    if host.is_local() {
-        findings.extend(programs(family, distro::init_system(), requirements::exists));
-        findings.extend(processor());
+    findings
+}
+
+/// Says that KVM was not tested. What emulation lacks is only a note, because it matters only if KVM turns out not to work.
+fn untested_kvm(facts: &HostFacts, family: Family) -> Vec<Finding> {
+    let message = "listed by libvirt, but not tested, because there is no image to boot";
+    let mut findings = vec![Finding::note("kvm", message, "ktcw-vm image build, then ktcw-vm doctor again")];
+    if let Err(refusal) = accel::check_qemu(&facts.qemu_version, &Accel::Tcg) {
+        findings.push(Finding::note("emulation", refusal.to_string(), newer_qemu(family)));
     }
-    let accel = accel(spec, &facts, image, family, &mut findings);
-    let seen = match host.observe() {
-        Ok(seen) => seen,
-        Err(error) => {
-            findings.push(Finding::missing(
-                "libvirt",
-                error.to_string(),
-                "for details: virsh list --all; virsh net-list; virsh pool-list",
-            ));
-            return Ok(findings);
-        }
-    };
-    let parent = &env.state_dir;
-    let dir = ClusterDir::exists(parent, &spec.name).then(|| ClusterDir::open(parent, &spec.name)).transpose()?;
-    let owner = dir.as_ref().map(ClusterDir::owner);
-    let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
-    // Already reported by `accel`.
-    refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
-    resolved.dilation = resolve::dilation::assume(spec, &accel);
-    resolved.accel = accel;
-    let plan = plan(spec, &resolved);
-    let base_mib = resolve::base_mib(image);
-    // A damaged journal must not hide the findings about the host.
-    let measured = dir.as_ref().and_then(|dir| Measured::of_cluster(dir).ok()).unwrap_or_default();
-    refusals.extend(preflight::judge(&plan, &facts, &seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()));
-    if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
-        let vms = format!("{} + {} VMs", spec.etcd, spec.workers);
-        findings
-            .push(Finding::ok("memory", format!("{} MiB free of {}: enough for {vms}", facts.free_memory_mib, facts.memory_mib)));
-    }
-    if let saved @ 1.. = ktcw_adapters::ksm::Ksm::of_host().saved_mib() {
-        findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
-    }
-    if !refusals.iter().any(|refusal| refusal.about == Subject::Disk)
-        && let Some(free) = host.free_disk_mib()
-    {
-        findings.push(Finding::ok("disk", format!("{free} MiB free for the disks")));
-    }
-    if let Some(text) = preflight::golden(&plan, &seen, owner.as_ref(), base_mib, host.free_disk_mib()) {
-        findings.push(Finding::note("golden", text, "free disk space, or use up --no-golden"));
-    }
-    findings.extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)));
-    findings.extend(dir.as_ref().and_then(|dir| route_conflict(dir, &*host)));
-    Ok(findings)
+    findings.extend(preflight::no_faketime(facts).map(|refusal| Finding::note("emulation", refusal.message, refusal.hint)));
+    findings
 }
 
 /// A new cluster gets a free subnet, so only an existing one can conflict with a route.
@@ -180,58 +262,13 @@ fn processor() -> Option<Finding> {
     (std::env::consts::ARCH != "x86_64").then(|| Finding::missing("processor", message, solution))
 }
 
-/// Finds out whether guests would use KVM or emulation, with a test boot if there is an image.
-fn accel(
-    spec: &ClusterSpec,
-    facts: &HostFacts,
-    image: Option<&ktcw_image::Image>,
-    family: Family,
-    findings: &mut Vec<Finding>,
-) -> Accel {
-    let kvm = Accel::Kvm { cpu: CpuModel::HostPassthrough };
-    let verdict = match (spec.accel, image) {
-        (AccelChoice::Tcg, _) => None,
-        (_, Some(image)) => match resolve::probe_kvm(spec, facts, &resolve::files(spec, Some(image)), &Events::discard()) {
-            Ok(verdict) => Some(verdict),
-            Err(error) => {
-                findings.push(Finding::missing("kvm", error.message, error.hint.unwrap_or_default()));
-                return kvm;
-            }
-        },
-        (_, None) => accel::verdict_without_boot(facts),
-    };
-    let accel = match (spec.accel, verdict) {
-        (AccelChoice::Tcg, _) => Accel::Tcg,
-        (choice, Some(verdict)) => {
-            let (accel, finding) = judge_kvm(choice, &verdict, facts.kvm_listed);
-            findings.push(finding);
-            accel
-        }
-        (_, None) => {
-            let unproved = "listed by libvirt, but not tested, because there is no image to boot";
-            findings.push(Finding::note("kvm", unproved, "ktcw-vm image build, then ktcw-vm doctor again"));
-            if let Err(refusal) = accel::check_qemu(&facts.qemu_version, &Accel::Tcg) {
-                // Matters only if KVM turns out not to work.
-                findings.push(Finding::note("emulation", refusal.to_string(), newer_qemu(family)));
-            }
-            findings
-                .extend(preflight::no_faketime(facts).map(|refusal| Finding::note("emulation", refusal.message, refusal.hint)));
-            kvm
-        }
-    };
-    if let Err(refusal) = accel::check_qemu(&facts.qemu_version, &accel) {
-        findings.push(Finding::missing("qemu", refusal.to_string(), newer_qemu(family)));
-    }
-    accel
-}
-
 /// The acceleration that `up` would choose, and the finding about KVM.
 fn judge_kvm(choice: AccelChoice, verdict: &Verdict, listed: bool) -> (Accel, Finding) {
     let toward_kvm = resolve::kvm_hint(verdict, listed);
     match (resolve::choose_accel(choice, verdict, listed), verdict) {
         (Err(refusal), _) => {
             let finding = Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint);
-            (Accel::Kvm { cpu: CpuModel::HostPassthrough }, finding)
+            (ASSUMED_KVM, finding)
         }
         (Ok(accel), Verdict::Boots(cpu)) => (accel, booted(*cpu)),
         (Ok(Accel::Tcg), Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
@@ -259,22 +296,23 @@ fn newer_qemu(family: Family) -> String {
     }
 }
 
-/// An interrupted save, deletion or restore of a snapshot, and the command that finishes it.
-fn interrupted_snapshot(env: &Env, name: &ClusterName) -> Result<Option<(String, String)>, OpError> {
-    let parent = &env.state_dir;
-    if !ClusterDir::exists(parent, name) {
-        return Ok(None);
-    }
-    let dir = ClusterDir::open(parent, name)?;
+/// Reports an interrupted save, deletion or restore of a snapshot, and the command that finishes it.
+fn interrupted_snapshot(env: &Env, name: &ClusterName) -> Result<Option<Finding>, OpError> {
+    let Some(dir) = existing_cluster(env, name)? else { return Ok(None) };
     if let Some(open) = open_restore(&dir.history()?) {
-        return Ok(Some((open.to_string(), command_to_finish(&open, &load_lab_records(&dir)?, name.as_str()))));
+        let solution = command_to_finish(&open, &load_lab_records(&dir)?, name.as_str());
+        return Ok(Some(Finding::note("snapshots", open.to_string(), solution)));
     }
     let records = dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok());
-    let halves: Vec<String> =
+    let incomplete: Vec<String> =
         records.filter(|record| record.state != State::Complete).map(|record| record.name.to_string()).collect();
-    Ok((!halves.is_empty()).then(|| {
-        let message = format!("incomplete, and using disk space: {}", halves.join(", "));
-        (message, format!("ktcw-vm up -c {name} deletes them, and so does the next snapshot save or delete"))
+    Ok((!incomplete.is_empty()).then(|| {
+        let message = format!("incomplete, and using disk space: {}", incomplete.join(", "));
+        Finding::note(
+            "snapshots",
+            message,
+            format!("ktcw-vm up -c {name} deletes them, and so does the next snapshot save or delete"),
+        )
     }))
 }
 

@@ -32,12 +32,13 @@ pub struct Line {
 }
 
 impl Line {
-    /// Memory that it uses.
+    /// The memory that the line uses.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Line>() + self.unit.len() + self.text.len()
     }
 }
 
+/// Parses one line of `journalctl -o json`. Returns `None` if it is no entry.
 pub(crate) fn parse(node: &NodeName, text: &str) -> Option<Line> {
     let entry: JournaldEntry = serde_json::from_str(text).ok()?;
     let unit = if entry.unit.is_empty() { entry.identifier.as_str() } else { entry.unit.trim_end_matches(".service") };
@@ -54,7 +55,7 @@ pub(crate) fn parse(node: &NodeName, text: &str) -> Option<Line> {
     Some(Line { at: entry.at.parse().ok()?, node: node.clone(), unit: one_line(unit), text: visible(&text) })
 }
 
-/// Message for a failed journalctl.
+/// The message for a failed journalctl.
 pub(crate) fn failed(node: &NodeName, exit: Exit, message: &str) -> String {
     if message.is_empty() { format!("{node}: journalctl failed ({exit:?})") } else { format!("{node}: journalctl: {message}") }
 }

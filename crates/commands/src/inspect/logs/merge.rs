@@ -18,16 +18,16 @@ const WINDOW: Duration = Duration::from_millis(300);
 /// How long the first lines are held while other nodes are still connecting.
 const STARTUP_WINDOW: Duration = Duration::from_secs(2);
 
-/// Maximum memory for held lines. If it is exceeded, all of them are printed at once.
+/// The maximum memory for held lines. If it is exceeded, all of them are printed at once.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
-/// Maximum length of a line in bytes. journalctl omits fields of more than 4 KiB, so its lines are shorter.
+/// The maximum length of a line in bytes. journalctl omits fields of more than 4 KiB, so its lines are shorter.
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
-/// Maximum bytes of standard error that are kept.
+/// The maximum bytes of standard error that are kept.
 const MAX_STDERR_BYTES: usize = 4 << 10;
 
-/// Event from a node's reader.
+/// An event from a node's reader.
 #[derive(Debug)]
 pub(crate) enum ReaderEvent {
     Line(Line),
@@ -72,24 +72,26 @@ pub(crate) async fn reader<F>(
 /// Sends the entries of a journal. Omits lines that are too long, and reports that once.
 async fn lines(node: &NodeName, from: DuplexStream, to: &mpsc::Sender<ReaderEvent>) {
     let mut from = BufReader::new(from);
-    let mut bytes = Vec::new();
-    let (mut within, mut message) = (false, false);
-    loop {
-        let mut piece = AsyncReadExt::take(&mut from, MAX_LINE_BYTES);
-        let Ok(1..) = piece.read_until(b'\n', &mut bytes).await else { return };
+    let mut piece = Vec::new();
+    let mut is_within_long_line = false;
+    let mut has_reported_long_line = false;
+    while let Ok(1..) = AsyncReadExt::take(&mut from, MAX_LINE_BYTES).read_until(b'\n', &mut piece).await {
         // A full piece without a line end is followed by more of the same line.
-        let cut = bytes.last() != Some(&b'\n') && bytes.len() as u64 == MAX_LINE_BYTES;
-        let reading = match (std::mem::replace(&mut within, cut), cut) {
-            (false, false) => parse(node, &String::from_utf8_lossy(&bytes)).map(ReaderEvent::Line),
-            (false, true) if !message => {
-                message = true;
-                Some(ReaderEvent::Note(format!("{node}: omitted a line of more than {} KiB", MAX_LINE_BYTES >> 10)))
-            }
-            _ => None,
+        let line_continues = piece.last() != Some(&b'\n') && piece.len() as u64 == MAX_LINE_BYTES;
+        let event = if is_within_long_line {
+            None
+        } else if !line_continues {
+            parse(node, &String::from_utf8_lossy(&piece)).map(ReaderEvent::Line)
+        } else if has_reported_long_line {
+            None
+        } else {
+            has_reported_long_line = true;
+            Some(ReaderEvent::Note(format!("{node}: omitted a line of more than {} KiB", MAX_LINE_BYTES >> 10)))
         };
-        bytes.clear();
-        if let Some(reading) = reading
-            && to.send(reading).await.is_err()
+        is_within_long_line = line_continues;
+        piece.clear();
+        if let Some(event) = event
+            && to.send(event).await.is_err()
         {
             return;
         }
@@ -127,7 +129,7 @@ pub(crate) async fn merge(
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => held.take_due(Instant::now()),
             next = reading.recv() => match next {
                 None => break if any_succeeded { End::Finished } else { End::Failed },
-                Some(ReaderEvent::Line(line)) => held.take(line, Instant::now()),
+                Some(ReaderEvent::Line(line)) => held.hold(line, Instant::now()),
                 Some(ReaderEvent::Note(text)) => {
                     on_note(&text);
                     Vec::new()
@@ -146,7 +148,7 @@ pub(crate) async fn merge(
             return End::OutputClosed;
         }
     };
-    if held.all().iter().all(&mut print) { end } else { End::OutputClosed }
+    if held.take_all().iter().all(&mut print) { end } else { End::OutputClosed }
 }
 
 /// Lines that are held in case older ones arrive.
@@ -161,35 +163,38 @@ struct ReorderBuffer {
 }
 
 impl ReorderBuffer {
-    /// When to print the next lines. At first every node sends many old lines, so wait for all nodes, up to `STARTUP_WINDOW`.
+    /// When to print the next lines. At first every node sends many old lines, so this waits for all nodes, up to `STARTUP_WINDOW`.
     fn due(&self) -> Option<Instant> {
-        let ((first, _), (last, _)) = (self.lines.first()?, self.lines.last()?);
-        Some(match (self.begun, self.awaited.is_empty()) {
-            (true, _) => *first + WINDOW,
-            (false, true) => (*last + WINDOW).min(*first + STARTUP_WINDOW),
-            (false, false) => *first + STARTUP_WINDOW,
+        let (first_arrival, _) = *self.lines.first()?;
+        let (last_arrival, _) = *self.lines.last()?;
+        Some(if self.begun {
+            first_arrival + WINDOW
+        } else if self.awaited.is_empty() {
+            (last_arrival + WINDOW).min(first_arrival + STARTUP_WINDOW)
+        } else {
+            first_arrival + STARTUP_WINDOW
         })
     }
 
     /// Holds one more line. Returns all lines if they need too much memory.
-    fn take(&mut self, line: Line, now: Instant) -> Vec<Line> {
+    fn hold(&mut self, line: Line, now: Instant) -> Vec<Line> {
         self.awaited.remove(&line.node);
         self.bytes += line.bytes();
         self.lines.push((now, line));
-        if self.bytes > MAX_BUFFERED_BYTES { self.all() } else { Vec::new() }
+        if self.bytes > MAX_BUFFERED_BYTES { self.take_all() } else { Vec::new() }
     }
 
     /// Removes lines that have been held long enough, and all older ones.
     fn take_due(&mut self, now: Instant) -> Vec<Line> {
         let long_enough = self.lines.iter().filter(|(came, _)| *came + WINDOW <= now);
         let Some(until) = long_enough.map(|(_, line)| (line.at, line.node.clone())).max() else { return Vec::new() };
-        let (take_due, rest): (Vec<_>, Vec<_>) =
+        let (due, rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.lines).into_iter().partition(|(_, line)| (line.at, &line.node) <= (until.0, &until.1));
         self.lines = rest;
-        self.release_sorted(take_due)
+        self.release_sorted(due)
     }
 
-    fn all(&mut self) -> Vec<Line> {
+    fn take_all(&mut self) -> Vec<Line> {
         let all = std::mem::take(&mut self.lines);
         self.release_sorted(all)
     }
@@ -387,9 +392,9 @@ mod tests {
             ReorderBuffer { lines: Vec::new(), bytes: 0, awaited: BTreeSet::from([NodeName::worker(0)]), begun: false };
         let line = |at| Line { at, node: NodeName::controller(0), unit: "etcd".to_owned(), text: "x".repeat(15 << 20) };
         let now = Instant::now();
-        assert_eq!(held.take(line(3), now), []);
-        assert_eq!(held.take(line(2), now), []);
-        let handed: Vec<u64> = held.take(line(1), now).iter().map(|line| line.at).collect();
+        assert_eq!(held.hold(line(3), now), []);
+        assert_eq!(held.hold(line(2), now), []);
+        let handed: Vec<u64> = held.hold(line(1), now).iter().map(|line| line.at).collect();
         assert_eq!((handed, held.bytes, held.due()), (vec![1, 2, 3], 0, None));
     }
 }

@@ -24,9 +24,9 @@ pub struct LogRequest {
     pub what: String,
     /// A component if `what` is a node, or a node if `what` is a component.
     pub other: Option<String>,
-    /// Number of last lines of each node.
+    /// How many of the last lines of each node are read.
     pub lines: u32,
-    /// In the format of journalctl.
+    /// The time of the oldest line, in the format of journalctl.
     pub since: Option<String>,
     /// Keep reading new lines until Ctrl-C.
     pub follow: bool,
@@ -41,23 +41,25 @@ pub async fn read(env: &Env, request: &LogRequest, print: impl FnMut(&Line) -> b
     let session = Session::open(env)?;
     let (nodes, unit) = choose(&session.plan, &request.what, request.other.as_deref())?;
     let guests = session.guests()?;
-    let line = command(unit.as_deref(), request);
-    match request.follow {
-        true => Ok(follow(env, &guests, &nodes, &line, print).await),
-        false => Ok(once(env, &*guests, &nodes, &line, print).await),
+    let command = journalctl_command(unit.as_deref(), request);
+    if request.follow {
+        Ok(follow(env, &guests, &nodes, &command, print).await)
+    } else {
+        Ok(read_once(env, &*guests, &nodes, &command, print).await)
     }
 }
 
-/// Selects nodes and a unit from a node name, a component name, or both in any order.
+/// Selects nodes and a unit from a node name, a component name, or both in any order. A component alone selects all nodes that run it,
+/// and a node alone selects its whole journal.
 fn choose(plan: &Plan, what: &str, other: Option<&str>) -> Result<(Vec<NodeName>, Option<String>), OpError> {
-    let runs = |node: &NodePlan, unit: &str| node.units.iter().any(|u| u == unit);
     let (what, component) = match other {
         Some(other) if NodeName::parse(what).is_err() && NodeName::parse(other).is_ok() => (other, Some(what)),
         other => (what, other),
     };
     if let Ok(name) = NodeName::parse(what) {
-        let node = plan.node(&name).ok_or_else(|| OpError::usage(format!("no node {name}; accepted: {}", words(plan))))?;
-        let unit = component.map(unit);
+        let node =
+            plan.node(&name).ok_or_else(|| OpError::usage(format!("no node {name}; accepted: {}", accepted_words(plan))))?;
+        let unit = component.map(unit_name);
         if let Some(unit) = &unit
             && !runs(node, unit)
         {
@@ -65,31 +67,36 @@ fn choose(plan: &Plan, what: &str, other: Option<&str>) -> Result<(Vec<NodeName>
         }
         return Ok((vec![name], unit));
     }
-    let unit = unit(what);
+    let unit = unit_name(what);
     let nodes: Vec<NodeName> = plan.nodes.iter().filter(|node| runs(node, &unit)).map(|node| node.name.clone()).collect();
     if nodes.is_empty() {
         return Err(unknown(plan, what));
     }
     match component {
         None => Ok((nodes, Some(unit))),
-        Some(word) if plan.nodes.iter().any(|node| runs(node, &self::unit(word))) => {
+        Some(word) if plan.nodes.iter().any(|node| runs(node, &unit_name(word))) => {
             Err(OpError::usage(format!("{what} and {word} are both components; accepted: one of them, or one and a node")))
         }
         Some(word) => Err(unknown(plan, word)),
     }
 }
 
-fn unit(name: &str) -> String {
+fn runs(node: &NodePlan, unit: &str) -> bool {
+    node.units.iter().any(|planned| planned == unit)
+}
+
+fn unit_name(name: &str) -> String {
     format!("{}.service", name.trim_end_matches(".service"))
 }
 
 fn unknown(plan: &Plan, word: &str) -> OpError {
-    let all = words(plan);
+    let all = accepted_words(plan);
     let suggestion = did_you_mean(word, all.split(", "));
     OpError::usage(format!("unknown node or component {word}; accepted: {all}{suggestion}"))
 }
 
-fn words(plan: &Plan) -> String {
+/// Lists the names of all nodes and components.
+fn accepted_words(plan: &Plan) -> String {
     let mut units: Vec<&str> = plan.nodes.iter().flat_map(|n| &n.units).map(|u| u.trim_end_matches(".service")).collect();
     units.sort_unstable();
     units.dedup();
@@ -97,7 +104,7 @@ fn words(plan: &Plan) -> String {
     format!("{}, {}", nodes.join(", "), units.join(", "))
 }
 
-fn command(unit: Option<&str>, args: &LogRequest) -> String {
+fn journalctl_command(unit: Option<&str>, args: &LogRequest) -> String {
     let mut line = format!(
         "journalctl --no-pager --quiet -o json --output-fields=MESSAGE,_SYSTEMD_UNIT,SYSLOG_IDENTIFIER -n {}",
         args.lines
@@ -114,9 +121,16 @@ fn command(unit: Option<&str>, args: &LogRequest) -> String {
     line
 }
 
-async fn once(env: &Env, guests: &dyn Guest, nodes: &[NodeName], line: &str, mut print: impl FnMut(&Line) -> bool) -> End {
+/// Runs `command` on all nodes, and prints their lines in order of time. A node that fails is reported, and the others still count.
+async fn read_once(
+    env: &Env,
+    guests: &dyn Guest,
+    nodes: &[NodeName],
+    command: &str,
+    mut print: impl FnMut(&Line) -> bool,
+) -> End {
     let asked = nodes.iter().map(|node| async move {
-        let output = guests.run(node, Cmd { limit: 64 << 20, ..Cmd::new(line, Duration::from_secs(120)) }).await;
+        let output = guests.run(node, Cmd { limit: 64 << 20, ..Cmd::new(command, Duration::from_secs(120)) }).await;
         (node.clone(), output)
     });
     let mut lines = Vec::new();
@@ -141,14 +155,16 @@ async fn once(env: &Env, guests: &dyn Guest, nodes: &[NodeName], line: &str, mut
 }
 
 /// Prints new lines as they arrive, and reports why a node's journal ended.
-async fn follow(env: &Env, guests: &Arc<SshGuests>, nodes: &[NodeName], line: &str, print: impl FnMut(&Line) -> bool) -> End {
-    let (sender, heard) = tokio::sync::mpsc::channel(256);
+async fn follow(env: &Env, guests: &Arc<SshGuests>, nodes: &[NodeName], command: &str, print: impl FnMut(&Line) -> bool) -> End {
+    let (sender, events) = tokio::sync::mpsc::channel(256);
     let mut readers = tokio::task::JoinSet::new();
     for node in nodes {
-        let (guests, name, line) = (guests.clone(), node.clone(), line.to_owned());
+        let guests = guests.clone();
+        let name = node.clone();
+        let command = command.to_owned();
         readers.spawn(merge::reader(
             node.clone(),
-            move |out, err| async move { guests.exec_stream(&name, &line, tokio::io::empty(), out, err).await },
+            move |out, err| async move { guests.exec_stream(&name, &command, tokio::io::empty(), out, err).await },
             sender.clone(),
         ));
     }
@@ -157,7 +173,7 @@ async fn follow(env: &Env, guests: &Arc<SshGuests>, nodes: &[NodeName], line: &s
     let stop = async {
         let _ = interrupted.changed().await;
     };
-    merge::merge(nodes, heard, stop, print, |text| env.status(text)).await
+    merge::merge(nodes, events, stop, print, |text| env.status(text)).await
 }
 
 #[cfg(test)]

@@ -19,10 +19,11 @@ use ktcw_fault::injected::ActiveFault;
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::dilation::Dilation;
 pub use ktcw_model::host::DomainState;
-use ktcw_model::host::Outage;
-use ktcw_model::plan::{ELECTIONS, NodePlan};
+use ktcw_model::host::{ObservedHost, Outage};
+use ktcw_model::plan::{ELECTIONS, NodePlan, Plan};
 use ktcw_model::spec::{HostName, NodeName, Role};
 use ktcw_model::version::Releases;
+use ktcw_state::journal::History;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,19 +44,19 @@ pub struct Status {
     pub time_dilation: Dilation,
     /// `running`, `paused`, `off`, or the number of each.
     pub vms: ClusterPower,
-    /// Shut down to its golden snapshot.
+    /// Whether the cluster is shut down to its golden snapshot.
     pub golden_only: bool,
-    /// Node that has the VIP; empty: none; `None`: unknown, because a controller did not answer.
+    /// The node that has the VIP. It is empty if no node has it, and `None` if a controller did not answer.
     pub vip_holder: Option<String>,
     /// All nodes in the order of the plan, including those that are off.
     pub nodes: Vec<NodeStatus>,
-    /// Lease name → holder, for the controller manager and the scheduler; empty: none; `None`: no answer from the API.
+    /// The holder of each lease, by its name. It is empty if there is no holder, and `None` if the API did not answer.
     pub leases: BTreeMap<String, Option<String>>,
-    /// Name of each optional add-on → whether it is ready; `None`: no answer from the API.
+    /// Whether each optional add-on is ready, by its name. It is `None` if the API did not answer.
     pub addons: BTreeMap<String, Option<bool>>,
-    /// Routes that send the host's packets for the VMs elsewhere; `None`: none or unknown.
+    /// Routes that send the host's packets for the VMs elsewhere, if any are known.
     pub detour: Option<RouteConflict>,
-    /// Those of `fault inject`, and that of a drill that runs or was interrupted.
+    /// The active faults, from `fault inject` and from a drill that runs or was interrupted.
     pub faults: Vec<ActiveFault>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
@@ -75,20 +76,20 @@ pub struct NodeStatus {
     pub role: String,
     /// Its IPv4 address in the cluster's network.
     pub address: String,
-    /// `None`: this computer.
+    /// The host of its VM, or `None` for this computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<HostName>,
-    /// `None`: libvirt has no such VM.
+    /// The state of its VM, or `None` if libvirt has no such VM.
     pub vm: Option<DomainState>,
     /// Whether it has answered over SSH.
     pub ssh: bool,
-    /// Unit → systemd's state.
+    /// The state of each systemd unit, by its name.
     pub units: BTreeMap<String, String>,
-    /// `None`: it is no member, or its etcd did not answer.
+    /// The status of its etcd member, or `None` if it has none or that did not answer.
     pub etcd: Option<EtcdStatus>,
-    /// As the guest sees it; `None`: it could not be read over SSH.
+    /// Its memory as the guest sees it, or `None` if that could not be read over SSH.
     pub memory: Option<Memory>,
-    /// Only for nodes with a kubelet; `None`: no answer from the API.
+    /// Whether its Node is Ready. It is `None` without a kubelet, or if the API did not answer.
     pub kubernetes_ready: Option<bool>,
 }
 
@@ -134,6 +135,9 @@ pub struct EtcdStatus {
 /// after losing a host.
 const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
 
+/// How many pending pods get a warning.
+const MAX_PENDING_PODS: usize = 5;
+
 /// The [`NodeStatus::role`] of a worker.
 pub const WORKER: &str = "worker";
 
@@ -143,13 +147,88 @@ pub const WORKER: &str = "worker";
 /// The [common errors](crate#errors) of opening a cluster and asking libvirt. A silent node or API only leaves its fields empty.
 pub async fn status(env: &Env) -> Result<Status, OpError> {
     let observer = &Observer::open(env)?;
-    let (session, plan) = (&observer.session, &observer.session.plan);
+    let plan = &observer.session.plan;
     let detour = observer.route_conflict().await;
+    let Answers { power, host, nodes, leases, addons, api_warnings } = ask_all(observer).await?;
+    let history = observer.session.dir.history()?;
 
-    // Do not wait for VMs that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
-    let (known, power) = watch::channel(None::<Power>);
+    let mut warnings = api_warnings;
+    warnings.extend(host.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
+    warnings.extend(routes::disconnected(plan).filter(|_| power.runs()));
+    warnings.extend(unfinished_operations(plan, &history));
+    warnings.extend(plan.nodes.iter().zip(&nodes).filter_map(|(node, answer)| low_memory(plan, node, &answer.status)));
+    let control_planes = plan.nodes.iter().zip(&nodes).filter(|(node, _)| node.control_plane);
+    let vip_flags: Vec<_> = control_planes.map(|(_, answer)| (answer.status.name.as_str(), answer.has_vip())).collect();
+    let vip_holder = holder_of(&vip_flags);
+    Ok(Status {
+        cluster: plan.cluster.to_string(),
+        api: format!("https://{}:6443", plan.network.vip),
+        vms: power.summary(),
+        golden_only: golden_record::is_down(&history),
+        vip_holder,
+        nodes: nodes.into_iter().map(|answer| answer.status).collect(),
+        leases,
+        addons,
+        detour,
+        versions: plan.releases(),
+        time_dilation: plan.resolved.dilation,
+        upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
+        faults: ktcw_fault::journal::open(&history).map_err(OpError::failed)?.iter().map(ActiveFault::from).collect(),
+        interrupted_stops: power::interrupted_stops(&history),
+        unreachable_hosts: host.unreachable,
+        warnings,
+    })
+}
+
+fn unfinished_operations(plan: &Plan, history: &History) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if plan.spec.placement.is_some() && is_being_deleted(history) {
+        warnings.push(format!("the cluster is partly deleted; to finish that: ktcw-vm down -c {}", plan.cluster));
+    }
+    if is_interrupted_fork(history) {
+        warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
+    }
+    warnings
+}
+
+fn low_memory(plan: &Plan, node: &NodePlan, status: &NodeStatus) -> Option<String> {
+    let memory = status.memory.filter(|memory| memory.is_low())?;
+    Some(format!("{} is low on memory ({memory}); to add more: {}", node.name, node_memory::resize_command(plan, node)))
+}
+
+/// What libvirt, the nodes and the API have answered.
+struct Answers {
+    power: Power,
+    host: ObservedHost,
+    /// The nodes are in the order of the plan.
+    nodes: Vec<NodeAnswer>,
+    leases: BTreeMap<String, Option<String>>,
+    addons: BTreeMap<String, Option<bool>>,
+    /// The warnings about missing add-ons and pending pods.
+    api_warnings: Vec<String>,
+}
+
+struct NodeAnswer {
+    status: NodeStatus,
+    /// Whether the node has the VIP, if it has answered over SSH.
+    reports_vip: Option<bool>,
+}
+
+impl NodeAnswer {
+    /// A VM that does not run cannot have the VIP, so it needs no answer. Returns `None` if it may run and has not answered.
+    fn has_vip(&self) -> Option<bool> {
+        let may_run = matches!(self.status.vm, Some(DomainState::Running | DomainState::Unknown));
+        if may_run { self.reports_vip } else { Some(false) }
+    }
+}
+
+/// Asks all sources in parallel. It does not wait for VMs that libvirt reports as off or paused. Other hosts may take seconds to time
+/// out, so the VMs of a cluster on several hosts are asked before libvirt has answered.
+async fn ask_all(observer: &Observer) -> Result<Answers, OpError> {
+    let plan = &observer.session.plan;
+    let (power_sender, power) = watch::channel(None::<Power>);
     let asker = &Asker { power, asks_early: plan.spec.placement.is_some(), began: Instant::now() };
-    let observed = async move { observer.vms().await.inspect(|(power, _)| drop(known.send_replace(Some(power.clone())))) };
+    let vms = async move { observer.vms().await.inspect(|(power, _)| drop(power_sender.send_replace(Some(power.clone())))) };
     let nodes = join_all(plan.nodes.iter().map(|node| asker.node(observer, node)));
     let leases = asker.ask_if(Power::runs, observer.lease_holders());
     let optional = plan.addons.iter().filter(|addon| ktcw_model::addons::optional().any(|optional| optional.name == addon.name));
@@ -158,65 +237,35 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     }));
     let missing = asker.ask_if(Power::runs, addon_warnings::missing(&observer.api, plan));
     let pods = asker.ask_if(Power::runs, pending::find(&observer.api, &plan.spec));
-    let (vms, mut nodes, leases, addons, missing, pods) = tokio::join!(observed, nodes, leases, addons, missing, pods);
-    let pending = pods.and_then(Result::ok).into_iter().flatten().take(5).map(|pod| pod.warning);
-    let (power, seen) = vms?;
-    let history = session.dir.history()?;
-    let (mut holders, mut warnings) = (Vec::new(), Vec::new());
-    warnings.extend(missing.into_iter().flatten().chain(pending).map(|warning| warning.to_string()));
-    warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
-    warnings.extend(routes::disconnected(plan).filter(|_| power.runs()));
-    if plan.spec.placement.is_some() && is_being_deleted(&history) {
-        warnings.push(format!("the cluster is partly deleted; to finish that: ktcw-vm down -c {}", plan.cluster));
-    }
-    if is_interrupted_fork(&history) {
-        warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
-    }
-    for (node, (status, holds_vip)) in plan.nodes.iter().zip(&mut nodes) {
-        status.vm = power.get(&node.name);
+    let (vms, mut nodes, leases, addons, missing, pods) = tokio::join!(vms, nodes, leases, addons, missing, pods);
 
-        if let Some(memory) = status.memory.filter(|memory| memory.is_low()) {
-            let resize = node_memory::resize_command(plan, node);
-            warnings.push(format!("{} is low on memory ({memory}); to add more: {resize}", node.name));
-        }
-        if node.control_plane {
-            let may_run = matches!(status.vm, Some(DomainState::Running | DomainState::Unknown));
-            holders.push((status.name.as_str(), if may_run { *holds_vip } else { Some(false) }));
-        }
+    let (power, host) = vms?;
+    for (node, answer) in plan.nodes.iter().zip(&mut nodes) {
+        answer.status.vm = power.get(&node.name);
     }
-    let vip_holder = holder_of(&holders);
-    Ok(Status {
-        cluster: plan.cluster.to_string(),
-        api: format!("https://{}:6443", plan.network.vip),
-        vms: power.summary(),
-        golden_only: golden_record::is_down(&history),
-        vip_holder,
-        nodes: nodes.into_iter().map(|(status, _)| status).collect(),
+    let pending = pods.and_then(Result::ok).into_iter().flatten().take(MAX_PENDING_PODS).map(|pod| pod.warning);
+    Ok(Answers {
+        power,
+        host,
+        nodes,
         leases: leases.unwrap_or_else(|| ELECTIONS.map(|name| (name.to_owned(), None)).into()),
         addons: addons.into_iter().collect(),
-        detour,
-        versions: plan.releases(),
-        time_dilation: plan.resolved.dilation,
-        upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
-        faults: ktcw_fault::journal::open(&history).map_err(OpError::failed)?.iter().map(ActiveFault::from).collect(),
-        interrupted_stops: power::interrupted_stops(&history),
-        unreachable_hosts: seen.unreachable,
-        warnings,
+        api_warnings: missing.into_iter().flatten().chain(pending).map(|warning| warning.to_string()).collect(),
     })
 }
 
 /// Decides how long to wait for an answer, by the state of the VMs.
 struct Asker {
-    /// `None` until libvirt has answered. Closed without a value if it fails.
+    /// The state of the VMs is `None` until libvirt has answered. If libvirt fails, the channel closes without a value.
     power: watch::Receiver<Option<Power>>,
-    /// Ask before the state is known.
+    /// Whether questions are sent before that state is known.
     asks_early: bool,
     began: Instant,
 }
 
 impl Asker {
-    /// Also returns whether the node has the VIP, if it answers.
-    async fn node(&self, observer: &Observer, node: &NodePlan) -> (NodeStatus, Option<bool>) {
+    /// Asks one node over SSH, its etcd member, and the API about its Node. The state of its VM is left empty.
+    async fn node(&self, observer: &Observer, node: &NodePlan) -> NodeAnswer {
         let runs = |power: &Power| power.is_running(&node.name);
         let (system, etcd, ready) = tokio::join!(
             self.ask_if(runs, observer.system(node, TIMEOUT)),
@@ -224,7 +273,7 @@ impl Asker {
             self.ask_if(|power| power.runs() && node.has_kubelet(), observer.is_ready(node))
         );
         let system = system.and_then(Result::ok);
-        let holds_vip = system.as_ref().map(|system| system.holds_vip);
+        let reports_vip = system.as_ref().map(|system| system.holds_vip);
         let System { units, memory, .. } = system.unwrap_or_default();
         let etcd = etcd.flatten().and_then(Result::ok).map(|status| EtcdStatus {
             leader: status.is_leader(),
@@ -233,7 +282,8 @@ impl Asker {
             db_bytes: status.db_bytes,
         });
         let kubernetes_ready = ready.flatten().filter(|_| node.has_kubelet());
-        (NodeStatus { ssh: holds_vip.is_some(), units, etcd, memory, kubernetes_ready, ..NodeStatus::of(node) }, holds_vip)
+        let status = NodeStatus { ssh: reports_vip.is_some(), units, etcd, memory, kubernetes_ready, ..NodeStatus::of(node) };
+        NodeAnswer { status, reports_vip }
     }
 
     /// The answer to `question`, unless the state of the VMs shows that there will be none.
@@ -245,14 +295,15 @@ impl Asker {
             power = known => power.filter(can_answer)?,
             answer = &mut question, if self.asks_early => return Some(answer),
         };
-        match power.has_unknown() {
-            true => cluster_time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok(),
-            false => Some(question.await),
+        if power.has_unknown() {
+            cluster_time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok()
+        } else {
+            Some(question.await)
         }
     }
 }
 
-/// Which node has the VIP; empty: none; `None`: unknown. A node's flag is `None` if it did not answer.
+/// Returns the value of [`Status::vip_holder`]. Each node comes with whether it has the VIP, or `None` if it did not answer.
 fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
     match vip_holder(nodes.iter().map(|(name, holds)| (*name, *holds == Some(true)))) {
         Some(name) => Some(name.to_owned()),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::OpenOptions;
+use std::fs::{Metadata, OpenOptions};
 use std::io;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -11,13 +11,13 @@ use std::path::Path;
 
 /// How much of a log or journal is included.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
-/// Largest other file that is included. A drill that waits in vain for a recovery writes a report of 6 MB or more.
+/// The largest other file that is included. A drill that waits in vain for a recovery writes a report of 6 MB or more.
 const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
-/// Entry that lists what was left out.
+/// The entry that lists what was left out.
 const LEFT_OUT: &str = "left-out.txt";
 
-/// Introduction of that entry.
+/// The introduction of that entry.
 const ABOUT: &str = "\
 This bundle has these files of the cluster directory: cluster.json, plan.json, labs.json, tour.json, lock, the journal, the log of the
 drill watchdog, and reports. Events of a run are recorded only in the journal (cluster/journal.jsonl).
@@ -42,48 +42,44 @@ impl Oversize {
     }
 }
 
-/// Whether a file may be included; `None`: no. `sub`: subdirectory, empty for the cluster directory itself.
-fn inclusion_policy(sub: &str, name: &str) -> Option<Oversize> {
-    let end = |end: &str| name.ends_with(end) && !name.starts_with('.');
-    match (sub, name) {
+/// Returns `None` if a file may not be included. `subdirectory` is empty for the cluster directory itself.
+fn inclusion_policy(subdirectory: &str, name: &str) -> Option<Oversize> {
+    let has_extension = |extension: &str| name.ends_with(extension) && !name.starts_with('.');
+    match (subdirectory, name) {
         ("", "cluster.json" | "plan.json" | "labs.json" | "tour.json" | "lock") => Some(Oversize::Omit),
         ("", "journal.jsonl" | "drill-watch.log" | "fault-expire.log") => Some(Oversize::KeepTail),
         // Damaged journals that `down` moved aside.
-        ("", _) if name.starts_with("journal.damaged") && end(".jsonl") => Some(Oversize::KeepTail),
+        ("", _) if name.starts_with("journal.damaged") && has_extension(".jsonl") => Some(Oversize::KeepTail),
         // A page has the application's logs. `drill report --html` makes one without them from the JSON.
-        ("reports", _) if end(".json") => Some(Oversize::Omit),
+        ("reports", _) if has_extension(".json") => Some(Oversize::Omit),
         _ => None,
     }
 }
 
-/// Reads the allowed files as text, even if they are damaged.
+/// Reads the allowed files as text, even if they are damaged. The entry `left-out.txt` lists each file that is missing or shortened.
 pub(crate) fn of_directory(dir: &Path) -> Entries {
     let mut entries = Entries::new();
     let mut left_out = ABOUT.to_owned();
-    for (sub, into) in [("", "cluster"), ("reports", "reports")] {
-        let listed = std::fs::read_dir(dir.join(sub)).into_iter().flatten().filter_map(Result::ok);
+    for (subdirectory, in_bundle) in [("", "cluster"), ("reports", "reports")] {
+        let listed = std::fs::read_dir(dir.join(subdirectory)).into_iter().flatten().filter_map(Result::ok);
         for path in listed.map(|entry| entry.path()) {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let entry = format!("{into}/{name}");
-            // Skip links, which may point outside the directory.
-            let Ok(seen) = path.symlink_metadata() else { continue };
-            if !seen.is_file() {
-                continue;
-            }
-            let Some(long) = inclusion_policy(sub, &name) else {
-                let _ = writeln!(left_out, "{entry}: {} bytes", seen.len());
+            let entry = format!("{in_bundle}/{name}");
+            // Links are skipped, because they may point outside the directory.
+            let Some(metadata) = path.symlink_metadata().ok().filter(Metadata::is_file) else { continue };
+            let Some(oversize) = inclusion_policy(subdirectory, &name) else {
+                let _ = writeln!(left_out, "{entry}: {} bytes", metadata.len());
                 continue;
             };
-            let text = match read(&path, long) {
-                Ok(Part { text: None, of }) => {
-                    let _ = writeln!(left_out, "{entry}: {of} bytes, too large");
-                    format!("left out: {of} bytes\n")
-                }
-                Ok(Part { text: Some(text), of }) => {
-                    if of > long.max_bytes() {
-                        let _ = writeln!(left_out, "{entry}: all but the last {} of {of} bytes", text.len());
-                    }
+            let text = match read(&path, oversize) {
+                Ok(Excerpt::Whole(text)) => text,
+                Ok(Excerpt::Tail { text, file_bytes }) => {
+                    let _ = writeln!(left_out, "{entry}: all but the last {} of {file_bytes} bytes", text.len());
                     text
+                }
+                Ok(Excerpt::Nothing { file_bytes }) => {
+                    let _ = writeln!(left_out, "{entry}: {file_bytes} bytes, too large");
+                    format!("left out: {file_bytes} bytes\n")
                 }
                 Err(error) => format!("cannot be read: {error}\n"),
             };
@@ -94,34 +90,35 @@ pub(crate) fn of_directory(dir: &Path) -> Entries {
     entries
 }
 
-struct Part {
-    text: Option<String>,
-    /// Size of the whole file in bytes.
-    of: u64,
+/// How much of a file goes into the bundle.
+enum Excerpt {
+    Whole(String),
+    Tail { text: String, file_bytes: u64 },
+    Nothing { file_bytes: u64 },
 }
 
-fn read(path: &Path, long: Oversize) -> io::Result<Part> {
-    // It may have been replaced since it was listed, so do not follow links or block on a pipe.
+fn read(path: &Path, oversize: Oversize) -> io::Result<Excerpt> {
+    // The file may have been replaced since it was listed, so this must not follow a link or block on a pipe.
     let flags = (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits();
     let mut file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    let of = file.metadata()?.len();
-    let from = of.saturating_sub(long.max_bytes());
-    if from > 0 && long == Oversize::Omit {
-        return Ok(Part { text: None, of });
+    let file_bytes = file.metadata()?.len();
+    let skipped = file_bytes.saturating_sub(oversize.max_bytes());
+    if skipped > 0 && oversize == Oversize::Omit {
+        return Ok(Excerpt::Nothing { file_bytes });
     }
-    file.seek(SeekFrom::Start(from))?;
+    file.seek(SeekFrom::Start(skipped))?;
     let mut bytes = Vec::new();
-    // `take`, because the file may be growing.
-    file.take(long.max_bytes()).read_to_end(&mut bytes)?;
-    let whole_lines = match from {
-        0 => 0,
-        // Drop a partial first line: the redactor might not recognize half a secret.
-        _ => bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1),
-    };
-    Ok(Part { text: Some(String::from_utf8_lossy(&bytes[whole_lines..]).into_owned()), of })
+    // The limit is needed because the file may be growing.
+    file.take(oversize.max_bytes()).read_to_end(&mut bytes)?;
+    if skipped == 0 {
+        return Ok(Excerpt::Whole(String::from_utf8_lossy(&bytes).into_owned()));
+    }
+    // The partial first line is dropped, because the redactor might not recognize half a secret.
+    let second_line = bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1);
+    Ok(Excerpt::Tail { text: String::from_utf8_lossy(&bytes[second_line..]).into_owned(), file_bytes })
 }
 
-/// Files of the bundle by path, not redacted yet.
+/// The files of the bundle by their path. They are not redacted yet.
 pub(crate) type Entries = BTreeMap<String, String>;
 
 #[cfg(test)]

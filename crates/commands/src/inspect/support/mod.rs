@@ -10,8 +10,7 @@ use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_model::host::HostError;
-use ktcw_model::host::Owner;
+use ktcw_model::host::{HostError, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_state::ClusterDir;
 use redact::Redactor;
@@ -26,22 +25,22 @@ mod directory;
 
 mod redact;
 
-/// Number of lines of each console, and of each unit's journal.
+/// How many lines of each console are included.
 const CONSOLE_LINES: usize = 500;
-
+/// How many lines of each unit's journal are included.
 const LOG_LINES: u32 = 500;
 
-/// Result of `bundle`.
+/// The archive that `bundle` has written.
 pub struct Bundle {
     /// The gzip-compressed tar archive, which only its owner can read.
     pub file: PathBuf,
-    /// Number of files in the archive.
+    /// The number of files in the archive.
     pub files: usize,
-    /// Size of the archive in bytes.
+    /// The size of the archive in bytes.
     pub size: usize,
 }
 
-/// Writes a support bundle. `file`: `None` means a file in the current directory, named after the cluster.
+/// Writes a support bundle. Without `file`, it goes into the current directory, and is named after the cluster.
 ///
 /// # Errors
 /// `Kind::Usage` if the cluster has no directory, or the file exists or cannot be created. `Kind::Failed` if the secrets to redact cannot
@@ -58,18 +57,7 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
     let mut out = create_temp_file(&target)?;
     let mut entries = of_directory(&dir);
     entries.insert("versions.txt".to_owned(), versions());
-    match Session::open(env) {
-        Ok(session) => {
-            let host = env.connect_to_reachable(&session.dir);
-            let host = host.map_err(|error| error.message);
-            entries.extend(of_host(&session.plan, &session.owner(), host).await);
-            match session.guests() {
-                Ok(guests) => entries.extend(of_nodes(&session.plan, &*guests).await),
-                Err(error) => drop(entries.insert("nodes/not-asked.txt".to_owned(), error.message)),
-            }
-        }
-        Err(error) => drop(entries.insert("not-opened.txt".to_owned(), error.text())),
-    }
+    entries.extend(of_running_cluster(env).await);
     let secrets = ClusterDir::secrets_in(&dir)?;
     let packed = pack(&format!("ktcw-support-{name}"), &entries, &Redactor::new(&secrets), jiff::Timestamp::now())
         .and_then(|packed| out.write_all(&packed).and_then(|()| out.as_file().sync_all()).map(|()| packed.len()));
@@ -80,6 +68,21 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
         _ => failed(&error),
     })?;
     Ok(Bundle { file: target, files: entries.len(), size })
+}
+
+/// Asks libvirt and the nodes. What cannot be asked is replaced by an entry that says why.
+async fn of_running_cluster(env: &Env) -> Entries {
+    let session = match Session::open(env) {
+        Ok(session) => session,
+        Err(error) => return Entries::from([("not-opened.txt".to_owned(), error.text())]),
+    };
+    let host = env.connect_to_reachable(&session.dir).map_err(|error| error.message);
+    let mut entries = of_host(&session.plan, &session.owner(), host).await;
+    match session.guests() {
+        Ok(guests) => entries.extend(of_nodes(&session.plan, &*guests).await),
+        Err(error) => entries.extend([("nodes/not-asked.txt".to_owned(), error.message)]),
+    }
+    entries
 }
 
 /// Creates a temporary file, readable only by the user, next to the target. Refuses an existing target.
@@ -112,36 +115,50 @@ fn versions() -> String {
 
 /// Facts about the host, our libvirt objects with their XML, and the last lines of the consoles.
 async fn of_host(plan: &Plan, owner: &Owner, host: Result<Arc<dyn Host>, String>) -> Entries {
-    let mut entries = Entries::new();
     let host = match host {
         Ok(host) => host,
         Err(why) => return Entries::from([("libvirt/not-reached.txt".to_owned(), why)]),
     };
-    let mut put = |name: String, message: Result<String, HostError>| {
-        entries.insert(format!("libvirt/{name}"), message.unwrap_or_else(|error| format!("unavailable: {error}\n")));
-    };
-    let asked = host.clone();
-    put("facts.txt".to_owned(), blocking(move || asked.facts()).await.map(|facts| format!("{facts:#?}\n")));
-    let (asked, ours) = (host.clone(), owner.clone());
-    let seen = blocking(move || asked.observe()).await.map(|mut seen| {
-        let of_ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| ours.owns(found));
-        seen.domains.retain(|domain| of_ours(&domain.owner));
-        seen.networks.retain(|network| of_ours(&network.owner));
-        seen.pools.retain(|pool| of_ours(&pool.owner) || pool.name == ktcw_model::plan::IMAGE_POOL);
-        format!("{seen:#?}\n")
-    });
-    put("ours.txt".to_owned(), seen);
-    let (asked, ours) = (host.clone(), owner.clone());
-    match blocking(move || asked.definitions(&ours)).await {
-        Ok(all) => all.into_iter().for_each(|(name, xml)| put(format!("{}.xml", name.replace([' ', '/'], "-")), Ok(xml))),
-        Err(error) => put("definitions.txt".to_owned(), Err(error)),
+    let mut files = Vec::new();
+    let facts = ask(&host, |host| host.facts()).await;
+    files.push(("facts.txt".to_owned(), facts.map(|facts| format!("{facts:#?}\n"))));
+    let objects = ask(&host, |host| host.observe()).await;
+    files.push(("ours.txt".to_owned(), objects.map(|objects| format!("{:#?}\n", only_ours(objects, owner)))));
+    let owner = owner.clone();
+    match ask(&host, move |host| host.definitions(&owner)).await {
+        Ok(definitions) => {
+            files.extend(definitions.into_iter().map(|(name, xml)| (format!("{}.xml", name.replace([' ', '/'], "-")), Ok(xml))))
+        }
+        Err(error) => files.push(("definitions.txt".to_owned(), Err(error))),
     }
     for node in &plan.nodes {
-        let (asked, storage, domain) = (host.clone(), plan.storage.clone(), node.domain.clone());
-        let tail = blocking(move || asked.console_tail(&storage, &domain, CONSOLE_LINES)).await;
-        put(format!("console-{}.txt", node.name), tail);
+        let storage = plan.storage.clone();
+        let domain = node.domain.clone();
+        let tail = ask(&host, move |host| host.console_tail(&storage, &domain, CONSOLE_LINES)).await;
+        files.push((format!("console-{}.txt", node.name), tail));
     }
-    entries
+    files
+        .into_iter()
+        .map(|(name, text)| (format!("libvirt/{name}"), text.unwrap_or_else(|error| format!("unavailable: {error}\n"))))
+        .collect()
+}
+
+/// Runs a call to libvirt on a thread that may block.
+async fn ask<T: Send + 'static>(
+    host: &Arc<dyn Host>,
+    call: impl FnOnce(&dyn Host) -> Result<T, HostError> + Send + 'static,
+) -> Result<T, HostError> {
+    let host = host.clone();
+    blocking(move || call(&*host)).await
+}
+
+/// Removes the objects of other clusters and programs. The pool of images is shared, and stays.
+fn only_ours(mut objects: ObservedHost, owner: &Owner) -> ObservedHost {
+    let is_ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| owner.owns(found));
+    objects.domains.retain(|domain| is_ours(&domain.owner));
+    objects.networks.retain(|network| is_ours(&network.owner));
+    objects.pools.retain(|pool| is_ours(&pool.owner) || pool.name == ktcw_model::plan::IMAGE_POOL);
+    objects
 }
 
 /// Units, logs, addresses and disks of each node, collected in parallel with a timeout.
@@ -158,6 +175,7 @@ async fn of_nodes(plan: &Plan, guests: &dyn Guest) -> Entries {
     join_all(asked).await.into_iter().collect()
 }
 
+/// A script that prints the state of a node and the logs of its units. Its function `s` gives each command a heading and a timeout.
 fn script(node: &NodePlan) -> String {
     let units = node.units.join(" ");
     let mut text = String::from("export LC_ALL=C SYSTEMD_PAGER=\ns() { echo; echo \"== $*\"; timeout 20 \"$@\" 2>&1; }\n");

@@ -6,13 +6,13 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD
 use ktcw_model::secret::Secret;
 use std::collections::HashSet;
 
-/// Replaces every secret.
+/// The text that replaces every secret.
 pub(crate) const REDACTED: &str = "<redacted>";
 
 /// A part of a secret is redacted from this many characters on.
 const MIN_MATCH_LEN: usize = 16;
 
-/// Has all parts of length `MIN_MATCH_LEN` of all encodings of the secrets.
+/// Knows all parts of length `MIN_MATCH_LEN` of all encodings of the secrets.
 pub(crate) struct Redactor {
     pieces: HashSet<[u8; MIN_MATCH_LEN]>,
 }
@@ -30,55 +30,14 @@ impl Redactor {
         Redactor { pieces }
     }
 
-    /// Returns the text with all secrets replaced.
+    /// Returns the text with all secrets replaced. It alternates between tokens, which may be secrets, and the gaps between them.
     pub(crate) fn text(&self, text: &str) -> String {
         let text = without_pem(text);
-        let mut out = String::with_capacity(text.len());
-        let mut after = TokenContext::Nothing;
-        let mut rest = text.as_str();
-        while !rest.is_empty() {
-            let end = rest.bytes().position(|byte| !in_token(byte)).unwrap_or(rest.len());
-            let (token, tail) = rest.split_at(end);
-            if token.is_empty() {
-                let gap = tail.chars().take_while(|c| !(c.is_ascii() && in_token(*c as u8))).map(char::len_utf8).sum();
-                let (between, tail) = tail.split_at(gap);
-                after = after.across(between);
-                out.push_str(between);
-                rest = tail;
-                continue;
-            }
-            rest = tail;
-            // An equals sign between spaces: only its context matters.
-            if token.bytes().all(|byte| byte == b'=') && after != TokenContext::JwtPart {
-                after = after.assigned();
-                out.push_str(token);
-                continue;
-            }
-            let part = after == TokenContext::JwtPart;
-            match assigned_secret(token) {
-                _ if after == TokenContext::SecretValue => {
-                    let quoted = out.chars().next_back().filter(|c| QUOTES.contains(c));
-                    out.push_str(REDACTED);
-                    rest = after_value(tail, quoted);
-                }
-                _ if part || self.contains_secret(token) || is_jwt(token) && tail.starts_with('.') => out.push_str(REDACTED),
-                Some((name, _)) => {
-                    out.push_str(name);
-                    out.push_str(REDACTED);
-                    rest = after_value(tail, None);
-                }
-                None => out.push_str(token),
-            }
-            // After `Basic` and `Bearer` comes the actual secret.
-            let value =
-                if after == TokenContext::SecretValue { Some(token) } else { assigned_secret(token).map(|(_, value)| value) };
-            after = match value {
-                _ if part => TokenContext::Jwt,
-                Some(value) if SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(value)) => TokenContext::SecretKeyword,
-                _ => TokenContext::word(token),
-            };
+        let mut scan = Scan { rest: &text, out: String::with_capacity(text.len()), context: TokenContext::Nothing };
+        while let Some(first) = scan.rest.bytes().next() {
+            if in_token(first) { scan.copy_token(self) } else { scan.copy_gap() }
         }
-        out
+        scan.out
     }
 
     fn contains_secret(&self, token: &str) -> bool {
@@ -86,13 +45,59 @@ impl Redactor {
     }
 }
 
-/// Characters of base64 (both alphabets), hex, parts of JWTs, and URL-encoded text.
+/// One pass over a text.
+struct Scan<'a> {
+    /// The part of the text that has not been read yet.
+    rest: &'a str,
+    /// The redacted form of the part before it.
+    out: String,
+    context: TokenContext,
+}
+
+impl Scan<'_> {
+    /// Copies everything up to the next token.
+    fn copy_gap(&mut self) {
+        let (gap, rest) = self.rest.split_at(self.rest.bytes().position(in_token).unwrap_or(self.rest.len()));
+        self.rest = rest;
+        self.context = self.context.across(gap);
+        self.out.push_str(gap);
+    }
+
+    /// Copies the next token, unless its context, its content or its own name shows that it is a secret. The value of an assignment is
+    /// redacted up to its end, even if that is beyond the token.
+    fn copy_token(&mut self, redactor: &Redactor) {
+        let (token, rest) = self.rest.split_at(self.rest.bytes().position(|byte| !in_token(byte)).unwrap_or(self.rest.len()));
+        self.rest = rest;
+        // An equals sign between spaces only changes the context.
+        if token.bytes().all(|byte| byte == b'=') && self.context != TokenContext::JwtPart {
+            self.context = self.context.assigned();
+            self.out.push_str(token);
+            return;
+        }
+        let begins_jwt = is_jwt(token) && rest.starts_with('.');
+        if self.context == TokenContext::SecretValue {
+            let opening_quote = self.out.chars().next_back().filter(|c| QUOTES.contains(c));
+            self.out.push_str(REDACTED);
+            self.rest = after_value(rest, opening_quote);
+        } else if self.context == TokenContext::JwtPart || begins_jwt || redactor.contains_secret(token) {
+            self.out.push_str(REDACTED);
+        } else if let Some((name, _)) = assigned_secret(token) {
+            self.out.push_str(name);
+            self.out.push_str(REDACTED);
+            self.rest = after_value(rest, None);
+        } else {
+            self.out.push_str(token);
+        }
+        self.context = self.context.after(token);
+    }
+}
+
+/// Whether the character can occur in base64 (both alphabets), hex, a part of a JWT, or URL-encoded text.
 fn in_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"+/=_-%".contains(&byte)
 }
 
-/// All encodings of a secret: plain; base64 at all three alignments, because it may be inside a longer encoded text; hex. The same for the
-/// bytes inside PEM, and for base64 inside YAML.
+/// All forms in which a secret may appear. They encode the secret itself, the bytes inside PEM, and the base64 words inside YAML.
 fn encodings(secret: &str) -> Vec<Vec<u8>> {
     let mut raw: Vec<Vec<u8>> = vec![secret.as_bytes().to_vec()];
     let body: String = secret.lines().filter(|line| !line.contains("-----")).map(str::trim).collect();
@@ -100,7 +105,7 @@ fn encodings(secret: &str) -> Vec<Vec<u8>> {
         raw.push(body.clone().into_bytes());
         raw.extend(STANDARD.decode(&body).ok());
     } else {
-        // Long words of a kubeconfig or an encryption configuration: PEM in base64 in YAML.
+        // A long word of a kubeconfig or an encryption configuration may be a key in base64, even one in PEM.
         for word in secret.split(|c: char| !(c.is_ascii() && in_token(c as u8))).filter(|word| word.len() >= MIN_MATCH_LEN) {
             if let Ok(inner) = STANDARD.decode(word) {
                 let text = String::from_utf8_lossy(&inner).into_owned();
@@ -111,58 +116,58 @@ fn encodings(secret: &str) -> Vec<Vec<u8>> {
             }
         }
     }
-    let mut all = Vec::new();
-    for bytes in raw {
-        for shift in 0..3 {
-            let mut shifted = vec![0; shift];
-            shifted.extend_from_slice(&bytes);
-            // Omit characters that depend on neighbouring bytes.
-            for text in [STANDARD_NO_PAD.encode(&shifted), URL_SAFE_NO_PAD.encode(&shifted)] {
-                let inner = text.get(shift.div_ceil(3) * 4..text.len().saturating_sub(2)).unwrap_or_default();
-                all.push(inner.as_bytes().to_vec());
-            }
-        }
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        all.push(hex.to_uppercase().into_bytes());
-        all.push(hex.into_bytes());
-        all.push(bytes);
-    }
-    all
+    raw.into_iter().flat_map(base64_hex_and_plain).collect()
 }
 
-/// Redacts all private keys in PEM format.
+/// The bytes in hex, as they are, and in base64 at all three alignments, because they may be inside a longer encoded text.
+fn base64_hex_and_plain(bytes: Vec<u8>) -> Vec<Vec<u8>> {
+    let mut encodings = Vec::new();
+    for shift in 0..3 {
+        let mut shifted = vec![0; shift];
+        shifted.extend_from_slice(&bytes);
+        for text in [STANDARD_NO_PAD.encode(&shifted), URL_SAFE_NO_PAD.encode(&shifted)] {
+            // The characters at both ends depend on the neighbouring bytes, so they are left out.
+            let inner = text.get(shift.div_ceil(3) * 4..text.len().saturating_sub(2)).unwrap_or_default();
+            encodings.push(inner.as_bytes().to_vec());
+        }
+    }
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    encodings.push(hex.to_uppercase().into_bytes());
+    encodings.push(hex.into_bytes());
+    encodings.push(bytes);
+    encodings
+}
+
+/// Redacts all private keys in PEM format. A key without an end marker takes the rest of the text with it.
 fn without_pem(text: &str) -> String {
+    const BEGIN: &str = "-----BEGIN ";
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(begin) = rest.find("-----BEGIN ") {
-        let (before, from) = rest.split_at(begin);
-        let Some(label_end) = from["-----BEGIN ".len()..].find("-----").map(|at| at + "-----BEGIN ".len()) else { break };
-        let private = from[..label_end].contains("PRIVATE KEY");
-        // Search for the end only if needed, or the time would be quadratic for a text with many `BEGIN` lines.
-        let end = if private { from.find("-----END ") } else { None };
+    while let Some(begin) = rest.find(BEGIN) {
+        let (before, block) = rest.split_at(begin);
+        let Some(label_length) = block[BEGIN.len()..].find("-----") else { break };
+        let (header, after_label) = block.split_at(BEGIN.len() + label_length);
         out.push_str(before);
-        rest = match (private, end) {
-            (false, _) => {
-                out.push_str(&from[..label_end]);
-                &from[label_end..]
-            }
-            // Without an end, redact the rest of the text.
-            (true, None) => {
-                out.push_str(REDACTED);
-                ""
-            }
-            (true, Some(end)) => {
-                out.push_str(REDACTED);
-                let tail = &from[end + "-----END ".len()..];
-                tail.find("-----").map_or("", |at| &tail[at + 5..])
-            }
-        };
+        // Only a key's end is searched for. Otherwise the time would be quadratic for a text with many `BEGIN` lines.
+        if header.contains("PRIVATE KEY") {
+            out.push_str(REDACTED);
+            rest = after_end_marker(block).unwrap_or_default();
+        } else {
+            out.push_str(header);
+            rest = after_label;
+        }
     }
     out.push_str(rest);
     out
 }
 
-/// White space within a line.
+/// The text after the first `-----END LABEL-----`.
+fn after_end_marker(text: &str) -> Option<&str> {
+    let (_, label_and_rest) = text.split_once("-----END ")?;
+    label_and_rest.split_once("-----").map(|(_, rest)| rest)
+}
+
+/// Whether the character is white space within a line.
 fn in_line(c: char) -> bool {
     c == ' ' || c == '\t'
 }
@@ -172,12 +177,12 @@ fn is_jwt(token: &str) -> bool {
     token.starts_with("eyJ") && token.len() > MIN_MATCH_LEN
 }
 
-/// Schemes of the `Authorization` header.
+/// The schemes of the `Authorization` header.
 const SCHEMES: [&str; 4] = ["basic", "bearer", "digest", "token"];
 
 const QUOTES: [char; 2] = ['"', '\''];
 
-/// `token`, `access_token`, `Password`, `MYSQL_PASSWORD`, `clientSecret`, …
+/// Whether the word is a name such as `token`, `access_token`, `MYSQL_PASSWORD` or `clientSecret`.
 fn names_a_secret(word: &str) -> bool {
     const SUFFIXES: [&str; 12] = [
         "token",
@@ -197,7 +202,7 @@ fn names_a_secret(word: &str) -> bool {
     SUFFIXES.iter().any(|end| word.ends_with(end))
 }
 
-/// `--token=abc` as `--token=` and `abc`.
+/// Splits `--token=abc` into `--token=` and `abc`.
 fn assigned_secret(token: &str) -> Option<(&str, &str)> {
     let (name, value) = token.split_at(token.find('=')? + 1);
     (!value.is_empty() && names_a_secret(name)).then_some((name, value))
@@ -235,11 +240,24 @@ impl TokenContext {
         }
     }
 
-    /// After a separate equals sign.
+    /// The context after `token`, which was read in this context.
+    fn after(self, token: &str) -> TokenContext {
+        let value = match self {
+            TokenContext::JwtPart => return TokenContext::Jwt,
+            TokenContext::SecretValue => Some(token),
+            _ => assigned_secret(token).map(|(_, value)| value),
+        };
+        // The actual secret comes after `Basic` or `Bearer`.
+        let is_scheme = value.is_some_and(|value| SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(value)));
+        if is_scheme { TokenContext::SecretKeyword } else { TokenContext::word(token) }
+    }
+
+    /// The context after a separate equals sign.
     fn assigned(self) -> TokenContext {
         if self == TokenContext::SecretKeyword { TokenContext::SecretValue } else { self }
     }
 
+    /// The context after the gap `between` two tokens.
     fn across(self, between: &str) -> TokenContext {
         match self {
             TokenContext::Jwt if between == "." => TokenContext::JwtPart,

@@ -27,6 +27,15 @@ pub mod state;
 /// SSH commands start processes on the VM, so they run only once in this many rounds.
 const ROUNDS_PER_SSH_POLL: u64 = 4;
 
+/// Which sources a poll of a node asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    /// Only its etcd member and its API server are asked.
+    ServersOnly,
+    /// It is also asked over SSH, and the API is asked about its Node.
+    Full,
+}
+
 /// Connections to all sources, and the last known state.
 pub struct Poller {
     plan: Arc<Plan>,
@@ -34,7 +43,7 @@ pub struct Poller {
     seen: Mutex<State>,
 }
 
-/// Starts a task for every source. Dropping the set ends them.
+/// Starts a task for each node, one for libvirt and the cluster's directory, and one for the leases. Dropping the set ends them.
 pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for index in 0..poller.plan.nodes.len() {
@@ -44,24 +53,26 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
             let mut tick = pace(POLL_INTERVAL);
             for round in 0_u64.. {
                 tick.tick().await;
-                poller.node(node, round % ROUNDS_PER_SSH_POLL == 0).await;
+                let depth = if round % ROUNDS_PER_SSH_POLL == 0 { Depth::Full } else { Depth::ServersOnly };
+                poller.poll_node(node, depth).await;
             }
         });
     }
-    let (vms, leases) = (poller.clone(), poller.clone());
+    let host_poller = poller.clone();
     tasks.spawn(async move {
         let mut tick = pace(Duration::from_secs(1));
         loop {
             tick.tick().await;
-            vms.vms().await;
-            vms.open();
+            host_poller.poll_vms().await;
+            host_poller.read_faults_and_lab();
         }
     });
+    let lease_poller = poller.clone();
     tasks.spawn(async move {
         let mut tick = pace(POLL_INTERVAL * 2);
         loop {
             tick.tick().await;
-            leases.leases().await;
+            lease_poller.poll_leases().await;
         }
     });
     tasks
@@ -82,23 +93,11 @@ impl Poller {
         let observer = Observer::open(env)?;
         observer.host()?;
         let plan = observer.session.plan.clone();
-        let node = |node: &NodePlan| Node {
-            name: node.name.to_string(),
-            member: node.role == Role::Controller,
-            control_plane: node.control_plane,
-            vm: String::new(),
-            units: Reading::NotPolled,
-            holds_vip: false,
-            memory: None,
-            etcd: Reading::NotPolled,
-            api: Reading::NotPolled,
-            ready: Reading::NotPolled,
-        };
         let seen = State {
             cluster: plan.cluster.to_string(),
             vip: plan.network.vip.to_string(),
             at: Timestamp::now(),
-            nodes: plan.nodes.iter().map(node).collect(),
+            nodes: plan.nodes.iter().map(unpolled_node).collect(),
             leases: BTreeMap::new(),
             held: BTreeMap::new(),
             open: vec![],
@@ -130,13 +129,13 @@ impl Poller {
 
     /// Asks libvirt, then all other sources in parallel. Returns when each has answered or timed out.
     pub async fn poll_all_once(&self) {
-        self.vms().await;
-        self.open();
-        let nodes = join_all(self.plan.nodes.iter().map(|node| self.node(node, true)));
-        tokio::join!(nodes, self.leases());
+        self.poll_vms().await;
+        self.read_faults_and_lab();
+        let nodes = join_all(self.plan.nodes.iter().map(|node| self.poll_node(node, Depth::Full)));
+        tokio::join!(nodes, self.poll_leases());
     }
 
-    async fn vms(&self) {
+    async fn poll_vms(&self) {
         // If libvirt hangs, the states are unknown.
         let asked = cluster_time::timeout(Duration::from_secs(16), self.observer.vms()).await;
         let power = asked.ok().and_then(Result::ok).map(|(power, _)| power);
@@ -149,64 +148,63 @@ impl Poller {
         }
     }
 
-    /// Polls the etcd member and the API server of a VM; with `with_ssh` also the VM over SSH.
-    async fn node(&self, node: &NodePlan, with_ssh: bool) {
+    /// Polls the sources of one node in parallel, unless its VM is known not to run. Each answer is stored as soon as it arrives.
+    async fn poll_node(&self, node: &NodePlan, depth: Depth) {
         let name = node.name.to_string();
         if !self.seen().nodes.iter().any(|seen| seen.name == name && should_poll(seen)) {
             return;
         }
-        let etcd = async {
-            let Some(status) = self.observer.etcd(node).await else { return };
-            let reading = status.map_or(Reading::NoAnswer, |status| Reading::Value(member(&status)));
-            self.change(node, |seen| seen.etcd = reading);
-        };
-        let api = async {
-            if !node.control_plane {
-                return;
-            }
-            let reading = match self.observer.api_server(node).await {
-                Ok(took) => Reading::Value(Ok(u64::try_from(took.as_millis()).unwrap_or(u64::MAX))),
-                Err(ApiError::NoAnswer { .. }) => Reading::NoAnswer,
-                Err(error) => Reading::Value(Err(error.to_string())),
-            };
-            self.change(node, |seen| seen.api = reading);
-        };
-        let ready = async {
-            if !node.has_kubelet() || !with_ssh {
-                return;
-            }
-            let reading = self.observer.is_ready(node).await.map_or(Reading::NoAnswer, Reading::Value);
-            self.change(node, |seen| seen.ready = reading);
-        };
-        let ssh = async {
-            if !with_ssh {
-                return;
-            }
-            let system = self.observer.system(node, TIMEOUT).await.ok();
-            self.change(node, |seen| {
-                seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
-                seen.memory = system.as_ref().and_then(|system| system.memory);
-                seen.units = system.map_or(Reading::NoAnswer, |system| Reading::Value(system.units));
-            });
-        };
-        tokio::join!(etcd, api, ready, ssh);
+        if depth == Depth::Full {
+            tokio::join!(self.poll_etcd(node), self.poll_api_server(node), self.poll_readiness(node), self.poll_system(node));
+        } else {
+            tokio::join!(self.poll_etcd(node), self.poll_api_server(node));
+        }
     }
 
-    async fn leases(&self) {
+    async fn poll_etcd(&self, node: &NodePlan) {
+        let Some(status) = self.observer.etcd(node).await else { return };
+        let reading = status.map_or(Reading::NoAnswer, |status| Reading::Value(member(&status)));
+        self.change(node, |seen| seen.etcd = reading);
+    }
+
+    async fn poll_api_server(&self, node: &NodePlan) {
+        if !node.control_plane {
+            return;
+        }
+        let reading = match self.observer.api_server(node).await {
+            Ok(took) => Reading::Value(Ok(u64::try_from(took.as_millis()).unwrap_or(u64::MAX))),
+            Err(ApiError::NoAnswer { .. }) => Reading::NoAnswer,
+            Err(error) => Reading::Value(Err(error.to_string())),
+        };
+        self.change(node, |seen| seen.api = reading);
+    }
+
+    async fn poll_readiness(&self, node: &NodePlan) {
+        if !node.has_kubelet() {
+            return;
+        }
+        let reading = self.observer.is_ready(node).await.map_or(Reading::NoAnswer, Reading::Value);
+        self.change(node, |seen| seen.ready = reading);
+    }
+
+    async fn poll_system(&self, node: &NodePlan) {
+        let system = self.observer.system(node, TIMEOUT).await.ok();
+        self.change(node, |seen| {
+            seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
+            seen.memory = system.as_ref().and_then(|system| system.memory);
+            seen.units = system.map_or(Reading::NoAnswer, |system| Reading::Value(system.units));
+        });
+    }
+
+    async fn poll_leases(&self) {
         let holders = self.observer.lease_holders().await.into_iter();
         self.seen().leases = holders.map(|(lease, holder)| (lease, holder.filter(|holder| !holder.is_empty()))).collect();
     }
 
     /// Reads active faults and the open lab. An unreadable file is tried again in the next round.
-    fn open(&self) {
-        let faults = self
-            .observer
-            .session
-            .dir
-            .history()
-            .ok()
-            .and_then(|history| ktcw_fault::journal::open(&history).ok())
-            .unwrap_or_default();
+    fn read_faults_and_lab(&self) {
+        let history = self.observer.session.dir.history().ok();
+        let faults = history.and_then(|history| ktcw_fault::journal::open(&history).ok()).unwrap_or_default();
         let mut open: Vec<String> = faults
             .iter()
             .map(|fault| format!("{} {}", if fault.until.is_some() { "fault" } else { "drill" }, fault.drill))
@@ -214,6 +212,21 @@ impl Poller {
         let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
         open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));
         self.seen().open = open;
+    }
+}
+
+fn unpolled_node(node: &NodePlan) -> Node {
+    Node {
+        name: node.name.to_string(),
+        member: node.role == Role::Controller,
+        control_plane: node.control_plane,
+        vm: String::new(),
+        units: Reading::NotPolled,
+        holds_vip: false,
+        memory: None,
+        etcd: Reading::NotPolled,
+        api: Reading::NotPolled,
+        ready: Reading::NotPolled,
     }
 }
 

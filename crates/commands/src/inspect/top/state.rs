@@ -7,9 +7,9 @@ use ktcw_engine::observe::node_memory::Memory;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of events that are kept.
+/// The maximum number of events that are kept.
 const EVENTS: usize = 100;
-/// What is held besides leases.
+/// The name of the VIP among the things that a node can hold.
 const ADDRESS: &str = "the API's address";
 
 /// The latest answer of every source. They are polled independently, so the answers differ in age.
@@ -19,16 +19,16 @@ pub struct State {
     pub cluster: String,
     /// The API's virtual address.
     pub vip: String,
-    /// By the host's clock. [`State::after`] gives this time to new events.
+    /// The time of this state, by the host's clock. [`State::after`] gives this time to new events.
     pub at: Timestamp,
-    /// In the order of the plan.
+    /// The nodes, in the order of the plan.
     pub nodes: Vec<Node>,
-    /// Lease name → holder; `None`: no holder, or no answer from the API. Empty before the first poll.
+    /// The holder of each lease, or `None` if it has none or the API did not answer. The map is empty before the first poll.
     pub leases: BTreeMap<String, Option<String>>,
-    /// Last known holders of the leases and the VIP, because they have no holder for some time after one dies.
+    /// The last known holders of the leases and the VIP, because they have no holder for some time after one dies.
     #[serde(skip)]
     pub held: BTreeMap<String, String>,
-    /// Active faults of drills, and the open lab.
+    /// The active faults of drills, and the open lab.
     pub open: Vec<String>,
     /// The last 100 changes, each with the time at which it was noticed, the oldest first.
     pub events: VecDeque<(Timestamp, String)>,
@@ -55,9 +55,18 @@ impl<T> Reading<T> {
             _ => None,
         }
     }
+
+    /// A source that does not answer is unhealthy, and one that was not polled is unknown.
+    fn health(&self, is_good: fn(&T) -> bool) -> NodeHealth {
+        match self {
+            Reading::NotPolled => NodeHealth::Unknown,
+            Reading::Value(answer) if is_good(answer) => NodeHealth::Healthy,
+            Reading::Value(_) | Reading::NoAnswer => NodeHealth::Unhealthy,
+        }
+    }
 }
 
-/// Health of a node, the worst first.
+/// The health of a node. The variants are ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeHealth {
     /// The VM is not reported as running, a source reports a problem, or SSH, etcd or the API server does not answer.
@@ -79,17 +88,17 @@ pub struct Node {
     pub control_plane: bool,
     /// State of the VM; empty: not known yet; `?`: libvirt does not answer.
     pub vm: String,
-    /// Unit → systemd's state.
+    /// The state of each systemd unit, by its name.
     pub units: Reading<BTreeMap<String, String>>,
     /// Whether it has the API's virtual address. Also `false` if SSH does not answer.
     pub holds_vip: bool,
-    /// As the guest sees it; `None`: it has not been read over SSH, or the last poll failed.
+    /// Its memory as the guest sees it. This is `None` before the first poll over SSH, and after one that failed.
     pub memory: Option<Memory>,
-    /// Never polled on a worker.
+    /// What its etcd member says. This is never polled on a worker.
     pub etcd: Reading<Etcd>,
-    /// API server: response time of a ready one in milliseconds of cluster time, or its error.
+    /// The response time of its API server in milliseconds of cluster time, or the error if that is not ready.
     pub api: Reading<Result<u64, String>>,
-    /// Workers: the Ready condition.
+    /// Whether its Node is Ready. This is polled only if it has a kubelet.
     pub ready: Reading<bool>,
 }
 
@@ -128,39 +137,33 @@ impl Node {
         self.ready = Reading::NotPolled;
     }
 
-    /// Overall health: the worst of all sources.
+    /// The worst health that any source shows. A source that the node does not have, such as etcd on a worker, counts as healthy.
     pub fn health(&self) -> NodeHealth {
-        let graded = |unwell: bool, unknown: bool| match (unwell, unknown) {
-            (true, _) => NodeHealth::Unhealthy,
-            (_, true) => NodeHealth::Unknown,
-            _ => NodeHealth::Healthy,
-        };
         let vm = match self.vm.as_str() {
             "running" => NodeHealth::Healthy,
             "" | "?" => NodeHealth::Unknown,
-            _ => return NodeHealth::Unhealthy,
+            _ => NodeHealth::Unhealthy,
         };
         let etcd = match &self.etcd {
-            Reading::Value(etcd) => graded(!(etcd.errors.is_empty() && (etcd.learner || etcd.leads || etcd.follows)), false),
-            etcd => graded(*etcd == Reading::NoAnswer, self.member),
+            Reading::NotPolled if !self.member => NodeHealth::Healthy,
+            etcd => etcd.health(|etcd| etcd.errors.is_empty() && (etcd.learner || etcd.leads || etcd.follows)),
         };
         let api = match &self.api {
-            Reading::Value(answer) => graded(answer.is_err(), false),
-            api => graded(*api == Reading::NoAnswer, self.control_plane),
+            Reading::NotPolled if !self.control_plane => NodeHealth::Healthy,
+            api => api.health(Result::is_ok),
         };
-        // Only workers have a Ready condition.
         let ready = match &self.ready {
-            Reading::Value(ready) => graded(!ready, false),
-            ready => graded(false, *ready == Reading::NoAnswer || !self.member),
+            // Only workers must have a Ready condition.
+            Reading::NotPolled if self.member => NodeHealth::Healthy,
+            // It is the API that has not answered, and not this node.
+            Reading::NoAnswer => NodeHealth::Unknown,
+            ready => ready.health(|is_ready| *is_ready),
         };
-        let units = match &self.units {
-            Reading::Value(units) => graded(units.values().any(|state| state != "active"), false),
-            units => graded(*units == Reading::NoAnswer, true),
-        };
-        [vm, etcd, api, ready, units].into_iter().min().unwrap_or(NodeHealth::Unknown)
+        let units = self.units.health(|units| units.values().all(|state| state == "active"));
+        vm.min(etcd).min(api).min(ready).min(units)
     }
 
-    /// Role of its etcd member.
+    /// The role of its etcd member.
     pub fn role(&self) -> &'static str {
         match (&self.etcd, self.member) {
             (_, false) => "",
@@ -175,7 +178,7 @@ impl Node {
 }
 
 impl State {
-    /// Number of raft entries by which a member lags behind the most advanced one.
+    /// The number of Raft entries by which a member lags behind the most advanced one.
     pub fn lag(&self, node: &Node) -> Option<u64> {
         let furthest = self.nodes.iter().filter_map(|node| node.etcd.value()).map(|etcd| etcd.index).max()?;
         Some(furthest.saturating_sub(node.etcd.value()?.index))
@@ -195,13 +198,13 @@ impl State {
         self.nodes.iter().filter(|node| node.control_plane && node.runs()).all(|node| node.units != Reading::NotPolled)
     }
 
-    /// Present holders of the VIP and the leases, as far as known.
+    /// The present holders of the VIP and the leases, as far as known.
     fn holders(&self) -> impl Iterator<Item = (&str, &str)> {
         let leases = self.leases.iter().filter_map(|(lease, holder)| Some((lease.as_str(), holder.as_deref()?)));
         self.vip_holder().map(|holder| (ADDRESS, holder)).into_iter().chain(leases)
     }
 
-    /// Present holders, or the last known ones if there is none now.
+    /// The present holders, or the last known ones if there is none now.
     fn last_holders(&self) -> BTreeMap<String, String> {
         let mut all = self.held.clone();
         all.extend(self.holders().map(|(what, holder)| (what.to_owned(), holder.to_owned())));
@@ -224,78 +227,84 @@ impl State {
 
 /// Describes all changes. A value that was unknown before has not changed.
 pub fn changes(before: &State, now: &State) -> Vec<String> {
-    let mut message = Vec::new();
-    let (old, new) = (before.leader(), now.leader());
-    let term = |node: &Node| node.etcd.value().map_or(0, |etcd| etcd.term);
-    match (old, new) {
-        (Some(old), Some(new)) if old.name != new.name => {
-            message.push(format!("etcd: {} leads in term {}, previously {}", new.name, term(new), old.name))
-        }
-        (Some(old), Some(new)) if term(old) != term(new) => {
-            message.push(format!("etcd: {} leads again, in term {}", new.name, term(new)))
-        }
-        (Some(old), None) => message.push(format!("etcd: no leader (previously {})", old.name)),
-        (None, Some(new)) if before.nodes.iter().any(|node| node.etcd != Reading::NotPolled) => {
-            message.push(format!("etcd: {} leads in term {}", new.name, term(new)));
-        }
-        _ => {}
-    }
+    let mut lines = Vec::from_iter(leader_change(before, now));
     for now in &now.nodes {
         let Some(before) = before.nodes.iter().find(|node| node.name == now.name) else { continue };
-        message.extend(node_changes(before, now));
+        lines.extend(node_changes(before, now));
     }
     let last = before.last_holders();
     for (what, new) in now.holders() {
         match last.get(what) {
-            Some(old) if old != new && what == ADDRESS => message.push(format!("{ADDRESS} is on {new}, previously on {old}")),
-            Some(old) if old != new => message.push(format!("{what}: {new} leads, previously {old}")),
+            Some(old) if old != new && what == ADDRESS => lines.push(format!("{ADDRESS} is on {new}, previously on {old}")),
+            Some(old) if old != new => lines.push(format!("{what}: {new} leads, previously {old}")),
             _ => {}
         }
     }
-    message.extend(now.open.iter().filter(|open| !before.open.contains(open)).map(|open| format!("active: {open}")));
-    message.extend(before.open.iter().filter(|open| !now.open.contains(open)).map(|open| format!("over: {open}")));
-    message
+    lines.extend(now.open.iter().filter(|open| !before.open.contains(open)).map(|open| format!("active: {open}")));
+    lines.extend(before.open.iter().filter(|open| !now.open.contains(open)).map(|open| format!("over: {open}")));
+    lines
 }
 
+fn leader_change(before: &State, now: &State) -> Option<String> {
+    let term = |node: &Node| node.etcd.value().map_or(0, |etcd| etcd.term);
+    let was_polled = before.nodes.iter().any(|node| node.etcd != Reading::NotPolled);
+    match (before.leader(), now.leader()) {
+        (Some(old), Some(new)) if old.name != new.name => {
+            Some(format!("etcd: {} leads in term {}, previously {}", new.name, term(new), old.name))
+        }
+        (Some(old), Some(new)) if term(old) != term(new) => {
+            Some(format!("etcd: {} leads again, in term {}", new.name, term(new)))
+        }
+        (Some(old), None) => Some(format!("etcd: no leader (previously {})", old.name)),
+        (None, Some(new)) if was_polled => Some(format!("etcd: {} leads in term {}", new.name, term(new))),
+        _ => None,
+    }
+}
+
+/// Whether the node's API server is ready, or `None` if it was not polled.
+fn is_api_ready(node: &Node) -> Option<bool> {
+    match &node.api {
+        Reading::NotPolled => None,
+        Reading::NoAnswer => Some(false),
+        Reading::Value(answer) => Some(answer.is_ok()),
+    }
+}
+
+/// Describes what has changed on one node between two states: its VM, etcd, the API server, its Ready condition and its units.
 fn node_changes(before: &Node, now: &Node) -> Vec<String> {
-    let mut message = Vec::new();
+    let mut lines = Vec::new();
     let name = &now.name;
     if before.vm != now.vm && !before.vm.is_empty() {
-        message.push(format!("{name}: the VM is {}, previously {}", now.vm, before.vm));
+        lines.push(format!("{name}: the VM is {}, previously {}", now.vm, before.vm));
     }
     match (&before.etcd, &now.etcd) {
-        (Reading::Value(_), Reading::NoAnswer) => message.push(format!("{name}: etcd does not answer")),
-        (Reading::NoAnswer, Reading::Value(_)) => message.push(format!("{name}: etcd answers again")),
+        (Reading::Value(_), Reading::NoAnswer) => lines.push(format!("{name}: etcd does not answer")),
+        (Reading::NoAnswer, Reading::Value(_)) => lines.push(format!("{name}: etcd answers again")),
         (Reading::Value(before), Reading::Value(now)) => {
-            message.extend(
+            lines.extend(
                 now.errors.iter().filter(|error| !before.errors.contains(error)).map(|error| format!("{name}: etcd: {error}")),
             );
         }
         _ => {}
     }
-    let up = |api: &Reading<Result<u64, String>>| match api {
-        Reading::NotPolled => None,
-        Reading::NoAnswer => Some(false),
-        Reading::Value(answer) => Some(answer.is_ok()),
-    };
-    match (up(&before.api), up(&now.api)) {
-        (Some(true), Some(false)) => message.push(format!("{name}: the API server is not ready")),
-        (Some(false), Some(true)) => message.push(format!("{name}: the API server is ready")),
+    match (is_api_ready(before), is_api_ready(now)) {
+        (Some(true), Some(false)) => lines.push(format!("{name}: the API server is not ready")),
+        (Some(false), Some(true)) => lines.push(format!("{name}: the API server is ready")),
         _ => {}
     }
     if let (Some(was), Some(is)) = (before.ready.value(), now.ready.value())
         && was != is
     {
-        message.push(format!("{name}: the node is {}Ready", if *is { "" } else { "not " }));
+        lines.push(format!("{name}: the node is {}Ready", if *is { "" } else { "not " }));
     }
     if let (Some(before), Some(now)) = (before.units.value(), now.units.value()) {
         for (unit, state) in now {
             if let Some(old) = before.get(unit)
                 && old != state
             {
-                message.push(format!("{name}: {unit} is {state}, previously {old}"));
+                lines.push(format!("{name}: {unit} is {state}, previously {old}"));
             }
         }
     }
-    message
+    lines
 }

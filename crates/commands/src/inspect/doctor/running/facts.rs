@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Line {
     /// The short name of the check, such as `disk` or `certificates`.
     pub what: &'static str,
-    /// `None`: it is about the whole cluster or the host.
+    /// The checked node, or `None` if the check is about the whole cluster or the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
     /// Whether it passed, and how serious it is if not.
@@ -31,17 +31,24 @@ pub struct Line {
     pub next: Option<String>,
 }
 
-/// Answers of one node.
+/// The answers of one node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct NodeFacts {
-    /// Why there is no answer.
+    /// Why the node has not answered, if that is so.
     pub silent: Option<String>,
     pub system: System,
-    /// Controllers only: (size of the database in bytes, alarms of all members).
-    pub etcd: Option<Result<(u64, String), String>>,
+    /// What the node's etcd member reports, or its error. This is `None` on a worker.
+    pub etcd: Option<Result<EtcdFacts, String>>,
+    /// The paths of the certificates that differ from those in the cluster directory, or `None` if they were not compared.
+    pub differing_certificates: Option<BTreeSet<String>>,
+}
 
-    /// Certificates that differ from those in the cluster directory; `None`: not compared.
-    pub others: Option<BTreeSet<String>>,
+/// What an etcd member reports.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct EtcdFacts {
+    pub database_bytes: u64,
+    /// The alarms of all members on one line. It is empty if there are none.
+    pub alarms: String,
 }
 
 /// Everything that is read from the nodes, the host and the cluster's directory before any of it is judged.
@@ -51,7 +58,7 @@ pub struct Facts {
     pub(crate) history: History,
     pub(crate) labs: LabRecords,
     pub(crate) host: HostFacts,
-    /// Free disk space for the storage pools in MiB; `None`: unknown, on a remote host.
+    /// The free disk space for the storage pools in MiB. It is unknown on a remote host.
     pub(crate) free_disk_mib: Option<u64>,
     pub(crate) pool: Option<ObservedPool>,
     pub(crate) snapshots: Vec<SnapshotRecord>,

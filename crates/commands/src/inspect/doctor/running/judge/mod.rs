@@ -1,6 +1,6 @@
 //! Judges the facts about a running cluster, and asks nothing itself.
 
-use crate::inspect::doctor::running::facts::{Facts, Line, NodeFacts};
+use crate::inspect::doctor::running::facts::{EtcdFacts, Facts, Line, NodeFacts};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
@@ -25,11 +25,11 @@ const LOW_DISK_MIB: u64 = 4096;
 /// Less free space than this on the host is a failure.
 const FULL_DISK_MIB: u64 = 1024;
 
-/// Mount point of etcd's disk.
+/// The mount point of etcd's disk.
 const ETCD_DISK: &str = "/var/lib/etcd";
 
 pub(crate) fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
-    // First, because these may explain why VMs do not answer.
+    // These come first, because these may explain why VMs do not answer.
     let mut lines = network(facts);
     for node in &plan.nodes {
         lines.extend(node_lines(plan, facts, node).into_iter().map(|line| Line { node: Some(node.name.clone()), ..line }));
@@ -57,7 +57,7 @@ fn command(plan: &Plan, arguments: &str) -> String {
     format!("ktcw-vm {arguments} -c {}", plan.cluster)
 }
 
-/// For commands that pass all later arguments on, so that `-c` must come first.
+/// Like `command`, for commands that pass all later arguments on, so that `-c` must come first.
 fn command_with_cluster_first(plan: &Plan, arguments: &str) -> String {
     format!("ktcw-vm -c {} {arguments}", plan.cluster)
 }
@@ -125,7 +125,7 @@ fn disks(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Vec<Line> {
     if seen.system.disks.is_empty() {
         return vec![line("disk", Severity::Fail, "could not read the disks".to_owned(), ssh_command(plan, node, "df"))];
     }
-    let database_bytes = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |(size, _)| *size);
+    let database_bytes = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |etcd| etcd.database_bytes);
     let lines = seen.system.disks.iter().map(|(mount, total, used)| {
         let text = format!("{mount}: {} % of {} MiB used", percent(*used, *total), total >> 20);
         let next = match mount.as_str() {
@@ -142,11 +142,11 @@ fn disks(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Vec<Line> {
     lines.collect()
 }
 
-/// `None`: the node has no etcd member.
+/// Returns `None` if the node has no etcd member.
 fn etcd_quota(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Option<Line> {
     Some(match seen.etcd.as_ref()? {
         Err(why) => line("etcd", Severity::Fail, format!("no status: {why}"), command(plan, &format!("logs {node} etcd"))),
-        Ok((size, _)) => {
+        Ok(EtcdFacts { database_bytes: size, .. }) => {
             let quota = u64::from(plan.etcd_quota_mib()) << 20;
             let text = format!("{} of {} MiB used: {} %", size >> 20, quota >> 20, percent(*size, quota));
             line("etcd quota", ETCD_QUOTA_PERCENT.judge_share(*size, quota), text, defrag_command(plan))
@@ -156,25 +156,26 @@ fn etcd_quota(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Option<Line> {
 
 fn missing_generation_id(plan: &Plan) -> Line {
     let text = "the kernel has no VM generation ID, so after a restore its random numbers are reseeded late, over SSH";
-    let (stop, start) = (command(plan, "stop"), command(plan, "start"));
+    let stop = command(plan, "stop");
+    let start = command(plan, "start");
     let next = format!("{stop}, then {start}; if that does not help, use a kernel with CONFIG_VMGENID");
     line("random", Severity::Warn, text.to_owned(), next)
 }
 
-/// `None`: the node has the same certificates as the cluster directory.
+/// Returns `None` if the node has the same certificates as the cluster directory.
 fn installed_certificates(plan: &Plan, seen: &NodeFacts) -> Option<Line> {
-    let Some(others) = &seen.others else {
+    let Some(differing) = &seen.differing_certificates else {
         let text = "could not compare the files on the node".to_owned();
         return Some(line("certificates", Severity::Fail, text, command(plan, "certs check")));
     };
-    let text = format!("{} differ from the cluster directory", others.iter().cloned().collect::<Vec<_>>().join(", "));
-    (!others.is_empty()).then(|| line("certificates", Severity::Warn, text, command(plan, "certs renew")))
+    let text = format!("{} differ from the cluster directory", differing.iter().cloned().collect::<Vec<_>>().join(", "));
+    (!differing.is_empty()).then(|| line("certificates", Severity::Warn, text, command(plan, "certs renew")))
 }
 
 /// Every member reports the alarms of all. Without any answer they are unknown.
 fn alarms(plan: &Plan, facts: &Facts) -> Line {
     let answered = facts.nodes.values().filter_map(|node| node.etcd.as_ref()?.as_ref().ok());
-    let answers: BTreeSet<&str> = answered.map(|(_, alarms)| alarms.as_str()).collect();
+    let answers: BTreeSet<&str> = answered.map(|etcd| etcd.alarms.as_str()).collect();
     let raised: Vec<&str> = answers.iter().copied().filter(|alarms| !alarms.is_empty()).collect();
     let next = command_with_cluster_first(plan, "etcdctl alarm list");
     if answers.is_empty() {
@@ -239,7 +240,8 @@ fn snapshots(plan: &Plan, facts: &Facts) -> Line {
 }
 
 fn host_memory(facts: &Facts) -> Line {
-    let (free, total) = (facts.host.free_memory_mib, facts.host.memory_mib);
+    let free = facts.host.free_memory_mib;
+    let total = facts.host.memory_mib;
     let severity = HOST_MEMORY_PERCENT.judge_share(total.saturating_sub(free), total);
     line("host memory", severity, format!("{free} MiB free of {total}"), "stop other programs, or use fewer VMs".to_owned())
 }
@@ -260,7 +262,7 @@ fn free_disk_mib(facts: &Facts) -> Option<u64> {
     facts.pool.as_ref().and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(facts.free_disk_mib)
 }
 
-/// `3 etcd members tolerate 1 failure`
+/// Returns a text such as `3 etcd members tolerate 1 failure`.
 fn tolerated(members: usize) -> String {
     let verb = if members == 1 { "tolerates" } else { "tolerate" };
     let failures = match failure_tolerance(members) {
@@ -270,7 +272,7 @@ fn tolerated(members: usize) -> String {
     format!("{} {verb} {failures}", counted(members, "etcd member"))
 }
 
-/// Operations that were interrupted and not finished yet.
+/// Reports the most serious operation that was interrupted and is not finished yet, with the command that finishes it.
 fn interrupted_work(facts: &Facts, cluster: &str) -> Line {
     if let Some(open) = open_restore(&facts.history) {
         let next = preconditions::command_to_finish(&open, &facts.labs, cluster);
@@ -289,25 +291,25 @@ fn interrupted_work(facts: &Facts, cluster: &str) -> Line {
             fork.solution(Command::Start, cluster).unwrap_or_default(),
         );
     }
-    let of_lab = facts.labs.open.as_ref().map(|open| open.lab.step());
-    let open: Vec<&StepId> = facts
-        .history
-        .pending()
-        .into_iter()
-        .filter_map(|record| match &record.entry {
-            // `down --keep-golden` closes a lab, but not its step.
-            Entry::Step { step: step @ StepId::Named(NamedStep::Lab, _), .. } if of_lab.as_ref() != Some(step) => None,
-            Entry::Step { step, .. } => Some(step),
-            _ => None,
-        })
-        .collect();
-    match open.as_slice() {
+    match open_steps(facts).as_slice() {
         [] => line("interrupted", Severity::Pass, "nothing".to_owned(), String::new()),
         [first, rest @ ..] => {
             let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
             line("interrupted", Severity::Warn, format!("{first}{more}"), format!("ktcw-vm {} -c {cluster}", finished_by(first)))
         }
     }
+}
+
+/// The steps that have begun and not ended, according to the journal.
+fn open_steps(facts: &Facts) -> Vec<&StepId> {
+    let step_of_open_lab = facts.labs.open.as_ref().map(|open| open.lab.step());
+    let steps = facts.history.pending().into_iter().filter_map(|record| match &record.entry {
+        // `down --keep-golden` closes a lab, but not its step.
+        Entry::Step { step: step @ StepId::Named(NamedStep::Lab, _), .. } if step_of_open_lab.as_ref() != Some(step) => None,
+        Entry::Step { step, .. } => Some(step),
+        _ => None,
+    });
+    steps.collect()
 }
 
 /// The command that finishes an open step.

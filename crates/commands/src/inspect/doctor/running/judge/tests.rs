@@ -14,6 +14,10 @@ use ktcw_model::spec::Role;
 use ktcw_pki::check::CertificateRow;
 use ktcw_state::journal::{self, History, Journal};
 
+fn etcd(database_bytes: u64, alarms: &str) -> EtcdFacts {
+    EtcdFacts { database_bytes, alarms: alarms.to_owned() }
+}
+
 fn sample() -> Plan {
     samples::plan("ktcw", 1, 1, samples::kvm())
 }
@@ -43,8 +47,8 @@ fn healthy(plan: &Plan) -> Facts {
             generation_id: true,
             ..System::default()
         },
-        etcd: (role == Role::Controller).then_some(Ok((4 << 20, String::new()))),
-        others: Some(BTreeSet::new()),
+        etcd: (role == Role::Controller).then_some(Ok(etcd(4 << 20, ""))),
+        differing_certificates: Some(BTreeSet::new()),
     };
     Facts {
         nodes: plan.nodes.iter().map(|one| (one.name.clone(), node(one.role))).collect(),
@@ -100,11 +104,15 @@ fn a_healthy_cluster_passes_and_each_problem_gives_one_finding() {
         (of(|node| node.system.disks[0].2 = 9 << 30), "disk", Severity::Warn),
         (of(|node| node.system.disks[0].2 = 10 << 30), "disk", Severity::Fail),
         (of(|node| node.system.disks.clear()), "disk", Severity::Fail),
-        (of(|node| node.etcd = Some(Ok((1600 << 20, String::new())))), "etcd quota", Severity::Fail),
-        (of(|node| node.etcd = Some(Ok((1, "memberID:1 alarm:NOSPACE".into())))), "alarms", Severity::Fail),
+        (of(|node| node.etcd = Some(Ok(etcd(1600 << 20, "")))), "etcd quota", Severity::Fail),
+        (of(|node| node.etcd = Some(Ok(etcd(1, "memberID:1 alarm:NOSPACE")))), "alarms", Severity::Fail),
         (of(|node| node.system.generation_id = false), "random", Severity::Warn),
-        (of(|node| node.others = None), "certificates", Severity::Fail),
-        (of(|node| node.others = Some(BTreeSet::from(["/etc/etcd/pki/peer.pem".into()]))), "certificates", Severity::Warn),
+        (of(|node| node.differing_certificates = None), "certificates", Severity::Fail),
+        (
+            of(|node| node.differing_certificates = Some(BTreeSet::from(["/etc/etcd/pki/peer.pem".into()]))),
+            "certificates",
+            Severity::Warn,
+        ),
         (Box::new(|facts| facts.certs[0].days_left = 20), "certificates", Severity::Warn),
         (Box::new(|facts| facts.certs[0].days_left = -1), "certificates", Severity::Fail),
         (Box::new(|facts| facts.certs.clear()), "certificates", Severity::Fail),
@@ -234,7 +242,8 @@ fn the_command_for_a_full_disk_frees_space_on_that_disk() {
     let next = |at: &str, store: u64| {
         let mut facts = healthy(&plan);
         let node = facts.nodes.get_mut(&NodeName::controller(0)).expect("there");
-        (node.system.disks, node.etcd) = (vec![(at.to_owned(), 2000 << 20, 1990 << 20)], Some(Ok((store, String::new()))));
+        node.system.disks = vec![(at.to_owned(), 2000 << 20, 1990 << 20)];
+        node.etcd = Some(Ok(etcd(store, "")));
         let lines = judge(&plan, &facts).expect("judged");
         lines.into_iter().find(|line| line.what == "disk" && line.state == Severity::Fail).and_then(|line| line.next)
     };
