@@ -35,7 +35,8 @@ impl Checkout {
 
     /// Whether the tree differs from `commit`, apart from the record. Committing the record during a run is therefore no change.
     pub(crate) fn differs_from(&self, commit: &str) -> Result<bool> {
-        let (record, page) = (format!(":!{RECORD}"), format!(":!{PAGE}"));
+        let record = format!(":!{RECORD}");
+        let page = format!(":!{PAGE}");
         let uncommitted = self.git(&["status", "--porcelain", "--untracked-files=normal", "--", &record, &page])?;
         let committed = self.git(&["diff-tree", "-r", "--name-only", commit, "HEAD", "--", &record, &page])?;
         Ok(!uncommitted.is_empty() || !committed.is_empty())

@@ -146,7 +146,8 @@ fn run(
     build_image(&recorder, &clusters.sandbox.program, deadline)?;
     let mode = choose_mode(&clusters.sandbox, &recorder)?;
     clusters.accel = mode.up_options(&test_kernel(&recorder.home));
-    let (suite, record) = (recorder.suite, recorder.checkout.record()?);
+    let suite = recorder.suite;
+    let record = recorder.checkout.record()?;
     let queue = selection.queue(suite, &record, mode)?;
     println!("tests to run: {}; virtualization: {}", queue.len(), mode.describe());
 
@@ -203,7 +204,8 @@ fn list(queue: &[Entry<'_>], record: &Record) {
     eprintln!("{:<18} {:<9} {:>9}  {:<10} TEST", "PART", "CLUSTER", "ESTIMATE", "LAST RUN");
     for Entry { part, test } in queue {
         let result = record.standing_of(&test.name).map_or("no record", |run| run.outcome.name());
-        let (cluster, minutes) = (test.place.shape().map_or("own", |shape| shape.name), test.estimate.as_secs_f64() / 60.0);
+        let cluster = test.place.shape().map_or("own", |shape| shape.name);
+        let minutes = test.estimate.as_secs_f64() / 60.0;
         // The reader of a pipe may have seen enough.
         let _ = writeln!(std::io::stdout(), "{:<18} {cluster:<9} {minutes:>5.1} min  {result:<10} {}", part.name, test.name);
     }
@@ -235,27 +237,30 @@ fn likely_mode() -> Mode {
     if File::options().read(true).write(true).open("/dev/kvm").is_ok() { Mode::Kvm } else { Mode::Tcg }
 }
 
+/// Whether `doctor` can boot its test VM in this mode.
+fn can_boot(sandbox: &Sandbox, mode: Mode, test_kernel: &Path) -> Result<bool> {
+    const UNMET_REQUIREMENTS: i32 = 69;
+    let output = sandbox.ktcw("doctor", &["doctor"], Duration::from_mins(10)).args(mode.up_options(test_kernel)).output()?;
+    match output.status.code() {
+        Some(0) => Ok(true),
+        Some(UNMET_REQUIREMENTS) => Ok(false),
+        _ => Err(format!("ktcw-vm doctor ended with {}:\n{}", output.status, String::from_utf8_lossy(&output.stderr)).into()),
+    }
+}
+
 /// The requested mode, or else the fastest one in which `doctor` can boot its test VM.
 fn choose_mode(sandbox: &Sandbox, recorder: &Recorder<'_>) -> Result<Mode> {
     let kernel = test_kernel(&recorder.home);
     let unpack = || unpack_test_kernel(&recorder.checkout.root, &kernel);
-    let works = |mode: Mode| -> Result<bool> {
-        let output = sandbox.ktcw("doctor", &["doctor"], Duration::from_mins(10)).args(mode.up_options(&kernel)).output()?;
-        match output.status.code() {
-            // The second code means that the host does not meet the requirements.
-            Some(code @ (0 | 69)) => Ok(code == 0),
-            _ => Err(format!("ktcw-vm doctor ended with {}:\n{}", output.status, String::from_utf8_lossy(&output.stderr)).into()),
-        }
-    };
     match requested_mode()? {
         Some(Mode::KvmTestKernel) if !unpack()? => Err("kvm-test-kernel needs a kernel: set KTCW_TEST_KERNEL".into()),
         Some(mode) => Ok(mode),
         None if likely_mode() == Mode::Tcg => Ok(Mode::Tcg),
         None => {
             sandbox.start(0)?;
-            let mode = if works(Mode::Kvm)? {
+            let mode = if can_boot(sandbox, Mode::Kvm, &kernel)? {
                 Mode::Kvm
-            } else if unpack()? && works(Mode::KvmTestKernel)? {
+            } else if unpack()? && can_boot(sandbox, Mode::KvmTestKernel, &kernel)? {
                 Mode::KvmTestKernel
             } else {
                 Mode::Tcg

@@ -107,13 +107,16 @@ impl Clusters {
         Ok(())
     }
 
-    /// Starts the kept cluster of this shape, unless it runs unchanged. The output of `up` goes to `log`.
+    /// Starts the kept cluster of this shape, unless it runs unchanged. It is copied into the sandbox only if the sandbox does not
+    /// have it already, as a marker file shows. The output of `up` goes to `log`.
     pub(crate) fn restore(&mut self, shape: &'static Shape, log: &Path, deadline: Option<Instant>) -> Result<Ending> {
         if self.content == (Content::Running { shape, is_unchanged: true }) {
             self.content = Content::Unknown;
             return Ok(Ending::Exited(0));
         }
-        let (began, kept, marker) = (Instant::now(), self.kept.join(shape.name), self.sandbox.directory.join(MARKER));
+        let began = Instant::now();
+        let kept = self.kept.join(shape.name);
+        let marker = self.sandbox.directory.join(MARKER);
         if matches!(self.content, Content::Running { shape: running, .. } if running == shape) {
             self.park()?;
         }
@@ -128,7 +131,6 @@ impl Clusters {
         self.sandbox.start(shape.hosts)?;
         let mut up = self.sandbox.ktcw(CLUSTER, &["up", "--format=json"], RESTORE_LIMIT);
         let ending = supervise(&mut up, log, deadline, false)?;
-        let has_used_snapshot = |line: &str| serde_json::from_str::<Value>(line).is_ok_and(|event| event["golden"] == "used");
         if ending == Ending::Exited(0) && !fs::read_to_string(log)?.lines().any(has_used_snapshot) {
             return Err(format!("`up` has not used the golden snapshot of the cluster {}", shape.name).into());
         }
@@ -144,19 +146,22 @@ impl Clusters {
 
     /// Notes that a test has passed on the shared cluster. Any other test leaves the sandbox in an unknown state.
     pub(crate) fn release(&mut self, shape: &'static Shape, effect: Effect) {
-        let is_same = |file: &str| {
-            let path = self.sandbox.state_of(CLUSTER).join(file);
-            let kept = path.strip_prefix(&self.sandbox.directory).map(|inner| self.kept.join(shape.name).join(inner));
-            fs::read(&path).is_ok_and(|now| kept.is_ok_and(|kept| fs::read(kept).is_ok_and(|before| before == now)))
-        };
         // Hosts have copies of the state directory, which would be newer than the kept one.
         let is_intact = effect != Effect::SnapshotUnusable
             && shape.hosts == 0
             && self.sandbox.clusters() == [CLUSTER]
-            && ["plan.json", "snapshots/golden.json"].into_iter().all(is_same);
+            && ["plan.json", "snapshots/golden.json"].into_iter().all(|file| self.is_as_kept(shape, file));
         if is_intact {
             self.content = Content::Running { shape, is_unchanged: effect == Effect::Unchanged };
         }
+    }
+
+    /// Whether a file of the cluster's state directory has the same content as in the kept copy.
+    fn is_as_kept(&self, shape: &Shape, file: &str) -> bool {
+        let path = self.sandbox.state_of(CLUSTER).join(file);
+        let Ok(in_sandbox) = path.strip_prefix(&self.sandbox.directory) else { return false };
+        let kept = self.kept.join(shape.name).join(in_sandbox);
+        fs::read(&path).is_ok_and(|now| fs::read(kept).is_ok_and(|before| before == now))
     }
 
     /// Stops the sandbox. An intact cluster stays in it, so that its next restore copies no disks.
@@ -169,7 +174,8 @@ impl Clusters {
             return self.empty();
         }
         // Loaded images, reports and renewed certificates are not part of a snapshot.
-        let (kept, sandbox) = (self.kept.join(shape.name), &self.sandbox.directory);
+        let kept = self.kept.join(shape.name);
+        let sandbox = &self.sandbox.directory;
         remove(&sandbox.join("state"))?;
         copy(&kept.join("state"), &sandbox.join("state"))?;
         Ok(fs::copy(kept.join(MARKER), sandbox.join(MARKER)).map(drop)?)
@@ -179,6 +185,11 @@ impl Clusters {
         output(&mut self.sandbox.ktcw(CLUSTER, &["down", "--yes", "--keep-golden"], SHORT))?;
         self.sandbox.stop()
     }
+}
+
+/// Whether a line of `up --format=json` says that it has restored the golden snapshot.
+fn has_used_snapshot(line: &str) -> bool {
+    serde_json::from_str::<Value>(line).is_ok_and(|event| event["golden"] == "used")
 }
 
 /// Also flushes the copy. Otherwise that would happen during the next test, and stall the disks of etcd.

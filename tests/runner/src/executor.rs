@@ -183,7 +183,8 @@ impl Executor<'_> {
             Place::Creates(_) | Place::Empty => self.clusters.empty().and_then(|()| self.clusters.sandbox.start(0))?,
             Place::Host => self.clusters.empty()?,
         }
-        let (sandbox, limit) = (&self.clusters.sandbox, test.time_limit(part.tier));
+        let sandbox = &self.clusters.sandbox;
+        let limit = test.time_limit(part.tier);
         let mut command = if test.place == Place::Host { sandbox.outside(limit) } else { sandbox.inside(limit) };
         command.args(test.wrapper).arg(caller::own_program()?).args(["--body", &test.name]);
         command.env("KTCW_E2E_REQUESTED_MODE", std::env::var_os(Mode::VARIABLE).unwrap_or_default());

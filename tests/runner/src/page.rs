@@ -50,7 +50,8 @@ fn summary_row(name: &str, tests: &[&Test], record: &Record) -> String {
     let changed = passes.iter().filter(|run| run.is_changed).count();
     let unknown = tests.iter().filter(|test| record.standing_of(&test.name).is_none()).count();
     let failed = tests.len() - passes.len() - unknown;
-    let (estimated, taken) = (hours(tests.iter().map(|test| test.estimate)), hours(passes.iter().map(|run| run.duration)));
+    let estimated = hours(tests.iter().map(|test| test.estimate));
+    let taken = hours(passes.iter().map(|run| run.duration));
     format!("| {name} | {} | {changed} | {failed} | {unknown} | {estimated:.1} | {taken:.1} |\n", passes.len())
 }
 
@@ -58,7 +59,8 @@ fn test_row(run: &Run) -> String {
     let attempt = if run.is_repeated { ", at the second attempt" } else { "" };
     let changes = if run.is_changed { " with changes" } else { "" };
     let mode = run.mode.describe();
-    let (outcome, minutes) = (run.outcome.name(), run.duration.as_secs_f64() / 60.0);
+    let outcome = run.outcome.name();
+    let minutes = run.duration.as_secs_f64() / 60.0;
     format!("| `{}` | {outcome}{attempt} | {} | `{}`{changes} | {mode} | {minutes:.1} |\n", run.test, date(run), run.commit)
 }
 

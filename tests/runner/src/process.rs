@@ -50,7 +50,8 @@ pub(crate) fn bounded(limit: Duration) -> Command {
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let line = std::iter::once(command.get_program()).chain(command.get_args()).collect::<Vec<_>>().join(" ".as_ref());
     let output = command.output().map_err(|error| format!("could not start {}: {error}", line.display()))?;
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         return Err(format!("{} ended with {}:\n{err}{out}", line.display(), output.status).into());
     }
@@ -72,7 +73,8 @@ pub(crate) fn supervise(command: &mut Command, log: &Path, deadline: Option<Inst
     let mut reader = File::open(log)?;
     reader.seek(io::SeekFrom::End(0))?;
     let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
-    let (pid, mut is_stopping) = (Pid::from_raw(child.id().try_into()?), false);
+    let pid = Pid::from_raw(child.id().try_into()?);
+    let mut is_stopping = false;
     // `timeout` ends this loop.
     loop {
         let status = child.try_wait()?;

@@ -67,8 +67,11 @@ const ATTEMPTS: [&str; 2] = ["first", "repeated"];
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (tree, attempt) = (TREES[usize::from(self.is_changed)], ATTEMPTS[usize::from(self.is_repeated)]);
-        let (mode, seconds, outcome) = (self.mode.name(), self.duration.as_secs(), self.outcome.name());
+        let tree = TREES[usize::from(self.is_changed)];
+        let attempt = ATTEMPTS[usize::from(self.is_repeated)];
+        let mode = self.mode.name();
+        let seconds = self.duration.as_secs();
+        let outcome = self.outcome.name();
         write!(f, "{:.0} {} {tree} {mode} {seconds} {attempt} {outcome} {}", self.started, self.commit, self.test)
     }
 }

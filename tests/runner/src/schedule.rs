@@ -46,24 +46,24 @@ impl Selection {
         if let Some(unknown) = self.parts.iter().find(|part| !parts.contains(&part.as_str())) {
             return Err(format!("there is no part {unknown}; the parts are: {}", parts.join(", ")));
         }
-        let is_default = self.names.is_empty() && self.parts.is_empty() && !self.ci;
-        let is_in_scope = |Entry { part, test }: &Entry<'_>| {
-            (self.parts.is_empty() || self.parts.iter().any(|name| name == part.name))
-                && if self.tiers.is_empty() { !is_default || part.tier == Tier::Core } else { self.tiers.contains(&part.tier) }
-                && (!self.ci || test.is_in_ci)
-        };
-        let is_named = |entry: &Entry<'_>, name: &str| {
-            if suite.find(name).is_some() { entry.test.name == name } else { entry.test.name.contains(name) }
-        };
-        let mut entries: Vec<Entry<'a>> = suite.entries().filter(is_in_scope).collect();
-        if let Some(unknown) = self.names.iter().find(|name| !entries.iter().any(|entry| is_named(entry, name))) {
-            if let Some(entry) = suite.entries().find(|entry| is_named(entry, unknown)) {
+        let mut entries: Vec<Entry<'a>> = suite.entries().filter(|entry| self.is_in_scope(entry)).collect();
+        if let Some(unknown) = self.names.iter().find(|name| !entries.iter().any(|entry| is_named(suite, entry, name))) {
+            if let Some(entry) = suite.entries().find(|entry| is_named(suite, entry, unknown)) {
                 return Err(format!("{} is in the part {}, which the other options leave out", entry.test.name, entry.part.name));
             }
             return Err(format!("no test matches {unknown}; to see them all: setup/e2e.sh list --tier core,extended,benchmark"));
         }
-        entries.retain(|entry| self.names.is_empty() || self.names.iter().any(|name| is_named(entry, name)));
+        entries.retain(|entry| self.names.is_empty() || self.names.iter().any(|name| is_named(suite, entry, name)));
         if entries.is_empty() { Err("no test matches all of these options".into()) } else { Ok(entries) }
+    }
+
+    /// Whether `--part`, `--tier` and `--ci` select a test. Without any selection, only the core is in scope.
+    fn is_in_scope(&self, Entry { part, test }: &Entry<'_>) -> bool {
+        let is_default = self.names.is_empty() && self.parts.is_empty() && !self.ci;
+        let is_in_part = self.parts.is_empty() || self.parts.iter().any(|name| name == part.name);
+        let is_in_tier =
+            if self.tiers.is_empty() { !is_default || part.tier == Tier::Core } else { self.tiers.contains(&part.tier) };
+        is_in_part && is_in_tier && (!self.ci || test.is_in_ci)
     }
 
     /// Whether a selected test must run. A failure in another mode is no reason for that, because a pass here would not clear it.
@@ -71,14 +71,15 @@ impl Selection {
         if self.since.is_none() && (self.ci || !self.names.is_empty()) {
             return true;
         }
-        let results = record.results_of(test);
-        let is_valid_pass = |run: &Run| {
-            run.outcome == Outcome::Passed
-                && results.get(&run.mode).is_some_and(|newest| newest.outcome == Outcome::Passed)
-                && self.since.is_none_or(|since| run.started >= since)
-                && !(self.unchanged && run.is_changed)
-        };
-        has_failed(test, record, mode) || !record.runs_of(test).any(is_valid_pass)
+        has_failed(test, record, mode) || !record.runs_of(test).any(|run| self.is_valid_pass(run, record))
+    }
+
+    /// A pass counts if the test has not failed in the same mode since, and if `--since` and `--unchanged` accept it.
+    fn is_valid_pass(&self, run: &Run, record: &Record) -> bool {
+        run.outcome == Outcome::Passed
+            && !has_failed(&run.test, record, run.mode)
+            && self.since.is_none_or(|since| run.started >= since)
+            && !(self.unchanged && run.is_changed)
     }
 
     /// The tests to run, grouped by cluster. An interrupted test comes first, then those that have failed.
@@ -100,6 +101,11 @@ impl Selection {
         groups.sort_by_key(|group| group.iter().map(urgency).min());
         Ok(groups.concat())
     }
+}
+
+/// The full name of a test selects only that test. Any other name selects all tests whose names contain it.
+fn is_named(suite: &Suite, entry: &Entry<'_>, name: &str) -> bool {
+    if suite.find(name).is_some() { entry.test.name == name } else { entry.test.name.contains(name) }
 }
 
 fn has_failed(test: &str, record: &Record, mode: Mode) -> bool {

@@ -84,7 +84,8 @@ impl Session<'_> {
         if outcome.is_inconclusive() && self.fits([entry]) {
             outcome = self.executor.execute(entry, true)?;
         }
-        let (summary, name) = (&mut self.summary, entry.test.name.clone());
+        let summary = &mut self.summary;
+        let name = entry.test.name.clone();
         summary.left.retain(|left| *left != name);
         summary.ends_with_failure = !matches!(outcome, Outcome::Passed | Outcome::Interrupted);
         self.is_over = outcome == Outcome::Interrupted || (summary.ends_with_failure && self.fail_fast);
