@@ -14,7 +14,8 @@ const NOT_CHECKED: i32 = 69;
 
 /// A cargo-deny stub: simulates whether the database can be fetched and whether it has an advisory.
 fn deny(reachable: bool, clean: bool) -> String {
-    let (fetch, check) = (i32::from(!reachable), i32::from(!clean));
+    let fetch = i32::from(!reachable);
+    let check = i32::from(!clean);
     format!(
         "for word in \"$@\"; do case $word in\n\
          fetch) [ {fetch} = 0 ] || echo 'failed to fetch advisory database' >&2; exit {fetch};;\n\

@@ -105,7 +105,8 @@ fn on_a_host_with_nothing_installed() {
 /// In a container without systemd, no hint tells the user to start a daemon with it.
 #[test]
 fn on_a_host_without_systemd() {
-    let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+    let missing_socket = "qemu+unix:///system?socket=/nonexistent/libvirt-sock";
+    let cache = Path::new("/nonexistent/cache");
     let cases = cases("tests/cli/no-systemd/*.trycmd", missing_socket, cache);
     cases.env("KTCW_SYSTEMD_DIR", "/nonexistent/systemd");
     cases.run();
@@ -114,7 +115,8 @@ fn on_a_host_without_systemd() {
 /// A non-root user needs one more program, and a missing keyring is reported like a missing program.
 #[test]
 fn as_an_ordinary_user_without_a_keyring() {
-    let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+    let missing_socket = "qemu+unix:///system?socket=/nonexistent/libvirt-sock";
+    let cache = Path::new("/nonexistent/cache");
     let cases = cases("tests/cli/ordinary-user/*.trycmd", missing_socket, cache);
     cases.env("KTCW_AS_ROOT", "0");
     cases.env("KTCW_KEYRING", "/nonexistent/keyring.gpg");
@@ -126,7 +128,8 @@ fn as_an_ordinary_user_without_a_keyring() {
 fn on_other_distributions_with_nothing_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in ["fedora", "rocky", "arch", "opensuse", "unknown"] {
-        let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+        let missing_socket = "qemu+unix:///system?socket=/nonexistent/libvirt-sock";
+        let cache = Path::new("/nonexistent/cache");
         let cases = cases(&format!("tests/cli/distributions/{name}.trycmd"), missing_socket, cache);
         cases.env("KTCW_OS_RELEASE", root.join("tests/fixtures/os-release").join(name).display().to_string());
         cases.run();
@@ -230,7 +233,8 @@ fn with_a_cluster_that_is_down_to_its_golden_snapshot() {
 fn add_snapshots(dir: &ClusterDir) {
     let lock = dir.lock("snapshot save").expect("the lock is free");
     let text = |text: &str| text.to_owned();
-    let (image_key, qemu_version) = (text("2"), text("10.0.0"));
+    let image_key = text("2");
+    let qemu_version = text("10.0.0");
     let compatibility = Compatibility {
         plan_sha256: text("1"),
         image_key,
@@ -331,7 +335,8 @@ fn with_a_lab_that_is_open() {
         dir.save_snapshot(&lock, name.as_str(), &SnapshotRecord { state: State::Complete, ..begun }).expect("saved");
     }
     let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
-    let (phase, begun) = (Phase::Open, jiff::Timestamp::now());
+    let phase = Phase::Open;
+    let begun = jiff::Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     let records = LabRecords { open: Some(open), ..LabRecords::default() };
     dir.save_labs(&lock, &records).expect("saved");
@@ -349,7 +354,8 @@ fn with_a_custom_lab_whose_start_was_interrupted() {
     let labs = catalogue::labs(None).expect("labs");
     let lab = labs.into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let lab = Lab { name: "mine".to_owned(), ..lab };
-    let (phase, begun) = (Phase::Breaking, jiff::Timestamp::now());
+    let phase = Phase::Breaking;
+    let begun = jiff::Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     drop(lock);
@@ -366,7 +372,8 @@ fn with_a_lab_whose_reset_was_interrupted() {
     let labs = catalogue::labs(None).expect("labs");
     let lab = labs.into_iter().find(|lab| lab.name == "nospace").expect("it exists");
     let snapshot = lab.snapshot();
-    let (phase, begun) = (Phase::Rewinding, jiff::Timestamp::now());
+    let phase = Phase::Rewinding;
+    let begun = jiff::Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     drop(lock);

@@ -95,7 +95,8 @@ fn content(file: &Value) -> String {
 #[test]
 fn every_seed_is_valid_and_matches_the_plan() {
     let Some(python) = python() else { return };
-    let (user, network) = (schema(USER_DATA), schema(NETWORK_CONFIG));
+    let user = schema(USER_DATA);
+    let network = schema(NETWORK_CONFIG);
     for plan in [sample(1, 0), sample(3, 2), sample(5, 3)] {
         for node in &plan.nodes {
             let seed = seed_of(&plan, node);
@@ -142,7 +143,8 @@ fn mistakes_in_a_document_do_not_pass_the_schema() {
     let plan = sample(3, 2);
     let seed = seed_of(&plan, &plan.nodes[0]);
     let parsed = parse_yaml(python, &[seed.user_data.expose(), &seed.network_config]);
-    let (user, network) = (schema(USER_DATA), schema(NETWORK_CONFIG));
+    let user = schema(USER_DATA);
+    let network = schema(NETWORK_CONFIG);
     type Change = fn(&mut Value);
     let mistakes: [(&str, Change); 9] = [
         ("unknown module", |v| v["write_filez"] = json!([])),
@@ -210,7 +212,8 @@ fn a_missing_key_is_named_and_no_key_is_printed() {
 #[test]
 fn the_preview_needs_no_key_and_every_file_can_be_read_in_it() {
     let Some(python) = python() else { return };
-    let (plan, user) = (sample(3, 1), schema(USER_DATA));
+    let plan = sample(3, 1);
+    let user = schema(USER_DATA);
     for node in &plan.nodes {
         let shown = preview(node, &plan.network, &[]).expect("created");
         let parsed = parse_yaml(python, &[shown.user_data.expose()]);

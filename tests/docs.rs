@@ -84,7 +84,8 @@ fn command_reference() -> String {
 
 #[test]
 fn the_command_reference_is_what_the_help_says() {
-    let (page, reference) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/commands.md"), command_reference());
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/commands.md");
+    let reference = command_reference();
     if std::env::var_os("KTCW_WRITE_DOCS").is_some() {
         std::fs::write(&page, &reference).expect("written");
     }
@@ -107,11 +108,12 @@ fn links_lead_to_files() {
 
 #[test]
 fn the_first_command_of_the_readme_writes_the_file_that_the_tutorial_shows() {
-    let (readme, tutorial) = (include_str!("../README.md"), include_str!("../docs/your-application.md"));
+    let readme = include_str!("../README.md");
+    let tutorial = include_str!("../docs/your-application.md");
     let command = readme.lines().find(|line| line.starts_with("ktcw-vm drill new")).expect("a command");
     assert!(tutorial.contains(command) && readme.lines().count() <= 120);
-    let (example, place) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/redis"), tempfile::tempdir().expect("a directory"));
+    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/redis");
+    let place = tempfile::tempdir().expect("a directory");
     for name in ["redis.yaml", "everysec.yaml"] {
         std::fs::copy(example.join(name), place.path().join(name)).expect("copied");
     }

@@ -70,7 +70,8 @@ fn a_plan_with_default_settings_is_read_and_written_unchanged() {
 
 #[test]
 fn seeds_and_domain_xml() {
-    let (ha3, solo) = (sample(3, 2, kvm()), sample(1, 0, Accel::Tcg));
+    let ha3 = sample(3, 2, kvm());
+    let solo = sample(1, 0, Accel::Tcg);
     let layout = Layout { pool_dir: "/pools/ktcw".to_owned(), image_dir: "/pools/images".to_owned(), direct_io: true };
     for (of, plan, name) in
         [("ha3", &ha3, NodeName::controller(0)), ("ha3", &ha3, NodeName::worker(1)), ("solo", &solo, NodeName::controller(0))]
@@ -101,7 +102,8 @@ fn a_root_disk_larger_than_the_images_is_grown_at_boot() {
 #[test]
 fn the_same_spec_gives_the_same_plan_and_adding_a_worker_changes_no_other_node() {
     assert_eq!(sample(3, 2, kvm()), sample(3, 2, kvm()));
-    let (two, three) = (sample(3, 2, kvm()), sample(3, 3, kvm()));
+    let two = sample(3, 2, kvm());
+    let three = sample(3, 3, kvm());
     for node in &two.nodes {
         assert_eq!(three.node(&node.name), Some(node), "{}", node.name);
     }

@@ -84,7 +84,10 @@ fn libvirt() -> Connect {
 /// The contract for both the real and the fake host: observe, ensure twice, refuse foreign objects, remove twice.
 fn contract(host: &dyn Host, name: &str) {
     let lab = lab(name, Accel::Tcg);
-    let (owner, storage, network, domain) = (&lab.owner, &lab.storage, &lab.network, &lab.domain);
+    let owner = &lab.owner;
+    let storage = &lab.storage;
+    let network = &lab.network;
+    let domain = &lab.domain;
     let early = host.ensure_domain(domain, storage, &lab.node, owner).expect_err("no pool yet");
     assert!(matches!(early, HostError::Missing { kind: "storage pool", .. }), "{early}");
 
@@ -213,7 +216,8 @@ fn every_kind_of_vm_and_network_passes_libvirts_schema() {
 
 #[test]
 fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
-    let (host, conn) = (test_host(), libvirt());
+    let host = test_host();
+    let conn = libvirt();
     let lab = lab("foreign-name", Accel::Tcg);
     host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let theirs = format!(
@@ -237,7 +241,8 @@ fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
 
 #[test]
 fn a_foreign_domain_of_our_uuid_is_refused_and_stays_as_it_was() {
-    let (host, conn) = (test_host(), libvirt());
+    let host = test_host();
+    let conn = libvirt();
     let lab = lab("foreign-uuid", Accel::Tcg);
     host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let theirs = format!(
@@ -255,7 +260,8 @@ fn a_foreign_domain_of_our_uuid_is_refused_and_stays_as_it_was() {
 
 #[test]
 fn foreign_networks_and_pools_are_refused_and_stay_as_they_were() {
-    let (host, conn) = (test_host(), libvirt());
+    let host = test_host();
+    let conn = libvirt();
     let lab = lab("foreign-net", Accel::Tcg);
     let network = conn
         .define_network_xml(&format!(
@@ -286,7 +292,8 @@ fn foreign_networks_and_pools_are_refused_and_stay_as_they_were() {
 /// operation may touch an object that merely shares our prefix, or has our UUID under another name, either.
 #[test]
 fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
-    let (host, conn) = (std::sync::Arc::new(test_host()), libvirt());
+    let host = std::sync::Arc::new(test_host());
+    let conn = libvirt();
     let lab = lab("twins", Accel::Tcg);
     let domain_xml = |name: &str, uuid: Uuid| {
         format!(
@@ -318,7 +325,9 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
         texts
     };
     let before = all();
-    let (storage, domain, owner) = (&lab.storage, &lab.domain, &lab.owner);
+    let storage = &lab.storage;
+    let domain = &lab.domain;
+    let owner = &lab.owner;
     for (call, refusal) in [
         ("ensure_network", host.ensure_network(&lab.network, owner)),
         ("remove_network", host.remove_network(&lab.network.name, owner)),
@@ -358,7 +367,8 @@ fn observing_never_fails_while_other_clusters_are_created_and_removed() {
         let threads: Vec<_> = ["comes-a", "comes-b"]
             .map(|name| {
                 scope.spawn(move || {
-                    let (host, lab) = (test_host(), lab(name, Accel::Tcg));
+                    let host = test_host();
+                    let lab = lab(name, Accel::Tcg);
                     let mut rounds = 0;
                     while begin.elapsed() < std::time::Duration::from_secs(3) {
                         host.ensure_network(&lab.network, &lab.owner).expect("network");
@@ -388,9 +398,11 @@ fn observing_never_fails_while_other_clusters_are_created_and_removed() {
 
 #[test]
 fn a_vm_runs_pauses_stops_and_is_removed_with_its_snapshots() {
-    let (host, conn) = (test_host(), libvirt());
+    let host = test_host();
+    let conn = libvirt();
     let lab = lab("states", Accel::Tcg);
-    let (domain, owner) = (&lab.domain, &lab.owner);
+    let domain = &lab.domain;
+    let owner = &lab.owner;
     host.ensure_network(&lab.network, owner).expect("network");
     host.ensure_pools(&lab.storage, owner).expect("pools");
     host.ensure_domain(domain, &lab.storage, &lab.node, owner).expect("domain");
@@ -425,7 +437,8 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
     for (host, real) in [(&test_host() as &dyn Host, true), (&FakeHost::new(), false)] {
         let conn = libvirt();
         let lab = lab(if real { "snapped" } else { "snapped-fake" }, Accel::Tcg);
-        let (domain, owner) = (&lab.domain, &lab.owner);
+        let domain = &lab.domain;
+        let owner = &lab.owner;
         host.ensure_network(&lab.network, owner).expect("network");
         host.ensure_pools(&lab.storage, owner).expect("pools");
         host.ensure_domain(domain, &lab.storage, &lab.node, owner).expect("domain");
@@ -487,7 +500,8 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
 
 #[test]
 fn overlays_need_a_finished_base_and_keep_it() {
-    let (host, conn) = (test_host(), libvirt());
+    let host = test_host();
+    let conn = libvirt();
     let lab = lab("overlays", Accel::Tcg);
     host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let images = conn.lookup_storage_pool_by_name(&lab.storage.image_pool).expect("image pool");
@@ -496,7 +510,8 @@ fn overlays_need_a_finished_base_and_keep_it() {
             format!("<volume><name>{name}</name><capacity>{capacity}</capacity><target><format type='qcow2'/></target></volume>");
         StorageVol::create_xml(&images, &xml, 0).expect("created");
     };
-    let (base, root) = ("base-of-overlays.qcow2", "controller-0-root.qcow2");
+    let base = "base-of-overlays.qcow2";
+    let root = "controller-0-root.qcow2";
     let ensure = |base: &str, size: u64| host.ensure_overlay(&lab.storage, root, base, size, &lab.owner);
     make(base, 3 << 30);
     let error = ensure(base, 10 << 30).expect_err("an unfinished upload cannot be a base");
@@ -521,7 +536,8 @@ fn overlays_need_a_finished_base_and_keep_it() {
 /// process's unfinished upload, which counts as abandoned once it has stalled for long enough.
 #[test]
 fn an_upload_that_fails_leaves_nothing_on_the_disk() {
-    let (host, conn) = (test_host().with_abandoned_after(Duration::from_millis(300)), libvirt());
+    let host = test_host().with_abandoned_after(Duration::from_millis(300));
+    let conn = libvirt();
     let lab = lab("uploads", Accel::Tcg);
     host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let images = conn.lookup_storage_pool_by_name(&lab.storage.image_pool).expect("image pool");

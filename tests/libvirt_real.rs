@@ -229,7 +229,8 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     assert!(!pools.join("images/cut").exists());
 
     // Another process considered the upload abandoned and restarted it: we neither mark its volume complete nor delete it.
-    let (taken, completion_mark) = (pools.join("images/taken"), pools.join("images/taken.complete"));
+    let taken = pools.join("images/taken");
+    let completion_mark = pools.join("images/taken.complete");
     let mut take_over = |done: u64, all: u64| {
         if done == all {
             std::fs::remove_file(&taken).expect("deleted during the upload");
@@ -275,7 +276,9 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     // Create all nodes' disks concurrently, as `up` does: the calls must not interfere with each other.
     let start = Instant::now();
     let errors: Vec<HostError> = std::thread::scope(|scope| {
-        let (host, storage, owner) = (&host, &storage, &owner);
+        let host = &host;
+        let storage = &storage;
+        let owner = &owner;
         let node = |i: u8| {
             host.ensure_overlay(storage, &format!("worker-{i}-root.qcow2"), "base.qcow2", 20 << 30, owner)?;
             host.ensure_content(storage, &format!("worker-{i}-seed.iso"), &vec![i; 400_000], owner)?;
@@ -430,12 +433,15 @@ fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
         let barrier = Barrier::new(usize::from(AT_ONCE));
         std::thread::scope(|scope| {
             for number in 0..AT_ONCE {
-                let (barrier, uri, pools) = (&barrier, private.uri(), pools.clone());
+                let barrier = &barrier;
+                let uri = private.uri();
+                let pools = pools.clone();
                 scope.spawn(move || {
                     let cluster = ClusterName::parse(&format!("at-once-{number}")).expect("name");
                     let host = LibvirtHost::connect(Some(&uri)).expect("connected").with_pool_root(Some(pools));
-                    let (network, storage, owner) =
-                        (network(&cluster, [192, 168, 100 + number]), storage(&cluster, VOLUMES), owner(&cluster));
+                    let network = network(&cluster, [192, 168, 100 + number]);
+                    let storage = storage(&cluster, VOLUMES);
+                    let owner = owner(&cluster);
                     barrier.wait();
                     if number % 2 == 0 {
                         host.ensure_network(&network, &owner).unwrap_or_else(|error| panic!("round {round}: {error}"));

@@ -119,7 +119,8 @@ fn cmd(line: &str) -> Cmd {
 
 /// Starts a command and abandons it once it is running, as a timeout does. It keeps its session until `mark` is deleted.
 async fn occupy_a_session(guests: &SshGuests, mark: &str) {
-    let (name, line) = (node(), format!("touch {mark}; while [ -e {mark} ]; do sleep 1; done"));
+    let name = node();
+    let line = format!("touch {mark}; while [ -e {mark} ]; do sleep 1; done");
     let running = async {
         while !Path::new(mark).exists() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -151,7 +152,8 @@ async fn commands_exits_and_large_streams() {
     let flood = guests.run(&node(), Cmd { limit: 1 << 20, ..cmd("head -c 100000000 /dev/zero") }).await.expect("ran");
     assert_eq!((flood.stdout.len(), flood.truncated), (1 << 20, true));
     // None of these commands exits until eight of them are running.
-    let (name, dir) = (node(), sshd.path("meet"));
+    let name = node();
+    let dir = sshd.path("meet");
     run_ok(&guests, &name, cmd(&format!("mkdir {dir}"))).await.expect("created");
     let line = format!(
         "mktemp -q {dir}/XXXXXX; for i in $(seq 200); do [ $(ls {dir} | wc -l) -ge 8 ] && exit 0; sleep 0.1; done; exit 1"
@@ -231,7 +233,8 @@ async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     let timing = Timing { keepalive: Duration::from_secs(2), keepalive_max: 4, ..Timing::default() };
     let guests = sshd.guests(timing);
     let parent = run_ok(&guests, &node(), cmd("ps -o ppid= -p $PPID")).await.expect("ran").stdout_text();
-    let (owner, name) = (sshd.path("ran"), node());
+    let owner = sshd.path("ran");
+    let name = node();
     let line = format!("echo x >> {owner}; sleep 20");
     let signal = |signal: &str| Command::new("kill").args([signal, parent.trim()]).status().expect("kill runs");
     let stop = async {

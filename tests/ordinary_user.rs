@@ -141,7 +141,8 @@ fn through_sudo_the_program_has_the_users_files() {
 
 /// The program's message to an ordinary user who lacks permission.
 fn permission_error() -> String {
-    let (reason, sudo_command) = ("unshare failed: Operation not permitted".to_owned(), "sudo env …".to_owned());
+    let reason = "unshare failed: Operation not permitted".to_owned();
+    let sudo_command = "sudo env …".to_owned();
     let error = ImageError::Namespaces { root: false, reason, sudo_command };
     format!("error: {error}\nhint: {}\n", error.hint().expect("a hint"))
 }
@@ -226,7 +227,8 @@ fn the_user_owns_the_files_root_built_even_after_a_failure() {
 fn programs_that_look_inside_uses_are_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| std::fs::read_to_string(root.join(name)).expect("read");
-    let (page, installer) = (read("docs/look-inside.md"), read("setup/requirements.txt"));
+    let page = read("docs/look-inside.md");
+    let installer = read("setup/requirements.txt");
     let words = page.lines().filter_map(|line| line.strip_prefix("$ ")?.split(' ').next());
     let mut programs: Vec<&str> = words.filter(|word| !word.contains('=') && !["ktcw-vm", "kill"].contains(word)).collect();
     programs.sort_unstable();

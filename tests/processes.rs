@@ -140,7 +140,8 @@ fn race(test_host: &TestHost, cluster: &str, verb: impl Fn(usize) -> &'static [&
     let before = state_files();
     let begin = Instant::now();
     let children: Vec<Child> = (0..50).map(|i| test_host.start(verb(i), cluster)).collect();
-    let (mut holders, mut reported) = (Vec::new(), Vec::new());
+    let mut holders = Vec::new();
+    let mut reported = Vec::new();
     for (i, child) in children.into_iter().enumerate() {
         let pid = child.id();
         let Output { status, stderr, .. } = child.wait_with_output().expect("the process exits");

@@ -136,7 +136,9 @@ impl Cluster {
         let value = std::env::var(ATTACH).expect("started by another process of this suite");
         let mut parts = value.splitn(3, ' ');
         let mut part = || parts.next().expect("name, count and directory").to_owned();
-        let (name, count, dir) = (part(), part().parse().expect("a count"), part().into());
+        let name = part();
+        let count = part().parse().expect("a count");
+        let dir = part().into();
         Cluster::of(name, dir, count, false)
     }
 

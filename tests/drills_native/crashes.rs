@@ -176,7 +176,8 @@ fn kill_and_check(rows: &[Row]) {
 
 /// While the fault of a killed run is active, other runs must be refused with an error that names the killed drill.
 fn assert_refused(cluster: &Arc<Cluster>, killed_drill: &str) {
-    let (native, log) = (Native::new(cluster.clone()), journal(cluster));
+    let native = Native::new(cluster.clone());
+    let log = journal(cluster);
     let refused =
         cluster.block_on(async || run(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &log, &options(cluster)).await);
     match refused {
@@ -220,7 +221,8 @@ fn run_in_namespace(namespace: &str, args: &[&str]) -> String {
 }
 
 fn etcdctl(cluster: &Cluster, member: usize, args: &[&str]) -> String {
-    let (tool, endpoint) = (cluster.tool("etcdctl").display().to_string(), &cluster.etcd_cluster().members[member].client_url);
+    let tool = cluster.tool("etcdctl").display().to_string();
+    let endpoint = &cluster.etcd_cluster().members[member].client_url;
     let mut line = vec![tool.as_str(), "--endpoints", endpoint, "--command-timeout=20s"];
     line.extend(args);
     run_in_namespace(&cluster.hub, &line)

@@ -50,7 +50,8 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
 
 #[test]
 fn outages_after_a_leader_kill_match_the_model() {
-    let (mut results, mut environment) = (Vec::new(), Value::Null);
+    let mut results = Vec::new();
+    let mut environment = Value::Null;
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..CLUSTERS).map(|_| scope.spawn(|| series(RUNS / CLUSTERS))).collect();
         for thread in threads {

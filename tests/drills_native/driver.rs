@@ -36,7 +36,8 @@ fn run_command() {
     let report = |text: &str| eprintln!("{PROGRESS_PREFIX}{text}");
     let cluster = Arc::new(Cluster::attached());
     let native = Native::new(cluster.clone());
-    let (etcd_cluster, log) = (cluster.etcd_cluster(), journal(&cluster));
+    let etcd_cluster = cluster.etcd_cluster();
+    let log = journal(&cluster);
     cluster.block_on(async || {
         if command == "repair" || !log.pending().expect("pending faults").is_empty() {
             let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
@@ -99,7 +100,8 @@ impl Driver {
     /// Waits until the process has reported a step `nth` times. For the names, see `step_name`.
     #[track_caller]
     pub(crate) fn wait_for(&mut self, what: &str, nth: usize) {
-        let (prefix, mut times) = (format!("{PROGRESS_PREFIX}{what}: "), 0);
+        let prefix = format!("{PROGRESS_PREFIX}{what}: ");
+        let mut times = 0;
         while let Some(Ok(line)) = self.output.next() {
             times += usize::from(line.starts_with(&prefix));
             self.lines.push(line);

@@ -35,7 +35,8 @@ impl FaultyStore {
     /// Starts a proxy for `upstream` and returns its address.
     pub(crate) async fn serve(self: &Arc<FaultyStore>, upstream: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (address, store) = (listener.local_addr().expect("an address"), self.clone());
+        let address = listener.local_addr().expect("an address");
+        let store = self.clone();
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 tokio::spawn(connection(socket, upstream, store.clone()));
@@ -118,7 +119,8 @@ fn end(to: &mut SendStream<Bytes>, trailers: Option<HeaderMap>) -> Option<()> {
 
 /// Changes the key of a write to one that nobody reads.
 fn redirect_write(data: &Bytes) -> Bytes {
-    let (from, to) = (b"/probe/", b"/drops/");
+    let from = b"/probe/";
+    let to = b"/drops/";
     let mut data = data.to_vec();
     if let Some(at) = data.windows(from.len()).position(|window| window == from) {
         data[at..at + to.len()].copy_from_slice(to);

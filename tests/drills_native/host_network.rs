@@ -38,7 +38,8 @@ impl TestHost {
         remove_stale();
         let name = format!("{NAMESPACE_PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let test_host = TestHost { name, plan: ktcw_model::plan::samples::plan("ktcw", 3, 0, Accel::Tcg) };
-        let (hub, network) = (test_host.namespace("hub"), &test_host.plan.network);
+        let hub = test_host.namespace("hub");
+        let network = &test_host.plan.network;
         run_checked("ip", &["netns", "add", &hub]);
         run_checked("ip", &["-n", &hub, "link", "set", "lo", "up"]);
         run_checked("ip", &["-n", &hub, "link", "add", &network.bridge, "type", "bridge"]);
@@ -64,7 +65,8 @@ impl TestHost {
 
     /// Creates a namespace and connects its `eth0` to the host's interface `port`.
     fn join(&self, part: &str, port: &str, address: &str, gateway: Ipv4Addr) {
-        let (hub, namespace) = (self.namespace("hub"), self.namespace(part));
+        let hub = self.namespace("hub");
+        let namespace = self.namespace(part);
         run_checked("ip", &["netns", "add", &namespace]);
         run_checked("ip", &["-n", &hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", &namespace]);
         run_checked("ip", &["-n", &hub, "link", "set", port, "up"]);
@@ -172,7 +174,8 @@ fn the_hint_lets_packets_pass_the_drop_policies_of_docker_and_ufw() {
 #[test]
 fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
     let test_host = TestHost::new();
-    let (network, address) = (&test_host.plan.network, test_host.plan.nodes[0].ip);
+    let network = &test_host.plan.network;
+    let address = test_host.plan.nodes[0].ip;
     let addresses: Vec<Ipv4Addr> = test_host.plan.nodes.iter().map(|node| node.ip).collect();
     let found = || test_host.inside("hub", || route_conflict(network, &addresses));
     let reached = || test_host.connects("hub", "vm0", address, 22);
@@ -196,7 +199,8 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
 /// The cluster exists only as a directory. libvirt's test driver has none of its VMs.
 #[test]
 fn commands_that_cannot_reach_vms_name_the_conflicting_route() {
-    let (test_host, home) = (TestHost::new(), tempfile::tempdir().expect("a directory"));
+    let test_host = TestHost::new();
+    let home = tempfile::tempdir().expect("a directory");
     cluster_dir(&home.path().join("clusters"), &test_host.plan);
     let printed = |arguments: &[&str]| {
         let mut command = Command::new("timeout");

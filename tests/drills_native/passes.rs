@@ -72,7 +72,8 @@ fn quiet_watches_survive_a_compaction() {
     let full_quota = Drill { hold: "6 s".parse().ok(), ..drill("full-quota") };
     let (record, judgement) = cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
-        let (link, timeout) = (etcd_cluster.link(0).expect("a member"), Duration::from_secs(10));
+        let link = etcd_cluster.link(0).expect("a member");
+        let timeout = Duration::from_secs(10);
         let other_keys = ["/other/0", "/other/1"];
         for key in other_keys {
             link.ask(timeout, |mut client| async move { client.put(key, "", None).await }).await.expect("written");

@@ -18,7 +18,8 @@ impl Process {
     pub(crate) fn of(pid: u32) -> Option<Process> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let (state, pid) = (fields.first()?.chars().next()?, Pid::from_raw(pid as i32));
+        let state = fields.first()?.chars().next()?;
+        let pid = Pid::from_raw(pid as i32);
         if ['Z', 'X'].contains(&state) {
             // Fails for other processes' children, which is fine.
             let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG));

@@ -20,7 +20,8 @@ fn ctrl_c_and_timers_undo_a_fault() {
     let etcd_cluster = cluster.etcd_cluster();
     cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
-        let (log, options) = (MemoryLog::default(), options(&cluster));
+        let log = MemoryLog::default();
+        let options = options(&cluster);
         let cancel = options.cancel.clone();
         let mut long = drill("isolate-leader");
         long.hold = Some("60 s".parse().expect("a bound"));

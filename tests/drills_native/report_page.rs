@@ -88,7 +88,8 @@ fn inspect(browser: &str, page: &str, script: &str) -> serde_json::Value {
     let file = dir.path().join("page.html");
     std::fs::write(&file, page.replace("</body>", &format!("{script}</body>"))).expect("written");
     let out = open_page(browser, &dir.path().join("profile"), &file, &["--dump-dom".to_owned()]);
-    let (dom, log) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    let dom = String::from_utf8_lossy(&out.stdout);
+    let log = String::from_utf8_lossy(&out.stderr);
     assert_eq!(console(&log), Vec::<&str>::new());
     let answer = dom.split("<pre id=\"seen\">").nth(1).and_then(|rest| rest.split("</pre>").next());
     serde_json::from_str(answer.unwrap_or_else(|| panic!("the page was not loaded:\n{log}"))).expect("json")
@@ -132,7 +133,8 @@ fn the_report_renders_without_console_messages_or_requests() {
     // The unchanged page: no console messages and no requests.
     std::fs::write(file("report.html"), &page).expect("written");
     std::fs::write(out_dir.join("drill-report.html"), &page).expect("written");
-    let (screenshot, network) = (out_dir.join("drill-report.png"), file("network.json"));
+    let screenshot = out_dir.join("drill-report.png");
+    let network = file("network.json");
     let _ = std::fs::remove_file(&screenshot);
     let extra_args = [format!("--screenshot={}", screenshot.display()), format!("--log-net-log={}", network.display())];
     let out = open_page(browser, &file("profile"), &file("report.html"), &extra_args);
@@ -164,7 +166,8 @@ fn the_report_renders_without_console_messages_or_requests() {
 fn console_messages_and_requests_are_detected() {
     let Some(browser) = browser() else { return };
     let temp_dir = tempfile::tempdir().expect("a directory");
-    let (page, network) = (temp_dir.path().join("bad.html"), temp_dir.path().join("network.json"));
+    let page = temp_dir.path().join("bad.html");
+    let network = temp_dir.path().join("network.json");
     let bad = "<!doctype html><title>bad</title><img src=\"http://192.0.2.1/x.png\"><script>console.error(\"wrong\"); undefined.x;</script>";
     std::fs::write(&page, bad).expect("written");
     let extra_args = ["--dump-dom".to_owned(), format!("--log-net-log={}", network.display())];

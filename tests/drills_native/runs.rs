@@ -89,7 +89,8 @@ pub(crate) async fn run_with_retries(
     injector: &dyn Injector,
     cluster: &Cluster,
 ) -> Steady {
-    let (mut stall_retries, mut other_retries) = (0, 0);
+    let mut stall_retries = 0;
+    let mut other_retries = 0;
     let mut discarded = Vec::new();
     loop {
         let (record, judgement) = run_drill(drill, etcd_cluster, injector, cluster).await;

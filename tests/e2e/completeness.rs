@@ -71,7 +71,8 @@ pub(crate) fn the_core_injects_every_kind_of_fault() {
 }
 
 pub(crate) fn names_are_unique_and_each_shared_cluster_has_a_test_that_creates_it() {
-    let (suite, mut names) = (suite(), BTreeSet::new());
+    let suite = suite();
+    let mut names = BTreeSet::new();
     for part in &suite.parts {
         for test in &part.tests {
             assert!(names.insert(&test.name) && !test.name.contains([' ', '/', '{']), "{}", test.name);

@@ -28,8 +28,10 @@ fn read_corpus(target: &str) -> BTreeMap<String, Vec<u8>> {
 /// Corrupts a sample. `mutation` selects the kind of corruption.
 fn corrupt(sample: &[u8], mutation: u8, at: usize, other: usize, byte: u8) -> Vec<u8> {
     let mut bytes = sample.to_vec();
-    let (at, other) = (at % (sample.len() + 1), other % (sample.len() + 1));
-    let (from, to) = (at.min(other), at.max(other));
+    let at = at % (sample.len() + 1);
+    let other = other % (sample.len() + 1);
+    let from = at.min(other);
+    let to = at.max(other);
     match mutation % 7 {
         0 => bytes.truncate(at),
         1 if at < bytes.len() => bytes[at] ^= 1 << (byte % 8),
@@ -123,7 +125,8 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
         }
         all
     };
-    let (program, fuzz) = (packages("Cargo.lock"), packages("fuzz/Cargo.lock"));
+    let program = packages("Cargo.lock");
+    let fuzz = packages("fuzz/Cargo.lock");
     assert!(fuzz.contains_key("ktcw-drill"), "the fuzz targets must depend on the program's crates");
     for (name, versions) in &fuzz {
         // Some packages, such as libFuzzer, are only in the fuzz targets' lock file.

@@ -69,8 +69,8 @@ impl Bare {
         for disk in document.descendants().filter(|node| node.has_tag_name("disk")) {
             let child = |tag: &str| disk.children().find(|node| node.has_tag_name(tag)).expect("a disk's part");
             let file = child("source").attribute("file").expect("a file");
-            let (target, format) =
-                (child("target").attribute("dev").expect("dev"), child("driver").attribute("type").expect("type"));
+            let target = child("target").attribute("dev").expect("dev");
+            let format = child("driver").attribute("type").expect("type");
             let serial = child("serial").text().expect("a serial");
             let (file, readonly) = fresh(file, format, place);
             let readonly = if readonly { ",readonly=on" } else { "" };
@@ -81,7 +81,8 @@ impl Bare {
         let of = |tag: &str, key: &str| {
             interface.children().find(|n| n.has_tag_name(tag)).and_then(|n| n.attribute(key)).expect("an attribute")
         };
-        let (mac, bridge) = (of("mac", "address"), of("source", "bridge"));
+        let mac = of("mac", "address");
+        let bridge = of("source", "bridge");
         command("ip", &["tuntap", "add", "dev", tap, "mode", "tap"]).exits(0);
         command("ip", &["link", "set", tap, "master", bridge, "up"]).exits(0);
         args.extend(["-netdev".into(), format!("tap,id=net,ifname={tap},script=no,downscript=no")]);
@@ -100,7 +101,8 @@ fn fresh(file: &str, format: &str, place: &Path) -> (PathBuf, bool) {
     }
     let info = command("qemu-img", &["info", "--force-share", "--output", "json", file]).exits(0).json();
     let copy = place.join(Path::new(file).file_name().expect("a name"));
-    let (path, size) = (copy.display().to_string(), info["virtual-size"].to_string());
+    let path = copy.display().to_string();
+    let size = info["virtual-size"].to_string();
     let mut words = vec!["create", "-q", "-f", "qcow2"];
     if let Some(base) = info["full-backing-filename"].as_str() {
         words.extend(["-F", "qcow2", "-b", base]);

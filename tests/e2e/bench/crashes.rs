@@ -11,7 +11,8 @@ const RUNS: u16 = 3;
 /// Each time counts from the end of its control run, so it has the restores between runs, and the final observations. Redis must pass every cut.
 pub(crate) fn rounds_of_crashes_give_six_times_as_many_cuts_as_power_off(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
-    let (power_off, crash) = (example("redis/always"), copy_with_crashes("redis/always", place.path(), ROUNDS));
+    let power_off = example("redis/always");
+    let crash = copy_with_crashes("redis/always", place.path(), ROUNDS);
     let seconds_for_each = |file: &str, runs: u16, cuts: u16| {
         let run = rig.run(&["drill", "run", file, "--yes", "--repeat", &runs.to_string()]);
         step(&run.out);
@@ -22,7 +23,8 @@ pub(crate) fn rounds_of_crashes_give_six_times_as_many_cuts_as_power_off(rig: &R
         let since_control = control_end.elapsed().expect("in the past").min(run.exits(0).took);
         since_control.as_secs_f64() / f64::from(cuts)
     };
-    let (crash_s, power_off_s) = (seconds_for_each(&crash, 1, ROUNDS), seconds_for_each(&power_off, RUNS, RUNS));
+    let crash_s = seconds_for_each(&crash, 1, ROUNDS);
+    let power_off_s = seconds_for_each(&power_off, RUNS, RUNS);
     let measured = json!({ "crash_s": crash_s, "power_off_s": power_off_s, "time_dilation": rig.dilation() });
     step(&measured.to_string());
     judged("crashes", measured, &[("time of a crash / time of a power cut", crash_s / power_off_s, 1.0 / 6.0, "")]);

@@ -9,15 +9,18 @@ use serde_json::json;
 const ROUNDS: usize = 3;
 
 pub(crate) fn three_hosts_are_nearly_as_fast_as_one() {
-    let (lan, rig) = (Lan::of(3), Rig::native("bench"));
+    let lan = Lan::of(3);
+    let rig = Rig::native("bench");
     let timed_up = |hosts: &[&str]| {
         rig.run(&["down", "--yes"]).exits(0);
         rig.up(&[&SIZE[..], hosts].concat()).exits(0).took.as_secs_f64()
     };
-    let (mut one, mut three) = (Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut three = Vec::new();
     // Round 0 fills the caches: it tests KVM and creates the memory images.
     for round in 0..=ROUNDS {
-        let (local, spread) = (timed_up(&[]), timed_up(&THREE));
+        let local = timed_up(&[]);
+        let spread = timed_up(&THREE);
         step(&format!("round {round}: one host {local:.1} s, three hosts {spread:.1} s"));
         one.push(local);
         three.push(spread);

@@ -25,7 +25,8 @@ pub(crate) const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
 
 pub(crate) fn up_plan_and_verify_meet_their_targets() {
     let rig = Rig::native("bench");
-    let (mut plan, mut rounds) = (Vec::new(), Vec::new());
+    let mut plan = Vec::new();
+    let mut rounds = Vec::new();
     for round in 1..=ROUNDS {
         // Time `plan` while no VMs compete for the CPUs. Spreading the samples over the rounds evens out the host's load.
         plan.extend((0..9).map(|_| big_plan_ms()));
@@ -126,7 +127,8 @@ pub(crate) fn measured_up(rig: &Rig, timeout: Duration) -> Up {
         .stdout(out.reopen().expect("the file"))
         .spawn()
         .expect("the program starts");
-    let (mut cpu_s, mut peak_mb) = (0.0, 0.0);
+    let mut cpu_s = 0.0;
+    let mut peak_mb = 0.0;
     let status = loop {
         if let Some(status) = child.try_wait().expect("a child") {
             break status;
@@ -148,7 +150,9 @@ pub(crate) fn measured_up(rig: &Rig, timeout: Duration) -> Up {
     let started = [named("load memory image "), named("start ")].concat().iter().map(|row| row.0).fold(f64::INFINITY, f64::min);
     let last = |verb: &str| named(verb).iter().map(|row| row.1).fold(0.0, f64::max);
     // The last step waits for pods and DNS.
-    let (answered, ready_s, served_s) = (last("ssh "), last("ready "), last(""));
+    let answered = last("ssh ");
+    let ready_s = last("ready ");
+    let served_s = last("");
     assert!(named("ssh ").len() == 5 && answered > started && named("ready ").len() == 2, "{timings}");
     let stages = summary["stages"].clone();
     Up { whole_s, ready_s, served_s, ssh_s: answered - started, cpu_s, peak_mb, timings, stages }

@@ -112,7 +112,9 @@ pub(crate) fn an_hour_of_everything_loses_and_leaks_nothing() {
     healthy(&rig);
     let first = Sizes::now(&rig);
 
-    let (mut model, mut done, begun) = (Model::default(), BTreeMap::<String, u32>::new(), Instant::now());
+    let mut model = Model::default();
+    let mut done = BTreeMap::<String, u32>::new();
+    let begun = Instant::now();
     while begun.elapsed() < time {
         // There is nothing to restore before the first save, and a skipped action must not be counted.
         let possible: Vec<Act> = ACTS.into_iter().filter(|act| !matches!(act, Act::Restore) || !model.saved.is_empty()).collect();
@@ -122,7 +124,8 @@ pub(crate) fn an_hour_of_everything_loses_and_leaks_nothing() {
         healthy(&rig);
         let gone = lost(&model.now, &there(&rig, PREFIX));
         model.lost += gone.len();
-        let (last, acts) = (Sizes::now(&rig), done.values().sum());
+        let last = Sizes::now(&rig);
+        let acts = done.values().sum();
         let report = json!({
             "seed": seed, "seconds": begun.elapsed().as_secs(), "done": done, "acknowledged": model.acknowledged,
             "there": model.now.len() - gone.len(), "lost": model.lost, "first": first.json(), "last": last.json(), "mode": mode().name(),
@@ -242,7 +245,8 @@ fn bounds(rig: &Rig) -> Bounds {
 
 impl Sizes {
     fn now(rig: &Rig) -> Sizes {
-        let (vms, daemon) = (processes("qemu-system-x86"), processes("libvirtd"));
+        let vms = processes("qemu-system-x86");
+        let daemon = processes("libvirtd");
         let mib = |all: &[Process]| all.iter().map(|one| one.rss_kib).sum::<u64>() >> 10;
         let files = vms.iter().chain(&daemon).map(|one| one.files).sum();
         let message = command("du", &["-sk", "--exclude=reports", &rig.dir().display().to_string()]).exits(0).out;

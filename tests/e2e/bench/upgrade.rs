@@ -19,7 +19,8 @@ pub(crate) fn upgrades_there_and_back() {
         let mut runs = (0..3).map(|_| rig.run_json(&["drill", "run", name]));
         runs.find(|run| run.code != INVALID).expect("a valid run").json()["judgement"]["figures"].take()
     };
-    let (move_leader_s, kill_s) = (write_gap(&drill("move-leader")), api_gap(&drill("apiserver-kill")));
+    let move_leader_s = write_gap(&drill("move-leader"));
+    let kill_s = api_gap(&drill("apiserver-kill"));
     step(&format!("up: {up_s:.1} s; write gap of move-leader: {move_leader_s:.2} s; API gap of apiserver-kill: {kill_s:.2} s"));
     rig.run(&["down", "--yes"]).exits(0);
 

@@ -44,7 +44,8 @@ pub(crate) fn a_service_keeps_its_address_when_the_worker_that_has_it_loses_powe
 pub(crate) fn network_policies_are_enforced_and_pods_are_measured(cluster: &Rig) {
     let pods = ["kubectl", "-n", "ktcw-system", "get", "pods", "-l", "app=witness", "-o"];
     let read = |path: &str| cluster.run(&[&pods[..], &[&format!("jsonpath={path}")]].concat()).exits(0).out;
-    let (from, to) = (read("{.items[0].metadata.name}"), read("{.items[1].status.podIP}"));
+    let from = read("{.items[0].metadata.name}");
+    let to = read("{.items[1].status.podIP}");
     // A failure of `kubectl exec` itself must not count as a blocked request.
     let script = format!("wget -q -T 2 -O - http://{to}:8080/ && echo reached || echo blocked");
     let asks = || {

@@ -47,7 +47,8 @@ fn loses_writes_only_if_fast(rig: &Rig, fast: &str, durable: &str) {
 /// Each call of the sweep does one run, and the file that it writes for the failure must repeat that.
 pub(crate) fn a_sweep_is_continued_and_writes_a_file_for_its_failure(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
-    let (lossy, safe) = (example("redis/everysec"), example("redis/always"));
+    let lossy = example("redis/everysec");
+    let safe = example("redis/always");
     let cells = sweep(rig, place.path(), &[&lossy, &safe, "--faults", "power-off"], 2);
     assert_eq!((count(&cells[0], "fail"), count(&cells[1], "pass")), (1, 1), "{cells:?}");
     let report = run_expecting(Fail, rig, cells[0]["file"].as_str().expect("a drill file"), &[]);
@@ -80,7 +81,8 @@ pub(crate) fn postgresql_loses_writes_only_with_its_default_settings(rig: &Rig) 
 pub(crate) fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    let (healthy, broken) = (example("postgresql/standby"), directory.join("broken.toml"));
+    let healthy = example("postgresql/standby");
+    let broken = directory.join("broken.toml");
     let report = run_expecting(Pass, rig, &healthy, &[]);
     assert!(report.judgement.checks.iter().any(|check| check.id.as_str() == "replicas"));
 
@@ -176,7 +178,8 @@ pub(crate) fn a_tag_that_is_pushed_again_repeats_the_setup(rig: &Rig) {
 pub(crate) fn a_partition_into_groups_lets_its_targets_reach_each_other(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
-    let (application, reached) = (Application::new(rig, "groups", 3, "serve"), directory.join("reached"));
+    let application = Application::new(rig, "groups", 3, "serve");
+    let reached = directory.join("reached");
     for (together, expected) in [(true, "db-1\n"), (false, "")] {
         let fetch = "kubectl exec $pod -- sh -c 'busybox timeout 3 wget -qO /dev/null $DB_0_SERVICE_HOST'";
         let command = format!("for pod in db-1 db-2; do if {fetch}; then echo $pod; fi; done >{}", reached.display());
@@ -243,7 +246,8 @@ pub(crate) fn a_web_service_is_set_up_once_and_judged_without_code(rig: &Rig) {
     let first = snapshots();
 
     step("overlapping faults and a command");
-    let (file, junit) = (edited("", ""), dir.join("junit.xml"));
+    let file = edited("", "");
+    let junit = dir.join("junit.xml");
     let report = run_expecting(Fail, rig, &file, &["--gate", "max_gap=5 s", "--junit", &junit.to_string_lossy()]);
     assert_eq!((report.record.steps.len(), report.judgement.reasons.len()), (4, 2), "the condition does not notice the pause");
     assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest outage"));

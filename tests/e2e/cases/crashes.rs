@@ -79,9 +79,10 @@ fn start_agent(application: &Application, spec: Value) {
 }
 
 pub(crate) fn a_pod_that_holds_the_mounts_of_its_node_gets_a_real_power_cut(rig: &Rig) {
-    let (application, boot) = (Application::with_claims(rig, "held", 1, "serve"), boot_id(rig));
-    let (volumes, agent) =
-        (json!([{ "name": "data", "hostPath": { "path": "/" } }]), with_data("main", "exec sleep 9999", json!({})));
+    let application = Application::with_claims(rig, "held", 1, "serve");
+    let boot = boot_id(rig);
+    let volumes = json!([{ "name": "data", "hostPath": { "path": "/" } }]);
+    let agent = with_data("main", "exec sleep 9999", json!({}));
     start_agent(&application, json!({ "volumes": volumes, "containers": [agent] }));
     assert!(text(&application.gets(Pass, CRASH), false).contains("got a real power cut") && boot_id(rig) != boot);
 }
@@ -133,7 +134,8 @@ pub(crate) fn a_hundred_thousand_files_do_not_delay_the_cut(rig: &Rig) {
     let file = application.file(&format!("{CRASH}\nclient.command = 'python3 client.py'"));
     let report = rig.run_json(&["drill", "run", &file]).json();
     let crash = &report["record"]["steps"][0];
-    let (stall, sample) = (&crash["stall"], &crash["stall"]["samples"][0]);
+    let stall = &crash["stall"];
+    let sample = &crash["stall"]["samples"][0];
     step(&format!("the cut began at {}, after {stall}", crash["inject"]));
     let at = |time: &Value| At(time.as_u64().expect("a time"));
     let planned = Duration::from_millis(stall["plan"]["ms"].as_u64().expect("a length"));

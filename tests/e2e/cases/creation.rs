@@ -61,7 +61,8 @@ pub(crate) fn vms_share_no_identity(cluster: &Rig) {
 
 pub(crate) fn a_second_up_changes_nothing(cluster: &Rig) {
     let first = identity(cluster);
-    let (controllers, workers) = (cluster.controllers().len().to_string(), cluster.workers().len().to_string());
+    let controllers = cluster.controllers().len().to_string();
+    let workers = cluster.workers().len().to_string();
     let again = cluster.up_changes_nothing(&["--etcd", &controllers, "--workers", &workers]);
     step(&format!("the second up took {:.1} s", again.took.as_secs_f64()));
     assert_eq!(identity(cluster), first);
@@ -147,7 +148,8 @@ fn names_file() -> PathBuf {
 pub(crate) fn is_gone(cluster: &Rig) {
     // Network namespaces belong to the whole host, whose others may have changed since.
     let is_in_sandbox = |name: &&str| !name.starts_with("namespace ");
-    let (before, now) = (std::fs::read_to_string(names_file()).expect("written at the creation"), libvirt_names().join("\n"));
+    let before = std::fs::read_to_string(names_file()).expect("written at the creation");
+    let now = libvirt_names().join("\n");
     assert_eq!(now.lines().filter(is_in_sandbox).collect::<Vec<_>>(), before.lines().filter(is_in_sandbox).collect::<Vec<_>>());
     assert!(!cluster.dir().exists());
 }

@@ -145,7 +145,8 @@ fn run_on_this_computer(size: &[&str], pages: &[(&str, &str)]) {
 /// `adapt` returns the commands to run for a line of a page. In them, `"$@"` is the accelerator and kernel of `rig`.
 fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<String>) {
     let directory = tempfile::tempdir().expect("a directory");
-    let (place, program) = (directory.path().display(), Path::new(PROGRAM));
+    let place = directory.path().display();
+    let program = Path::new(PROGRAM);
     let inherited = std::env::var("PATH").expect("set by setup/env.sh");
     let path = format!("{place}:{}:{}:{inherited}", program.with_file_name("").display(), image_programs());
     let environment = [("PATH", path), ("KUBECONFIG", format!("{place}/config")), ("ARCHIVE", shop::archive())];

@@ -37,7 +37,8 @@ pub(crate) fn a_forbidden_election_fails_and_a_slow_recovery_on_a_starved_host_i
     assert_eq!(reasons(&election), ["leader"]);
 
     // An election takes at least one election timeout.
-    let (is_over, limit) = (AtomicBool::new(false), "write_gap=0.8 election");
+    let is_over = AtomicBool::new(false);
+    let limit = "write_gap=0.8 election";
     let starved = std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) * 6 {
             scope.spawn(|| {

@@ -78,10 +78,8 @@ pub(crate) fn an_injected_fault_is_listed_until_it_is_repaired(rig: &Rig) {
 pub(crate) fn several_faults_are_active_and_each_ends_by_itself_or_on_request(rig: &Rig) {
     let is_slow = |node| rig.on(node, "tc qdisc show").contains("netem");
     let is_cut_off = || rig.on("worker-0", "nft list ruleset").contains("dport 6443 counter");
-    let (isolated, slow) = (
-        inject(rig, "partition from=peers-and-api --target node=worker-0"),
-        inject(rig, "slow delay_ms=5 --target node=worker-0"),
-    );
+    let isolated = inject(rig, "partition from=peers-and-api --target node=worker-0");
+    let slow = inject(rig, "slow delay_ms=5 --target node=worker-0");
     // The caller's process group is killed, and a pipe that it has passed on must close.
     let program = PROGRAM;
     let caller =
@@ -107,7 +105,8 @@ pub(crate) fn several_faults_are_active_and_each_ends_by_itself_or_on_request(ri
 }
 
 pub(crate) fn a_drain_evicts_a_pod_once_even_if_its_successor_returns(rig: &Rig) {
-    let (only, everything) = (json!({ "kubernetes.io/hostname": "worker-0" }), json!([{ "operator": "Exists" }]));
+    let only = json!({ "kubernetes.io/hostname": "worker-0" });
+    let everything = json!([{ "operator": "Exists" }]);
     let stubborn = Deployed::new(
         rig,
         "stubborn",
@@ -192,10 +191,11 @@ pub(crate) fn a_reboot_ends_pods_gracefully_and_spares_a_pod_without_a_controlle
     rig.kubectl("delete pod bare");
 
     server["volumeMounts"] = json!([{ "name": "host", "mountPath": "/host" }]);
-    let (volumes, only) =
-        (json!([{ "name": "host", "hostPath": { "path": "/var/tmp" } }]), json!({ "kubernetes.io/hostname": "worker-0" }));
+    let volumes = json!([{ "name": "host", "hostPath": { "path": "/var/tmp" } }]);
+    let only = json!({ "kubernetes.io/hostname": "worker-0" });
     let spec = json!({ "containers": [server], "volumes": volumes, "nodeSelector": only, "terminationGracePeriodSeconds": 30 });
-    let (_graceful, application) = (Deployed::new(rig, "graceful", 1, spec), Application::new(rig, "reboot", 2, "serve"));
+    let _graceful = Deployed::new(rig, "graceful", 1, spec);
+    let application = Application::new(rig, "reboot", 2, "serve");
     let drill = "fault.type = 'reboot'\ntarget.node = 'worker-0'\nhold = '1 s'\nprobe = [{ http = 'http://db/' }]
         other_namespaces = ['default']\nrecovery = { observe = '4 s', max_restarts = 0 }";
     application.gets(Pass, drill);

@@ -146,7 +146,9 @@ pub(crate) fn many_forks_are_independent_and_leave_nothing() {
 }
 
 pub(crate) fn a_fork_continues_from_memory_with_its_own_identities(cluster: &Rig) {
-    let (fork, before, nodes) = (Rig::native("e2e-fork"), libvirt_names(), cluster.nodes());
+    let fork = Rig::native("e2e-fork");
+    let before = libvirt_names();
+    let nodes = cluster.nodes();
     let forked = cluster.run(&["snapshot", "fork", "golden", "--as", fork.cluster, "--format", "json"]).exits(0);
     step(&format!("forked and verified in {:.1} s", forked.took.as_secs_f64()));
     assert_eq!(forked.json()["from_memory"], true);

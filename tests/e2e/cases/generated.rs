@@ -23,8 +23,8 @@ fn generate(rig: &Rig, place: &Path, name: &str, example: &str, url: &str, input
 }
 
 pub(crate) fn the_three_commands_of_the_tutorial_find_a_loss(rig: &Rig) {
-    let (place, inputs) =
-        (tempfile::tempdir().expect("a directory"), [("--manifest", "everysec.yaml"), ("--manifest", "redis.yaml")]);
+    let place = tempfile::tempdir().expect("a directory");
+    let inputs = [("--manifest", "everysec.yaml"), ("--manifest", "redis.yaml")];
     let file = generate(rig, place.path(), "db", "redis", "redis://redis", &inputs);
     rig.run(&["drill", "try", &file]).exits(0).mentions("RPUSH has returned");
     assert!(has_lost_writes(&run_expecting(Fail, rig, &file, &[])));

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(crate) fn a_cluster_is_spread_over_hosts_that_can_be_unplugged_and_drained() {
-    let (lan, rig) = (Lan::of(3), Rig::native("spread"));
+    let lan = Lan::of(3);
+    let rig = Rig::native("spread");
     let before = lan.all_contents();
     let up = rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "3", "--addons", "none"]].concat()).exits(0);
     step(&format!("up took {:.0} s", up.took.as_secs_f64()));
@@ -89,7 +90,8 @@ pub(crate) fn a_drain_moves_a_member_to_a_spare_host(rig: &Rig) {
 
 /// Both drills end the leader's VM under load. The second also ends its libvirt and its SSH server.
 pub(crate) fn a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader() {
-    let (lan, rig) = (Lan::of(3), &Rig::native("cut"));
+    let lan = Lan::of(3);
+    let rig = &Rig::native("cut");
     rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "3", "--addons", "none"]].concat()).exits(0);
     let libvirts = || {
         lan.hosts
@@ -121,7 +123,8 @@ fn write_gap(report: &Value) -> Duration {
 }
 
 pub(crate) fn obstacles_on_a_host_are_named_and_can_be_overcome() {
-    let (lan, rig) = (Lan::of(3), Rig::native("obstacles"));
+    let lan = Lan::of(3);
+    let rig = Rig::native("obstacles");
     let before = lan.all_contents();
     let up = |reason| rig.up(&[&THREE[..], &JSON].concat()).fails_with(reason);
     rig.up(&["--hosts", "nuc1,nuc2", "--format", "json"]).fails_with(Reason::WouldLoseQuorum).mentions("2 of");
@@ -201,7 +204,8 @@ pub(crate) fn another_computer_adopts_the_cluster_and_replaces_a_lost_host(rig: 
     put(rig, "key", "kept");
 
     step("this computer loses everything except the recovery key");
-    let (state, safe) = (rig.dir().with_file_name(""), tempfile::tempdir().expect("a directory"));
+    let state = rig.dir().with_file_name("");
+    let safe = tempfile::tempdir().expect("a directory");
     let key = safe.path().join("recovery.key").display().to_string();
     let bridge = rig.plan()["network"]["bridge"].as_str().expect("a name").to_owned();
     std::fs::copy(state.join("recovery.key"), &key).expect("copied");
@@ -241,7 +245,8 @@ pub(crate) fn another_computer_adopts_the_cluster_and_replaces_a_lost_host(rig: 
 }
 
 pub(crate) fn an_encrypted_cluster_fits_a_small_mtu() {
-    let (lan, rig) = (Lan::of(2), Rig::native("secret"));
+    let lan = Lan::of(2);
+    let rig = Rig::native("secret");
     let before = lan.all_contents();
     // The other computers keep 1500, and get no error for a packet that is too large.
     lan.on("nuc2", "ip link set dev eth0 mtu 1456");
@@ -264,7 +269,8 @@ pub(crate) fn an_encrypted_cluster_fits_a_small_mtu() {
 }
 
 pub(crate) fn whole_clusters_go_to_the_host_with_the_most_room() {
-    let (lan, rigs) = (Lan::of(2), [Rig::native("pupil1"), Rig::native("pupil2")]);
+    let lan = Lan::of(2);
+    let rigs = [Rig::native("pupil1"), Rig::native("pupil2")];
     let hosts = rigs.each_ref().map(|rig| {
         rig.up(&["--place", "whole", "--etcd", "1", "--workers", "1", "--addons", "none"]).exits(0);
         placement(rig).into_values().collect::<BTreeSet<String>>()
@@ -283,7 +289,8 @@ pub(crate) fn whole_clusters_go_to_the_host_with_the_most_room() {
 
 /// Runs `interrupt`, which leaves an operation unfinished, then loses nuc2 and replaces its nodes.
 fn keep_after_losing_a_host(flags: &[&str], interrupt: impl Fn(&Rig), finish: impl Fn(&Rig)) {
-    let (lan, rig) = (Lan::of(4), Rig::native("bereft"));
+    let lan = Lan::of(4);
+    let rig = Rig::native("bereft");
     rig.up(&[&SMALL[..], &["--workers", "0"], flags].concat()).exits(0);
     put(&rig, "key", "kept");
     interrupt(&rig);

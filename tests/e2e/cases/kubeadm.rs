@@ -133,7 +133,8 @@ pub(crate) fn no_lookup_fails_while_a_coredns_pod_ends(rig: &Rig) {
     until_ready(rig, "asker");
     let count = |word: &str| rig.kubectl("logs asker").matches(word).count();
     eventually("lookups succeed", PATIENCE, || count("found") > 10);
-    let (lost, found) = (count("lost"), count("found"));
+    let lost = count("lost");
+    let found = count("found");
     for _ in 0..2 {
         let name = rig.kubectl("-n kube-system get pods -l k8s-app=kube-dns -o jsonpath={.items[0].metadata.name}");
         rig.kubectl(&format!("-n kube-system delete pod {name}"));
@@ -151,7 +152,8 @@ pub(crate) fn a_power_cut_after_a_pull_breaks_no_image_and_leaks_no_address(rig:
     let gateway = rig.plan()["network"]["gateway"].as_str().expect("an address").to_owned();
     let registry = Registry::start(directory.path(), &gateway);
     registry.push(&save_image(directory.path(), "hello:2", "amd64"));
-    let (image, hosts) = (format!("{gateway}:5000/library/hello:2"), format!("/etc/containerd/certs.d/{gateway}:5000"));
+    let image = format!("{gateway}:5000/library/hello:2");
+    let hosts = format!("/etc/containerd/certs.d/{gateway}:5000");
     let trust = format!("[host.\"https://{gateway}:5000\"]\nskip_verify = true");
     // As in a drill, the kernel keeps written data in memory.
     let delay = "sysctl vm.dirty_writeback_centisecs=0";

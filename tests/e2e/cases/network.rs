@@ -67,7 +67,8 @@ impl Application<'_> {
 
     /// Runs `drill VERB` as user 1000, who has no privileges but owns our files. `password` becomes the variable `WORD`.
     fn without_root(&self, verb: &str, drill: &str, password: &str) -> Finished {
-        let (program, file) = (PROGRAM, self.file(&format!("{KILL}\n{drill}")));
+        let program = PROGRAM;
+        let file = self.file(&format!("{KILL}\n{drill}"));
         let words =
             ["--map-user=1000", "--map-group=1000", program, "-c", self.rig.cluster, "--format=json", "drill", verb, &file];
         command_with("unshare", &words, &[("WORD", password.to_owned())])
@@ -143,7 +144,8 @@ pub(crate) fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica
 }
 
 pub(crate) fn a_fork_and_its_original_are_drilled_at_once() {
-    let (rig, fork) = (&Rig::native("apps"), &Rig::native("apps-fork"));
+    let rig = &Rig::native("apps");
+    let fork = &Rig::native("apps-fork");
     rig.up_with_room(2, &["--etcd", "1", "--workers", "2", "--no-golden"]).exits(0);
     let application = Application::new(rig, "forked", 1, "serve");
     rig.run(&["snapshot", "save", "network"]).exits(0);

@@ -63,7 +63,8 @@ pub(crate) fn a_packet_filter_that_separates_the_vms_is_found_with_real_connecti
                  chain input { type filter hook input priority 0; tcp dport 53 drop; };";
     let _filter = BridgeNetfilter::enable();
     command("nft", &[&format!("table ip wall {{ {rules} }}")]).exits(0);
-    let (start, doctor) = (rig.run(&["start"]), rig.run(&["doctor", "--running"]));
+    let start = rig.run(&["start"]);
+    let doctor = rig.run(&["doctor", "--running"]);
     command("nft", &["delete table ip wall"]).exits(0);
     start.exits(1).mentions("worker-0 cannot connect to controller-0").mentions("Docker or ufw");
     doctor.exits(3).mentions("cannot connect to worker-0").mentions("DNS server");

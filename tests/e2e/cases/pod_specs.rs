@@ -23,10 +23,8 @@ pub(crate) fn a_pod_gets_apparmor_zones_and_a_modern_processor_but_no_shared_cla
     assert!(rig.dilation() == 1 || !has("erms"));
 
     let claim = |mode: &str| {
-        let (file, spec) = (
-            tempfile::NamedTempFile::new().expect("a file"),
-            json!({ "accessModes": [mode], "resources": { "requests": { "storage": "1Mi" } } }),
-        );
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let spec = json!({ "accessModes": [mode], "resources": { "requests": { "storage": "1Mi" } } });
         let claim =
             json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "shared" }, "spec": spec });
         std::fs::write(&file, claim.to_string()).expect("written");

@@ -77,12 +77,14 @@ pub(crate) fn certificates_of_another_authority_are_refused(rig: &Rig) {
     let nodes = nodes(rig);
     let identity = |id: &str| {
         let file = |end: &str| rig.dir().join("pki").join(format!("{id}{end}")).display().to_string();
-        let (cert, key) = (file(".pem"), file("-key.pem"));
+        let cert = file(".pem");
+        let key = file("-key.pem");
         assert!(std::path::Path::new(&key).exists(), "{key}");
         format!("--cert '{cert}' --key '{key}'")
     };
     let ip = &nodes[0].1;
-    let (etcd, kubelet) = (format!("https://{ip}:2379/version"), format!("https://{}:10250/healthz", nodes[nodes.len() - 1].1));
+    let etcd = format!("https://{ip}:2379/version");
+    let kubelet = format!("https://{}:10250/healthz", nodes[nodes.len() - 1].1);
     let status = |url: &str, id: &str| ask(rig, From::Here, &[url], &identity(id)).remove(0);
     let (other, exit) = status(&etcd, "admin");
     assert!(other == "000" && exit != "0" && !NO_CONNECTION.contains(&exit.as_str()), "etcd must refuse admin: {other} {exit}");

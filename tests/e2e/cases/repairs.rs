@@ -103,7 +103,9 @@ fn answers_again(cluster: &Rig, begin: Instant, longest: Duration, done: impl Fn
     const STOPPING: Duration = Duration::from_secs(20);
     let ca = cluster.dir().join("pki/ca/kubernetes-ca.pem").display().to_string();
     let url = format!("https://{}:6443/readyz", cluster.vip());
-    let (mut in_a_row, mut back, mut last) = (0, Duration::ZERO, String::new());
+    let mut in_a_row = 0;
+    let mut back = Duration::ZERO;
+    let mut last = String::new();
     eventually("the API answers through the virtual address", longest + STOPPING, || {
         let done = done();
         let answer = curl(1, &["--cacert", &ca, &url]);

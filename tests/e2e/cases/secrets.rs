@@ -27,7 +27,8 @@ fn planted() -> String {
 
 /// No CA key is on a node, every key has mode 0600, and no key is in the plan, the journal or a process's arguments.
 pub(crate) fn keys_are_only_where_they_are_needed(rig: &Rig) {
-    let (authorities, others) = (words(&rig.dir().join("pki/ca")), words(&rig.dir()));
+    let authorities = words(&rig.dir().join("pki/ca"));
+    let others = words(&rig.dir());
     assert!(authorities.len() > 100 && others.len() > authorities.len(), "{} and {}", authorities.len(), others.len());
     for node in rig.nodes() {
         // Finds PEM keys, keys in kubeconfigs, and the encryption key for Secrets.
@@ -102,7 +103,8 @@ pub(crate) fn logs_and_reports_contain_no_secret(rig: &Rig) {
     let drill = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
     std::fs::write(&drill, BRIEF_DRILL).expect("written");
     passing_report(rig, &drill.path().to_string_lossy(), &[]);
-    let (words, planted) = (words(&rig.dir()), planted());
+    let words = words(&rig.dir());
+    let planted = planted();
     step(&format!("searching for {} strings from {} secrets", words.len(), secrets(&rig.dir()).len()));
     let wanted = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(wanted.path(), words.iter().chain([&planted]).map(|word| format!("{word}\n")).collect::<String>())
@@ -128,7 +130,8 @@ fn check_state_directory(rig: &Rig, wanted: &Path) {
     assert!(kept.len() > certificates && kept.is_subset(&found), "not found: {:?}", kept.difference(&found));
     let elsewhere: Vec<&PathBuf> = found.difference(&kept).collect();
     assert!(elsewhere.is_empty(), "secrets are in {elsewhere:?}");
-    let (mut todo, mut read) = (vec![dir], 0);
+    let mut todo = vec![dir];
+    let mut read = 0;
     while let Some(dir) = todo.pop() {
         assert_eq!(mode(&dir), 0o700, "{}", dir.display());
         for path in entries(&dir) {
@@ -147,7 +150,8 @@ fn check_state_directory(rig: &Rig, wanted: &Path) {
 /// Users give support bundles to strangers, so a bundle must contain no secret.
 fn check_support_bundle(rig: &Rig, wanted: &Path) {
     let place = tempfile::tempdir().expect("a directory");
-    let (packed, open) = (place.path().join("bundle.tar.gz"), place.path().join("open"));
+    let packed = place.path().join("bundle.tar.gz");
+    let open = place.path().join("open");
     // Imitates the partial etcd snapshot that a killed drill leaves behind: a binary file with all of the cluster's data.
     let left = rig.dir().join("snapshot.db.partial");
     std::fs::write(&left, b"ktcw-audit-\x00left by a drill").expect("written");
@@ -230,7 +234,8 @@ fn words_of_other_nodes(rig: &Rig, node: &str) -> BTreeSet<String> {
 
 /// The secret files under a directory: keys, kubeconfigs and the encryption configuration for Secrets.
 fn secrets(dir: &Path) -> Vec<(PathBuf, Secret)> {
-    let (mut found, mut todo) = (Vec::new(), vec![dir.to_owned()]);
+    let mut found = Vec::new();
+    let mut todo = vec![dir.to_owned()];
     while let Some(dir) = todo.pop() {
         for path in entries(&dir) {
             if path.is_dir() {

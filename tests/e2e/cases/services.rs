@@ -29,7 +29,8 @@ pub(crate) fn an_api_server_reaches_a_webhook_by_its_service(cluster: &Rig) {
         std::fs::write(&path, object.to_string()).expect("written");
         path
     };
-    let (webhook, map) = (file("webhook.json", &webhook), file("map.json", &map));
+    let webhook = file("webhook.json", &webhook);
+    let map = file("map.json", &map);
     cluster.run(&["kubectl", "create", "-f", &webhook]).exits(0);
     let mut error = String::new();
     // An API server sees the new webhook a moment later, and accepts the ConfigMap until then.

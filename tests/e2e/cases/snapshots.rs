@@ -10,7 +10,8 @@ use serde_json::Value;
 
 /// `up` restores the cluster as the first `up` left it.
 pub(crate) fn up_restores_the_golden_snapshot_after_down(cluster: &Rig) {
-    let (controllers, workers) = (cluster.controllers().len().to_string(), cluster.workers().len().to_string());
+    let controllers = cluster.controllers().len().to_string();
+    let workers = cluster.workers().len().to_string();
     let size = ["--etcd", &controllers, "--workers", &workers];
     put(cluster, "later", "lost");
     cluster.run(&["snapshot", "save", "later", "--force"]).exits(0);

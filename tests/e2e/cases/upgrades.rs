@@ -66,7 +66,8 @@ pub(crate) fn a_cluster_is_upgraded_under_load_and_goes_back(rig: &Rig) {
     let attempt = || {
         std::thread::scope(|scope| {
             let upgrading = scope.spawn(|| upgrade_unless_crashed(rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
-            let (mut answered, mut failed_at) = (0, Vec::new());
+            let mut answered = 0;
+            let mut failed_at = Vec::new();
             while !upgrading.is_finished() {
                 match (answered > 0 || snapshot_is_saved()).then(answers) {
                     Some(true) => answered += 1,
@@ -259,7 +260,8 @@ fn old_controllers_delete_objects_of_a_new_kind(rig: &Rig) {
     let owner = kubectl(rig, &["create", "configmap", "owner", "-o", "json"]).json();
     kubectl(rig, &["create", "namespace", "doomed"]);
     let request = "openssl req -new -newkey ed25519 -nodes -keyout /dev/null -subj / -outform DER | base64 --wrap=0";
-    let (request, uid) = (command("sh", &["-c", request]).exits(0).out, &owner["metadata"]["uid"]);
+    let request = command("sh", &["-c", request]).exits(0).out;
+    let uid = &owner["metadata"]["uid"];
     let owners = json!([{ "apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid }]);
     for metadata in [json!({ "name": "owned", "ownerReferences": owners }), json!({ "name": "inside", "namespace": "doomed" })] {
         let object = json!({

@@ -56,10 +56,8 @@ pub(crate) fn repeated_kills_do_not_meet_the_back_off(rig: &Rig) {
 pub(crate) fn the_port_of_the_api_a_finished_job_and_a_set_in_a_selector_do_no_harm(rig: &Rig) {
     let application = Application::new(rig, "harmless", 1, "httpd -p 6443 -h /tmp/www; serve");
     let pod = json!({ "restartPolicy": "Never", "containers": [{ "name": "job", "image": "localhost/ktcw/pause:1.0", "command": ["sh", "-c", ":"] }] });
-    let (metadata, template) = (
-        json!({ "name": "job", "namespace": application.namespace }),
-        json!({ "metadata": { "labels": { "app": "db" } }, "spec": pod }),
-    );
+    let metadata = json!({ "name": "job", "namespace": application.namespace });
+    let template = json!({ "metadata": { "labels": { "app": "db" } }, "spec": pod });
     rig.apply(
         &json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": { "template": template } }).to_string(),
     );

@@ -147,7 +147,8 @@ fn lab(Lab { name, needs, .. }: Lab) -> Test {
 }
 
 fn drill(drill: Drill) -> Test {
-    let (name, kind) = (drill.name, kind_of(&drill.fault.expect("a drill of the catalogue has a fault")));
+    let name = drill.name;
+    let kind = kind_of(&drill.fault.expect("a drill of the catalogue has a fault"));
     let shape = match drill.min_members.max(drill.min_control_planes) {
         _ if name.starts_with("host-") => HOSTS,
         // One member would be enough for the drill, but its procedure differs for several.

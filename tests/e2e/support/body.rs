@@ -44,7 +44,8 @@ pub(crate) fn note_cause(cause: Cause) {
 }
 
 pub(crate) fn note_command(words: &[&str]) {
-    let (mut line, mut words) = (String::new(), words.iter());
+    let mut line = String::new();
+    let mut words = words.iter();
     while let Some(word) = words.next() {
         match *word {
             "-c" | "--format" => drop(words.next()),

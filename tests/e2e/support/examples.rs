@@ -15,7 +15,8 @@ pub(crate) fn example(name: &str) -> String {
 /// Writes an example to `copy`, changed by `edit`. The copy still finds the example's manifests and images.
 pub(crate) fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) {
     let original = example(name);
-    let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
+    let home = Path::new(&original).with_file_name("");
+    let drill = std::fs::read_to_string(&original).expect("the example");
     std::fs::write(copy, format!("directory = {home:?}\n{}", edit(&drill))).expect("written");
 }
 
@@ -76,7 +77,8 @@ pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags:
 
 /// Continues the search in `directory` until `schedules` have run. Returns its summary and its exit code.
 pub(crate) fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules: usize) -> (Value, i32) {
-    let (out, schedules) = (directory.display().to_string(), schedules.to_string());
+    let out = directory.display().to_string();
+    let schedules = schedules.to_string();
     let words = ["drill", "search", file, "--yes", "--seed", "1", "--budget", "24h", "--out", &out, "--schedules", &schedules];
     let run = rig.run_json(&[&words, flags].concat());
     step(&run.err);

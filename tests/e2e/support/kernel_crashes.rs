@@ -127,7 +127,8 @@ fn crash_since_boot(console: &str) -> Option<&str> {
 /// Runs `work` and returns its result and the times at which VM crashes were detected.
 pub(crate) fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T, Vec<Timestamp>) {
     let consoles = Consoles::of(rig);
-    let (mut seen, mut at) = (consoles.crashes(), Vec::new());
+    let mut seen = consoles.crashes();
+    let mut at = Vec::new();
     let mut look = || {
         let now = consoles.crashes();
         at.extend((seen..now).map(|_| Timestamp::now()));

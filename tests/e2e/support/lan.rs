@@ -27,7 +27,8 @@ impl Lan {
                 scope.spawn(move || {
                     shared.act("power-on", host);
                     let power = |verb| format!("'{SCRIPT}' '{}' {verb} {}", shared.dir, number(host));
-                    let (off, on) = (power("power-off"), power("power-on"));
+                    let off = power("power-off");
+                    let on = power("power-on");
                     program(&["host", "add", host, &shared.uri(host), "--power-off", &off, "--power-on", &on, "--yes"]).exits(0);
                 });
             }

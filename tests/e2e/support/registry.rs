@@ -18,7 +18,8 @@ impl Registry {
     /// Writes its certificate to `registry.pem` in `place`.
     pub(crate) fn start(place: &Path, gateway: &str) -> Registry {
         let at = |file: &str| place.join(file).display().to_string();
-        let (key, cert) = (at("registry.key"), at("registry.pem"));
+        let key = at("registry.key");
+        let cert = at("registry.pem");
         let name = format!("subjectAltName=IP:{gateway}");
         let own = ["req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-subj", "/CN=registry"];
         command("openssl", &[&own[..], &["-days", "2", "-addext", &name, "-keyout", &key, "-out", &cert]].concat()).exits(0);
@@ -41,7 +42,8 @@ impl Registry {
 
     /// As `library/hello:2`.
     pub(crate) fn push(&self, archive: &Path) {
-        let (from, to) = (format!("docker-archive:{}", archive.display()), format!("docker://{}/library/hello:2", self.address));
+        let from = format!("docker-archive:{}", archive.display());
+        let to = format!("docker://{}/library/hello:2", self.address);
         command("skopeo", &["copy", "--dest-tls-verify=false", "--dest-creds", "jane:sesame", &from, &to]).exits(0);
     }
 }

@@ -248,7 +248,8 @@ impl Rig {
         let begins = |record: &JournalRecord| {
             matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
         };
-        let (path, mut known_length) = (self.dir().join("journal.jsonl"), None);
+        let path = self.dir().join("journal.jsonl");
+        let mut known_length = None;
         // Parsing the journal at every poll would take a CPU from the VMs. A read may see a half-written record.
         let mut has_begun = || {
             let length = std::fs::metadata(&path).ok().map(|file| file.len());
@@ -303,7 +304,8 @@ impl Rig {
     #[track_caller]
     fn run_until(&self, words: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> (Child, BufReader<ChildStderr>) {
         let mut child = self.spawn(words, Stdio::piped());
-        let (mut stderr, mut printed) = (BufReader::new(child.stderr.take().expect("piped")), String::new());
+        let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
+        let mut printed = String::new();
         while !holds(&printed) && stderr.read_line(&mut printed).expect("text") > 0 {}
         assert!(holds(&printed), "{words:?} ended with {:?} before {what:?}:\n{printed}", child.wait());
         (child, stderr)

@@ -61,15 +61,18 @@ fn writing<T>(
     work: impl FnOnce() -> T,
 ) -> (T, Written) {
     let pause = host_time(rest);
-    let (over, begun) = (AtomicBool::new(false), Instant::now());
+    let over = AtomicBool::new(false);
+    let begun = Instant::now();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            let (mut acknowledged, mut moments) = (Acknowledged::new(), Vec::new());
+            let mut acknowledged = Acknowledged::new();
+            let mut moments = Vec::new();
             for n in first..first + 1_000_000 {
                 if over.load(Ordering::SeqCst) {
                     break;
                 }
-                let (key, value) = (format!("{prefix}{n}"), n.to_string());
+                let key = format!("{prefix}{n}");
+                let value = n.to_string();
                 if put(&key, &value) {
                     acknowledged.insert(key, value);
                     moments.push(begun.elapsed());
