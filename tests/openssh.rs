@@ -8,7 +8,7 @@
     reason = "tests panic on failure, report what they skip, and wait for real processes"
 )]
 
-use ktcw_adapters::ssh::client::{SshGuests, SshTarget, Timing};
+use ktcw_adapters::ssh::client::{ConnectionTimeouts, SshGuests, SshTarget};
 use ktcw_adapters::ssh::clock;
 use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError, keys, put, run_ok};
 use ktcw_model::secret::Secret;
@@ -99,9 +99,9 @@ impl Sshd {
         None
     }
 
-    fn guests(&self, timing: Timing) -> SshGuests {
+    fn guests(&self, timeouts: ConnectionTimeouts) -> SshGuests {
         let target = SshTarget { node: node(), addr: self.addr, host_key: self.host_key.clone() };
-        SshGuests::with_timing(vec![target], &user(), &self.client_key, timing).expect("keys")
+        SshGuests::with_timeouts(vec![target], &user(), &self.client_key, timeouts).expect("keys")
     }
 
     fn path(&self, name: &str) -> String {
@@ -136,7 +136,7 @@ async fn occupy_a_session(guests: &SshGuests, mark: &str) {
 #[tokio::test]
 async fn commands_exits_and_large_streams() {
     let Some(sshd) = Sshd::start("") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     let run = async |line: &str| guests.run(&node(), cmd(line)).await.expect("ran");
     let output = run("echo out; echo err >&2; exit 7").await;
     assert_eq!((output.exit, output.stdout_text(), output.stderr_text()), (Exit::Code(7), "out\n".into(), "err\n".into()));
@@ -165,7 +165,7 @@ async fn commands_exits_and_large_streams() {
 #[tokio::test]
 async fn an_uploaded_file_is_intact() {
     let Some(sshd) = Sshd::start("") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     let path = sshd.path("it's here");
     let content: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 241) as u8).collect();
     for bytes in [&content[..], b"short"] {
@@ -184,7 +184,7 @@ async fn an_uploaded_file_is_intact() {
 #[tokio::test]
 async fn a_timed_out_command_is_killed_in_the_guest() {
     let Some(sshd) = Sshd::start("") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     let owner = sshd.path("mark");
     let line = format!("echo $$ > {owner}; exec sleep 300");
     // Log in first, so that the login does not count towards the timeout.
@@ -208,7 +208,7 @@ async fn a_timed_out_command_is_killed_in_the_guest() {
 #[tokio::test]
 async fn stuck_sessions_do_not_block_new_commands() {
     let Some(sshd) = Sshd::start("MaxSessions 2\n") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     for mark in ["first", "second", "third"] {
         occupy_a_session(&guests, &sshd.path(mark)).await;
     }
@@ -219,7 +219,7 @@ async fn stuck_sessions_do_not_block_new_commands() {
 #[tokio::test]
 async fn a_shell_opens_and_reports_the_time_when_sessions_are_exhausted() {
     let Some(sshd) = Sshd::start("MaxSessions 1\n") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     occupy_a_session(&guests, &sshd.path("mark")).await;
     let mut shell = guests.shell(&node(), Duration::from_secs(30)).await.expect("a shell");
     let seen = clock::read_from_shell(&mut shell, &jiff::Timestamp::now).await.expect("a time").expect("a time");
@@ -230,8 +230,8 @@ async fn a_shell_opens_and_reports_the_time_when_sessions_are_exhausted() {
 async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     let Some(mut sshd) = Sshd::start("") else { return };
     // Longer than a busy host takes to start a shell: only the stopped server may count as unresponsive.
-    let timing = Timing { keepalive: Duration::from_secs(2), keepalive_max: 4, ..Timing::default() };
-    let guests = sshd.guests(timing);
+    let timeouts = ConnectionTimeouts { keepalive: Duration::from_secs(2), keepalive_max: 4, ..ConnectionTimeouts::default() };
+    let guests = sshd.guests(timeouts);
     let parent = run_ok(&guests, &node(), cmd("ps -o ppid= -p $PPID")).await.expect("ran").stdout_text();
     let owner = sshd.path("ran");
     let name = node();
@@ -270,7 +270,7 @@ async fn a_wrong_host_key_is_rejected() {
 async fn streams_and_tunnels() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let Some(sshd) = Sshd::start("") else { return };
-    let guests = sshd.guests(Timing::default());
+    let guests = sshd.guests(ConnectionTimeouts::default());
     let mut out = Vec::new();
     let line = "read -r x; echo \"$x\"; echo no >&2; exit 4";
     let mut err = Vec::new();

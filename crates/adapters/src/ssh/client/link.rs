@@ -16,13 +16,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Timeout for the TCP connection, as part of `Timing::connect`. A running node answers immediately. A longer timeout would delay
+/// Timeout for the TCP connection, as part of `ConnectionTimeouts::connect`. A running node answers immediately. A longer timeout would delay
 /// the detection of a node that starts meanwhile, because the kernel waits longer before each retry.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeouts of a connection, in cluster time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
+pub struct ConnectionTimeouts {
     /// Total time for connecting, the handshake and the login. The port may accept connections before sshd responds.
     pub connect: Duration,
     /// Idle time after which a keepalive is sent.
@@ -31,7 +31,7 @@ pub struct Timing {
     pub keepalive_max: usize,
 }
 
-impl Default for Timing {
+impl Default for ConnectionTimeouts {
     fn default() -> Self {
         Self { connect: Duration::from_secs(30), keepalive: Duration::from_secs(5), keepalive_max: 3 }
     }
@@ -44,7 +44,7 @@ pub(super) struct SshEndpoint {
     pub host_key: PublicKey,
     pub user: String,
     pub client_key: Arc<PrivateKey>,
-    pub timing: Timing,
+    pub timeouts: ConnectionTimeouts,
 }
 
 /// An authenticated connection. It is closed when the link and all its channels are dropped.
@@ -150,9 +150,9 @@ impl Drop for CloseOnDrop {
 }
 
 impl SshEndpoint {
-    /// Connects, checks the host key and logs in. Fails after `within` or `Timing::connect`, whichever is shorter.
+    /// Connects, checks the host key and logs in. Fails after `within` or `ConnectionTimeouts::connect`, whichever is shorter.
     pub(crate) async fn connect(&self, within: Duration) -> Result<Link, GuestError> {
-        let within = within.min(self.timing.connect);
+        let within = within.min(self.timeouts.connect);
         let mut waiting_for = "TCP connection";
         match timeout(within, self.attempt(&mut waiting_for)).await {
             Ok(result) => result,
@@ -200,12 +200,12 @@ impl SshEndpoint {
     }
 
     fn config(&self) -> client::Config {
-        let keepalive = cluster_time::to_host(self.timing.keepalive);
+        let keepalive = cluster_time::to_host(self.timeouts.keepalive);
         client::Config {
             keepalive_interval: Some(keepalive),
-            keepalive_max: self.timing.keepalive_max,
+            keepalive_max: self.timeouts.keepalive_max,
             // Only a fallback: answers to keepalives reset this timer.
-            inactivity_timeout: Some(keepalive * (self.timing.keepalive_max as u32 + 4)),
+            inactivity_timeout: Some(keepalive * (self.timeouts.keepalive_max as u32 + 4)),
             nodelay: true,
             preferred: Preferred {
                 // Only the pinned key's algorithm is needed. With the others, another VM is reported with its fingerprint

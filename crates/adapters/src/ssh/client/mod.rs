@@ -9,7 +9,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 
-pub use link::Timing;
+pub use link::ConnectionTimeouts;
 pub use stream::Tunnel;
 
 use super::systemd::{self, Units};
@@ -94,14 +94,19 @@ impl SshGuests {
     /// # Errors
     /// [`KeyError::Unreadable`] if `client_key` or a host key is not in OpenSSH format.
     pub fn new(targets: Vec<SshTarget>, user: &str, client_key: &Secret) -> Result<Self, KeyError> {
-        Self::with_timing(targets, user, client_key, Timing::default())
+        Self::with_timeouts(targets, user, client_key, ConnectionTimeouts::default())
     }
 
     /// Like [`SshGuests::new`], with another connect timeout and other keepalives.
     ///
     /// # Errors
     /// [`KeyError::Unreadable`] if `client_key` or a host key is not in OpenSSH format.
-    pub fn with_timing(targets: Vec<SshTarget>, user: &str, client_key: &Secret, timing: Timing) -> Result<Self, KeyError> {
+    pub fn with_timeouts(
+        targets: Vec<SshTarget>,
+        user: &str,
+        client_key: &Secret,
+        timeouts: ConnectionTimeouts,
+    ) -> Result<Self, KeyError> {
         let unreadable =
             |key: String| move |error: russh::keys::ssh_key::Error| KeyError::Unreadable { key, reason: error.to_string() };
         let client_key = PrivateKey::from_openssh(client_key.expose()).map_err(unreadable("our SSH client key".to_owned()))?;
@@ -110,7 +115,7 @@ impl SshGuests {
         for SshTarget { node, addr, host_key } in targets {
             let host_key = PublicKey::from_openssh(&host_key).map_err(unreadable(format!("the SSH host key of {node}")))?;
             let client_key = Arc::clone(&client_key);
-            let endpoint = SshEndpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timing };
+            let endpoint = SshEndpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timeouts };
             let slot = Slot { endpoint, permits: Arc::new(Semaphore::new(CHANNELS)), current: Mutex::new(Current::default()) };
             slots.insert(node, slot);
         }
@@ -149,7 +154,7 @@ impl Slot {
             }
             Err(error) => {
                 // Do not share the error of an attempt that only failed because of its caller's short deadline.
-                let conclusive = within >= self.endpoint.timing.connect || !matches!(error, GuestError::Connect { .. });
+                let conclusive = within >= self.endpoint.timeouts.connect || !matches!(error, GuestError::Connect { .. });
                 current.failed = conclusive.then(|| (Instant::now(), error.clone()));
                 Err(error)
             }

@@ -52,7 +52,7 @@ impl SshGuests {
     /// `Connect`, also if the node could not connect to that address.
     pub async fn direct_tcpip(&self, node: &NodeName, host: &str, port: u16) -> Result<Tunnel, GuestError> {
         let slot = self.slot(node)?;
-        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timing.connect).await?);
+        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timeouts.connect).await?);
         let failed =
             |reason: String| GuestError::Connect { node: node.clone(), addr: format!("{host}:{port} from {node}"), reason };
         let channel = match timeout(CHANNEL_TIMEOUT, link.tcpip(host, port)).await {
@@ -66,7 +66,7 @@ impl SshGuests {
     /// Opens a session channel on a new connection.
     pub(super) async fn open_session(&self, node: &NodeName) -> Result<(Open, ChannelReadHalf), GuestError> {
         let slot = self.slot(node)?;
-        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timing.connect).await?);
+        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timeouts.connect).await?);
         match timeout(CHANNEL_TIMEOUT, link.session()).await {
             Ok(Ok(channel)) => Ok(Open::new(channel, link, None)),
             Ok(Err(error)) => Err(slot.endpoint.unreachable(format!("could not open a session: {error}"))),

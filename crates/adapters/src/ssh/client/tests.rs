@@ -27,7 +27,7 @@ impl Server {
     /// Our client, connected to this server as `node`.
     fn guests(&self) -> SshGuests {
         let target = SshTarget { node: node(), addr: self.addr, host_key: self.host_key.clone() };
-        SshGuests::with_timing(vec![target], "root", &self.client_key, Timing::default()).expect("keys")
+        SshGuests::with_timeouts(vec![target], "root", &self.client_key, ConnectionTimeouts::default()).expect("keys")
     }
 }
 
@@ -46,7 +46,7 @@ async fn a_different_host_key_is_rejected_with_both_fingerprints() {
     let server = Server::start().await;
     let (_, other) = keys::generate("other").expect("made");
     let target = SshTarget { node: node(), addr: server.addr, host_key: other.clone() };
-    let guests = SshGuests::with_timing(vec![target], "root", &server.client_key, Timing::default()).expect("keys");
+    let guests = SshGuests::with_timeouts(vec![target], "root", &server.client_key, ConnectionTimeouts::default()).expect("keys");
     let error = guests.run(&node(), cmd("echo hi")).await.expect_err("refused");
     let GuestError::HostKey { seen, pinned, .. } = &error else { panic!("{error}") };
     assert_eq!(*seen, keys::fingerprint(&server.host_key).expect("readable"));
@@ -59,7 +59,7 @@ async fn a_rejected_client_key_is_named_by_its_fingerprint() {
     let server = Server::start().await;
     let (other, public) = keys::generate("other").expect("made");
     let target = SshTarget { node: node(), addr: server.addr, host_key: server.host_key.clone() };
-    let guests = SshGuests::with_timing(vec![target], "root", &other, Timing::default()).expect("keys");
+    let guests = SshGuests::with_timeouts(vec![target], "root", &other, ConnectionTimeouts::default()).expect("keys");
     let error = guests.run(&node(), cmd("echo hi")).await.expect_err("refused");
     assert!(error.to_string().contains(&keys::fingerprint(&public).expect("readable")), "{error}");
 }
@@ -208,8 +208,8 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let (client_key, host_key) = keys::generate("any").expect("made");
     let target = SshTarget { node: node(), addr: listener.local_addr().expect("bound"), host_key };
-    let timing = Timing { connect: Duration::from_secs(1), ..Timing::default() };
-    let guests = SshGuests::with_timing(vec![target], "root", &client_key, timing).expect("keys");
+    let timeouts = ConnectionTimeouts { connect: Duration::from_secs(1), ..ConnectionTimeouts::default() };
+    let guests = SshGuests::with_timeouts(vec![target], "root", &client_key, timeouts).expect("keys");
     let name = node();
     let accept = async {
         let (mut socket, _) = listener.accept().await.expect("accepted");
@@ -373,8 +373,8 @@ async fn keepalives_detect_an_unresponsive_node_and_the_client_reconnects() {
     let server = Server::start().await;
     let (addr, freeze) = relay(server.addr).await;
     let target = SshTarget { node: node(), addr, host_key: server.host_key.clone() };
-    let timing = Timing { keepalive: Duration::from_secs(1), keepalive_max: 2, ..Timing::default() };
-    let guests = SshGuests::with_timing(vec![target], "root", &server.client_key, timing).expect("keys");
+    let timeouts = ConnectionTimeouts { keepalive: Duration::from_secs(1), keepalive_max: 2, ..ConnectionTimeouts::default() };
+    let guests = SshGuests::with_timeouts(vec![target], "root", &server.client_key, timeouts).expect("keys");
     // An idle connection that answers keepalives stays open.
     assert!(guests.run(&node(), cmd("sleep 1500")).await.expect("ran").ok());
     let stall = async {

@@ -89,7 +89,7 @@ fn child_runs_commands() {
         let nodes: Vec<NodeName> = (0..7).map(NodeName::controller).chain((0..50).map(NodeName::worker)).collect();
         assert_eq!(nodes.len(), NODES);
         let targets = nodes.iter().map(|node| SshTarget { node: node.clone(), addr, host_key: host_key.clone() }).collect();
-        let guests = SshGuests::with_timing(targets, "root", &Secret::new(client_key), Timing::default()).expect("keys");
+        let guests = SshGuests::with_timeouts(targets, "root", &Secret::new(client_key), ConnectionTimeouts::default()).expect("keys");
         let empty = resources().await;
         let round = async || {
             let outputs = join_all(nodes.iter().map(|node| guests.run(node, cmd("echo hi")))).await;
