@@ -190,6 +190,15 @@ impl Api {
         Ok(self.send(self.all().list(&parameters)).await?.items)
     }
 
+    /// Like [`Api::list_all`], but returns only the first `limit` objects.
+    pub async fn list_at_most<K: Watchable>(&self, limit: u32, fields: &str) -> Result<Vec<K>, ApiError> {
+        let mut parameters = ListParams::default().limit(limit);
+        if !fields.is_empty() {
+            parameters = parameters.fields(fields);
+        }
+        Ok(self.send(self.all().list(&parameters)).await?.items)
+    }
+
     /// The objects of kind `K` in one namespace. The list is empty if the namespace does not exist.
     pub async fn list_in<K: Watchable<Scope = NamespaceResourceScope>>(&self, namespace: &str) -> Result<Vec<K>, ApiError> {
         Ok(self.send(self.namespaced(namespace).list(&ListParams::default())).await?.items)

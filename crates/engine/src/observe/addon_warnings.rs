@@ -1,12 +1,30 @@
 //! Finds changes to add-ons, and objects that need an add-on which the cluster does not have.
 
 use futures::future::join_all;
-use ktcw_adapters::kube::Api;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use ktcw_adapters::kube::{Api, ApiError, Watchable};
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
 
-/// A warning for each add-on that the user has changed.
+/// Something that the user should know, and the command that changes it.
+pub struct Warning {
+    /// The finding in one line, such as `Ingress default/web needs the add-on ingress`.
+    pub summary: String,
+    /// The hint names the command that resolves the warning.
+    pub hint: String,
+}
+
+impl std::fmt::Display for Warning {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}\n  → {}", self.summary, self.hint)
+    }
+}
+
+/// Returns a warning for each add-on that the user has changed.
 pub async fn changed(api: &Api, plan: &Plan) -> Vec<Warning> {
     let warnings = plan.addons.iter().map(|addon| async move {
         let changes = api.addon_changes(addon).await.ok()?;
@@ -18,89 +36,111 @@ pub async fn changed(api: &Api, plan: &Plan) -> Vec<Warning> {
     join_all(warnings).await.into_iter().flatten().collect()
 }
 
-/// A kind of object that does not work without an add-on.
-struct Need {
-    addon: &'static str,
-    kind: &'static str,
-    list: &'static str,
-    /// False if the object shows that the user's own software serves it.
-    needs_addon: fn(&Value) -> bool,
+/// Returns a warning for each missing add-on that an object needs. There is none if the API does not answer, which the callers report
+/// anyway.
+pub async fn missing(api: &Api, plan: &Plan) -> Vec<Warning> {
+    let (service, policy, autoscaler, ingress) = tokio::join!(
+        missing_for::<Service>(api, plan),
+        missing_for::<NetworkPolicy>(api, plan),
+        missing_for::<HorizontalPodAutoscaler>(api, plan),
+        missing_for::<Ingress>(api, plan)
+    );
+    [service, policy, autoscaler, ingress].into_iter().flatten().collect()
 }
 
-const NEEDS: [Need; 4] = [
-    Need {
-        addon: "load-balancer",
-        kind: "Service",
-        list: "/api/v1/services?fieldSelector=spec.type%3DLoadBalancer",
-        needs_addon: |service| {
-            service["status"]["loadBalancer"]["ingress"].is_null() && service["spec"]["loadBalancerClass"].is_null()
-        },
-    },
-    Need {
-        addon: "network-policies",
-        kind: "NetworkPolicy",
-        list: "/apis/networking.k8s.io/v1/networkpolicies?limit=1",
-        needs_addon: |_| true,
-    },
-    Need {
-        addon: "metrics",
-        kind: "HorizontalPodAutoscaler",
-        list: "/apis/autoscaling/v2/horizontalpodautoscalers",
-        needs_addon: |autoscaler| {
-            elements(&autoscaler["spec"]["metrics"])
-                .any(|metric| metric["type"] == "Resource" || metric["type"] == "ContainerResource")
-                && !elements(&autoscaler["status"]["conditions"]).any(|condition| condition["reason"] == "ValidMetricFound")
-        },
-    },
-    Need {
-        addon: "ingress",
-        kind: "Ingress",
-        list: "/apis/networking.k8s.io/v1/ingresses",
-        needs_addon: |ingress| {
-            ingress["status"]["loadBalancer"]["ingress"].is_null() && ingress["spec"]["ingressClassName"].is_null()
-        },
-    },
-];
+async fn missing_for<K: NeedsAddon>(api: &Api, plan: &Plan) -> Option<Warning> {
+    if K::is_supported_by(plan) {
+        return None;
+    }
+    warn_about_first(&K::candidates(api).await.ok()?, plan.cluster.as_str())
+}
 
-/// The items of a JSON array. Any other value, such as that of a missing field, has none.
+/// Returns a warning about the first object that needs its add-on.
+fn warn_about_first<K: NeedsAddon>(objects: &[K], cluster: &str) -> Option<Warning> {
+    let metadata = objects.iter().find(|object| object.needs_addon())?.metadata();
+    let namespace = one_line(metadata.namespace.as_deref().unwrap_or_default());
+    let name = one_line(metadata.name.as_deref().unwrap_or_default());
+    Some(Warning {
+        summary: format!("{} {namespace}/{name} needs the add-on {}", K::KIND, K::ADDON),
+        hint: format!("ktcw-vm up -c {cluster} --addons {}", K::ADDON),
+    })
+}
+
+/// A kind of object that does not work without an add-on.
+trait NeedsAddon: Watchable + k8s_openapi::Metadata<Ty = ObjectMeta> {
+    /// The name of that add-on.
+    const ADDON: &str;
+
+    /// Whether the cluster already has what objects of this kind need.
+    fn is_supported_by(plan: &Plan) -> bool {
+        plan.spec.settings.has_addon(Self::ADDON)
+    }
+
+    /// Lists the objects that may need the add-on.
+    async fn candidates(api: &Api) -> Result<Vec<Self>, ApiError> {
+        api.list_all("").await
+    }
+
+    /// Returns false if the object shows that the user's own software serves it.
+    fn needs_addon(&self) -> bool;
+}
+
+impl NeedsAddon for Service {
+    const ADDON: &str = "load-balancer";
+
+    async fn candidates(api: &Api) -> Result<Vec<Self>, ApiError> {
+        api.list_all("spec.type=LoadBalancer").await
+    }
+
+    fn needs_addon(&self) -> bool {
+        let addresses = self.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let class = self.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
+        addresses.is_none() && class.is_none()
+    }
+}
+
+impl NeedsAddon for NetworkPolicy {
+    const ADDON: &str = "network-policies";
+
+    /// Most network plugins enforce policies themselves.
+    fn is_supported_by(plan: &Plan) -> bool {
+        plan.spec.settings.has_addon(Self::ADDON) || !plan.spec.network.cni.is_built_in()
+    }
+
+    async fn candidates(api: &Api) -> Result<Vec<Self>, ApiError> {
+        api.list_at_most(1, "").await
+    }
+
+    fn needs_addon(&self) -> bool {
+        true
+    }
+}
+
+impl NeedsAddon for HorizontalPodAutoscaler {
+    const ADDON: &str = "metrics";
+
+    fn needs_addon(&self) -> bool {
+        let mut metrics = self.spec.metrics.iter().flatten();
+        let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let scales_by_resources = metrics.any(|metric| matches!(metric.type_.as_str(), "Resource" | "ContainerResource"));
+        let gets_metrics = conditions.any(|condition| condition.reason.as_deref() == Some("ValidMetricFound"));
+        scales_by_resources && !gets_metrics
+    }
+}
+
+impl NeedsAddon for Ingress {
+    const ADDON: &str = "ingress";
+
+    fn needs_addon(&self) -> bool {
+        let addresses = self.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let class = self.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
+        addresses.is_none() && class.is_none()
+    }
+}
+
+/// Returns the items of a JSON array. Any other value, such as that of a missing field, has none.
 pub fn elements(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
-}
-
-/// Something that the user should know, and the command that changes it.
-pub struct Warning {
-    /// For example `Ingress default/web needs the add-on ingress`.
-    pub summary: String,
-    /// Names the command that resolves the warning.
-    pub hint: String,
-}
-
-impl std::fmt::Display for Warning {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}\n  → {}", self.summary, self.hint)
-    }
-}
-
-impl Need {
-    fn warning(&self, list: &Value, cluster: &str) -> Option<Warning> {
-        let Need { addon, kind, needs_addon, .. } = self;
-        let object = elements(&list["items"]).find(|object| needs_addon(object))?;
-        let [namespace, name] =
-            ["namespace", "name"].map(|field| one_line(object["metadata"][field].as_str().unwrap_or_default()));
-        Some(Warning {
-            summary: format!("{kind} {namespace}/{name} needs the add-on {addon}"),
-            hint: format!("ktcw-vm up -c {cluster} --addons {addon}"),
-        })
-    }
-}
-
-/// A warning for each missing add-on that an object needs. None if the API does not answer, which the callers report anyway.
-pub async fn missing(api: &Api, plan: &Plan) -> Vec<Warning> {
-    let absent = NEEDS.iter().filter(|need| !plan.spec.settings.has_addon(need.addon));
-    // Most network plugins enforce policies themselves.
-    let absent = absent.filter(|need| need.addon != "network-policies" || plan.spec.network.cni.is_built_in());
-    let warnings = absent.map(|need| async move { need.warning(&api.get_json(need.list).await.ok()?, plan.cluster.as_str()) });
-    join_all(warnings).await.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -108,22 +148,34 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn warns<K: NeedsAddon>(items: Value) -> bool {
+        warn_about_first(&serde_json::from_value::<Vec<K>>(items).expect("valid objects"), "lab").is_some()
+    }
+
     #[test]
-    fn an_object_that_other_software_serves_causes_no_warning() {
-        let [service, policy, autoscaler, ingress] = &NEEDS;
+    fn a_service_with_an_address_causes_no_warning() {
+        assert!(warns::<Service>(json!([{ "status": { "loadBalancer": {} } }])));
+        assert!(!warns::<Service>(json!([{ "status": { "loadBalancer": { "ingress": [{}] } } }])));
+    }
+
+    #[test]
+    fn an_ingress_with_a_class_causes_no_warning() {
+        assert!(warns::<Ingress>(json!([{}])));
+        assert!(!warns::<Ingress>(json!([{ "spec": { "ingressClassName": "own" } }])));
+    }
+
+    #[test]
+    fn any_network_policy_causes_a_warning() {
+        assert!(warns::<NetworkPolicy>(json!([{}])));
+        assert!(!warns::<NetworkPolicy>(json!([])));
+    }
+
+    #[test]
+    fn an_autoscaler_causes_a_warning_only_if_it_lacks_resource_metrics() {
+        let warns = warns::<HorizontalPodAutoscaler>;
         let cpu = json!({ "metrics": [{ "type": "Resource" }] });
-        for (need, items, warns) in [
-            (service, json!([{ "status": { "loadBalancer": {} } }]), true),
-            (service, json!([{ "status": { "loadBalancer": { "ingress": [{}] } } }]), false),
-            (ingress, json!([{}]), true),
-            (ingress, json!([{ "spec": { "ingressClassName": "own" } }]), false),
-            (policy, json!([{}]), true),
-            (policy, json!([]), false),
-            (autoscaler, json!([{ "spec": cpu }]), true),
-            (autoscaler, json!([{ "spec": cpu, "status": { "conditions": [{ "reason": "ValidMetricFound" }] } }]), false),
-            (autoscaler, json!([{ "spec": { "metrics": [{ "type": "External" }] } }]), false),
-        ] {
-            assert_eq!(need.warning(&json!({ "items": items }), "lab").is_some(), warns, "{items}");
-        }
+        assert!(warns(json!([{ "spec": cpu }])));
+        assert!(!warns(json!([{ "spec": cpu, "status": { "conditions": [{ "reason": "ValidMetricFound" }] } }])));
+        assert!(!warns(json!([{ "spec": { "metrics": [{ "type": "External" }] } }])));
     }
 }
