@@ -19,7 +19,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A failed check for each VM, none of which is running.
+/// Returns a failed check for each VM of a cluster that is not running. `golden_only` means that only `up` can start it.
 pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
     let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
@@ -39,10 +39,10 @@ pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterNam
     power.not_running().map(check).collect()
 }
 
-/// Message of `status` and `verify` for a node whose `stop` was interrupted.
+/// The message of `status` and `verify` for a node whose `stop` was interrupted.
 pub const INTERRUPTED_STOP: &str = "its stop was interrupted: it is off, or will be once its pods have ended";
 
-/// HTTP access to services on the nodes, with the host's client certificates.
+/// Returns HTTP access to services on the nodes, with the host's client certificates.
 pub(crate) fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
     Tunnels::new(guests, [Ca::Etcd, Ca::Kubernetes].into_iter().filter_map(|ca| Some((ca, admin(keyring, ca).ok()?))))
 }
@@ -52,6 +52,7 @@ pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, even
     run_checks_since(plan, keyring, guests, Since::default(), events).await
 }
 
+/// Runs all checks once. `since` tells them about earlier events, such as a restore.
 pub(crate) async fn run_checks_since(
     plan: &Plan,
     keyring: &Keyring,
@@ -62,10 +63,8 @@ pub(crate) async fn run_checks_since(
     let now = Timestamp::now;
     let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<TrustProblem> {
         let findings = keyring.check_cert(cert, pem, now());
-        let message = findings
-            .iter()
-            .map(|finding| TrustProblem { what: finding.problem.to_string(), warning: finding.problem.is_warning() });
-        message.collect()
+        let problems = findings.iter().map(|finding| &finding.problem);
+        problems.map(|problem| TrustProblem { what: problem.to_string(), warning: problem.is_warning() }).collect()
     };
     let ca = |ca: Ca| keyring.ca_pem(ca).map(str::to_owned);
     ktcw_health::verify(plan, guests, &web(keyring, guests), &now, since, Trust { judge: &judge, ca: &ca }, events).await
@@ -84,27 +83,27 @@ pub async fn await_healthy(
     events: &Events,
 ) -> Result<Report, OpError> {
     let timeout = Duration::from_secs(u64::from(plan.timers.probe_deadline_s * 2).max(120));
-    let last = RefCell::new(None);
-    let message = |status: &str| {
+    let last_report = RefCell::new(None);
+    let announce_retry = |status: &str| {
         events.note(format!("not yet: {status}; retrying for up to {} s", cluster_time::to_host(timeout).as_secs()));
     };
-    let asked = until("all checks to pass", timeout, Duration::from_secs(1), message, || async {
+    let passed = until("all checks to pass", timeout, Duration::from_secs(1), announce_retry, || async {
         let report = run_checks_since(plan, keyring, guests, since, events).await;
         if report.verdict() == Verdict::Pass {
             return Readiness::Ready(report);
         }
-        let open = open_checks(&report);
-        last.replace(Some(report));
-        Readiness::NotYet(open)
+        let status = list_open_checks(&report);
+        last_report.replace(Some(report));
+        Readiness::NotYet(status)
     });
-    match asked.await {
+    match passed.await {
         Ok(report) => Ok(report),
-        Err(timed_out) => last.into_inner().ok_or_else(|| OpError::failed(timed_out)),
+        Err(timed_out) => last_report.into_inner().ok_or_else(|| OpError::failed(timed_out)),
     }
 }
 
-/// `pods.dns worker-0, pods.dns worker-1 and 3 more`
-fn open_checks(report: &Report) -> String {
+/// Lists the checks that have not passed, such as `pods.dns worker-0, pods.dns worker-1 and 3 more`.
+fn list_open_checks(report: &Report) -> String {
     const MAX_SHOWN: usize = 4;
     let open: Vec<String> = report
         .checks
@@ -112,22 +111,25 @@ fn open_checks(report: &Report) -> String {
         .filter(|check| check.verdict != Verdict::Pass)
         .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
         .collect();
-    match open.get(MAX_SHOWN..).map_or(0, <[String]>::len) {
-        0 => open.join(", "),
-        more => format!("{} and {more} more", open[..MAX_SHOWN].join(", ")),
+    if open.len() <= MAX_SHOWN {
+        return open.join(", ");
     }
+    format!("{} and {} more", open[..MAX_SHOWN].join(", "), open.len() - MAX_SHOWN)
 }
 
-/// State of the etcd members that answer, and the errors of the others.
+/// Returns the state of the etcd members that answer, and the errors of the others.
 pub async fn members(
     plan: &Plan,
     keyring: &Keyring,
     guests: &dyn Guest,
 ) -> (BTreeMap<NodeName, ObservedMember>, Vec<(NodeName, String)>) {
-    let (mut answered, mut silent) = (BTreeMap::new(), Vec::new());
+    let mut answered = BTreeMap::new();
+    let mut silent = Vec::new();
     for (node, seen) in ktcw_health::members(plan, &web(keyring, guests), None).await {
         match seen {
-            Ok(seen) => drop(answered.insert(node, seen)),
+            Ok(seen) => {
+                answered.insert(node, seen);
+            }
             Err(why) => silent.push((node, why)),
         }
     }

@@ -13,18 +13,18 @@ pub struct Memory {
     pub total_mib: u64,
     /// The kernel's estimate of what programs can get without swapping.
     pub available_mib: u64,
-    /// Size of the compressed swap device; 0 if the kernel has no zram.
+    /// The size of the compressed swap device. It is 0 if the kernel has no zram.
     pub swap_mib: u64,
 }
 
 impl Memory {
     /// Finds the lines of /proc/meminfo in a node's answer.
     pub(crate) fn parse(answer: &str) -> Option<Memory> {
-        let mib = |key: &str| {
-            let value = answer.lines().find_map(|line| line.strip_prefix(key))?;
-            value.trim().strip_suffix(" kB")?.parse::<u32>().ok().map(|kib| u64::from(kib >> 10))
-        };
-        Some(Memory { total_mib: mib("MemTotal:")?, available_mib: mib("MemAvailable:")?, swap_mib: mib("SwapTotal:")? })
+        Some(Memory {
+            total_mib: meminfo_mib(answer, "MemTotal:")?,
+            available_mib: meminfo_mib(answer, "MemAvailable:")?,
+            swap_mib: meminfo_mib(answer, "SwapTotal:")?,
+        })
     }
 
     /// Judges the share of memory that is not available by the thresholds of `NODE_MEMORY_PERCENT`.
@@ -36,6 +36,13 @@ impl Memory {
     pub fn is_low(self) -> bool {
         self.severity() != Severity::Pass
     }
+}
+
+/// Reads a line such as `MemTotal:  1024000 kB`, and converts its value to MiB.
+fn meminfo_mib(meminfo: &str, key: &str) -> Option<u64> {
+    let value = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
+    let kib: u32 = value.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(u64::from(kib / 1024))
 }
 
 impl fmt::Display for Memory {

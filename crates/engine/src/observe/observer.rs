@@ -33,7 +33,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Cluster time to wait for each answer. On a busy host a healthy VM may need several seconds.
+/// How long to wait for each answer, in cluster time. On a busy host a healthy VM may need several seconds.
 pub const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Clients that read a cluster's state. It takes no lock, so it also works while another command changes the cluster.
@@ -42,7 +42,7 @@ pub struct Observer {
     pub session: Session,
     /// The administrator's client, with [`TIMEOUT`] for each request.
     pub api: Api,
-    /// SSH to the nodes.
+    /// The SSH connections to the nodes.
     pub guests: Arc<dyn Guest>,
     host: OnceLock<Arc<dyn Host>>,
     members: BTreeMap<NodeName, Link>,
@@ -51,18 +51,42 @@ pub struct Observer {
 /// What a node's operating system reports.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct System {
-    /// Planned unit → systemd's state.
+    /// The state that systemd reports for each planned unit.
     pub units: BTreeMap<String, String>,
-    /// The virtual IP of the API servers is among the node's addresses.
+    /// Whether the virtual IP of the API servers is among the node's addresses.
     pub holds_vip: bool,
-    /// How far its clock is from this computer's. `None`: the clock could not be read.
+    /// How far its clock is from this computer's, or `None` if the clock could not be read.
     pub clock: Option<ClockOffset>,
-    /// `None`: its `/proc/meminfo` could not be parsed.
+    /// The node's memory, or `None` if its `/proc/meminfo` could not be parsed.
     pub memory: Option<Memory>,
-    /// (mount point, total bytes, used bytes)
-    pub disks: Vec<(String, u64, u64)>,
+    /// The usage of the node's file systems.
+    pub disks: Vec<DiskUsage>,
     /// Whether its kernel reseeds its random numbers by itself after a restore.
     pub generation_id: bool,
+}
+
+/// How full a file system on a node is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// The mount point.
+    pub mount: String,
+    /// The size of the file system.
+    pub total_bytes: u64,
+    /// The part of it that is not free.
+    pub used_bytes: u64,
+}
+
+impl DiskUsage {
+    /// Parses a line with the mount point, the block size, the number of blocks, and the number of free blocks.
+    fn parse(line: &str) -> Option<DiskUsage> {
+        let mut words = line.split(' ');
+        let mount = one_line(words.next()?);
+        let block_size: u64 = words.next()?.parse().ok()?;
+        let blocks: u64 = words.next()?.parse().ok()?;
+        let free_blocks: u64 = words.next()?.parse().ok()?;
+        let total_bytes = blocks.checked_mul(block_size)?;
+        Some(DiskUsage { mount, total_bytes, used_bytes: blocks.checked_sub(free_blocks)? * block_size })
+    }
 }
 
 impl Observer {
@@ -83,7 +107,10 @@ impl Observer {
     /// # Errors
     /// Those of [`Env::connect_to_reachable`]. Only a success is cached, so the next call tries again.
     pub fn host(&self) -> Result<Arc<dyn Host>, OpError> {
-        let host = self.host.get().cloned().map_or_else(|| self.session.env.connect_to_reachable(&self.session.dir), Ok)?;
+        if let Some(host) = self.host.get() {
+            return Ok(host.clone());
+        }
+        let host = self.session.env.connect_to_reachable(&self.session.dir)?;
         Ok(self.host.get_or_init(|| host).clone())
     }
 
@@ -97,7 +124,7 @@ impl Observer {
         Ok((Power::of(&self.session.plan, &seen), seen))
     }
 
-    /// Routes that send this computer's packets for the VMs elsewhere.
+    /// Finds routes that send this computer's packets for the VMs elsewhere.
     pub async fn route_conflict(&self) -> Option<RouteConflict> {
         let Session { env, dir, plan, .. } = &self.session;
         route_of(env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned), plan.clone()).await
@@ -110,10 +137,11 @@ impl Observer {
     pub async fn system(&self, node: &NodePlan, timeout: Duration) -> Result<System, String> {
         let plan = &self.session.plan;
         let seen = cluster_time::timeout(timeout, observe_system(plan, node, &*self.guests, &Timestamp::now)).await;
-        System::read(seen.map_err(|_| format!("no answer within {}", cluster_time::describe(timeout)))?, node, plan.network.vip)
+        let seen = seen.map_err(|_| format!("no answer within {}", cluster_time::describe(timeout)))?;
+        System::read(seen, node, plan.network.vip)
     }
 
-    /// `None`: the node is not a member.
+    /// Asks the node's etcd member for its status. Returns `None` if the node is not a member.
     pub async fn etcd(&self, node: &NodePlan) -> Option<Result<Status, EtcdError>> {
         Some(self.members.get(&node.name)?.status(TIMEOUT).await)
     }
@@ -127,7 +155,7 @@ impl Observer {
         self.api.ready(node.ip).await.map(|()| sent.elapsed())
     }
 
-    /// Whether the Node is Ready. `None`: the API does not answer.
+    /// Whether the Node is Ready, or `None` if the API does not answer.
     pub async fn is_ready(&self, node: &NodePlan) -> Option<bool> {
         readiness(self.api.node_ready(&node.name).await)
     }
@@ -137,7 +165,7 @@ impl Observer {
         readiness(self.api.addon_ready(addon, self.session.plan.kubelets().count() as u64).await)
     }
 
-    /// Lease → the node that holds it, which is empty if there is none. `None`: the API does not answer.
+    /// Returns the node that holds each lease. The name is empty if there is no holder, and `None` if the API does not answer.
     pub async fn lease_holders(&self) -> BTreeMap<String, Option<String>> {
         let mut holders = BTreeMap::from(ELECTIONS.map(|name| (name.to_owned(), None)));
         for (name, lease) in self.api.leases().await.into_iter().flatten() {
@@ -157,7 +185,7 @@ impl Observer {
     }
 }
 
-/// An object that does not exist is not ready.
+/// Turns the API's answer into ready, not ready, or unknown. An object that does not exist is not ready.
 fn readiness(answer: Result<(), ApiError>) -> Option<bool> {
     match answer {
         Ok(()) => Some(true),
@@ -167,25 +195,20 @@ fn readiness(answer: Result<(), ApiError>) -> Option<bool> {
 }
 
 impl System {
+    /// Extracts the facts from a node's answer. Fails with a message for the user if the node is down or the answer is incomplete.
     fn read(seen: ObservedNode, node: &NodePlan, vip: Ipv4Addr) -> Result<System, String> {
         if let SshLink::Down(why) = seen.link {
             return Err(why);
         }
-        let (probe, units) = (seen.probe?, seen.units.unwrap_or_default());
+        let probe = seen.probe?;
+        let units = seen.units.unwrap_or_default();
         let state = |name: &String| one_line(units.get(name).map_or("unknown", |unit| &unit.active));
-        let disk = |line: &str| {
-            let mut words = line.split(' ');
-            let path = one_line(words.next()?);
-            let mut number = || words.next()?.parse::<u64>().ok();
-            let (block, total, free) = (number()?, number()?, number()?);
-            Some((path, total.checked_mul(block)?, total.checked_sub(free)? * block))
-        };
         Ok(System {
             units: node.units.iter().map(|name| (name.clone(), state(name))).collect(),
             holds_vip: local_addresses(probe.ok("addresses")?).contains(vip.to_string().as_str()),
             clock: seen.clock.ok(),
             memory: Memory::parse(&probe.ok("memory")?.replace("/proc/meminfo:", "")),
-            disks: probe.get("disks")?.body.lines().filter_map(disk).collect(),
+            disks: probe.get("disks")?.body.lines().filter_map(DiskUsage::parse).collect(),
             generation_id: probe.ok("generation-id")?.trim() == "yes",
         })
     }
@@ -227,7 +250,7 @@ mod tests {
         };
         let system = read(&output).expect("complete");
         assert!(system.holds_vip && system.generation_id);
-        assert_eq!(system.disks, [("/".to_owned(), 40960, 28672)]);
+        assert_eq!(system.disks, [DiskUsage { mount: "/".to_owned(), total_bytes: 40960, used_bytes: 28672 }]);
         assert_eq!([&system.units[&node.units[0]], &system.units[&node.units[1]]], ["active", "unknown"]);
         assert!((0..output.len()).all(|end| read(&output[..end]).is_err()));
     }

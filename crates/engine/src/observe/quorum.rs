@@ -22,33 +22,37 @@ pub enum PowerAction {
 ///
 /// # Errors
 /// `Reason::WouldLoseQuorum` if etcd has quorum now and would lose it, unless `node` is its only member. `Kind::Interrupted` on Ctrl-C.
-pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: PowerAction, node: &NodeName) -> Result<(), OpError> {
+pub async fn check_quorum(
+    opened: &LockedCluster,
+    guests: &dyn Guest,
+    action: PowerAction,
+    node: &NodeName,
+) -> Result<(), OpError> {
     let plan = &opened.session.plan;
     if plan.controllers().all(|member| member.name != *node) {
         return Ok(());
     }
     let (_, silent) =
         or_interrupted(&opened.stop, "No changes were made.", members(plan, &opened.session.keyring, guests)).await?;
-    judge_quorum(plan, &silent, how, node)
+    judge_quorum(plan, &silent, action, node)
 }
 
-fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], how: PowerAction, node: &NodeName) -> Result<(), OpError> {
+/// Refuses the action if the members that answer would be too few without `node`. `silent` has the other members, with their errors.
+fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], action: PowerAction, node: &NodeName) -> Result<(), OpError> {
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    power::check_quorum_without(plan, answers, node).map_err(|(left, needed)| {
-        let why: Vec<String> = silent.iter().map(|(node, why)| format!("{node}: {why}")).collect();
-        let why = if why.is_empty() { String::new() } else { format!(" ({})", why.join("; ")) };
-        let verb = match how {
-            PowerAction::Stop => "stop",
-            PowerAction::Pause => "pause",
-        };
-        OpError::failed(format!("{}{why}", quorum_error(node, left, needed)))
-            .reason(Reason::WouldLoseQuorum)
-            .left("No changes were made.")
-            .hint(format!(
-                "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
-                plan.cluster
-            ))
-    })
+    let Err((left, needed)) = power::check_quorum_without(plan, answers, node) else { return Ok(()) };
+    let errors: Vec<String> = silent.iter().map(|(node, error)| format!("{node}: {error}")).collect();
+    let details = if errors.is_empty() { String::new() } else { format!(" ({})", errors.join("; ")) };
+    let verb = match action {
+        PowerAction::Stop => "stop",
+        PowerAction::Pause => "pause",
+    };
+    let hint = format!(
+        "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
+        plan.cluster
+    );
+    let error = OpError::failed(format!("{}{details}", quorum_error(node, left, needed)));
+    Err(error.reason(Reason::WouldLoseQuorum).left("No changes were made.").hint(hint))
 }
 
 fn quorum_error(node: &NodeName, left: usize, needed: usize) -> String {
@@ -64,14 +68,15 @@ mod tests {
     fn a_member_whose_etcd_does_not_answer_does_not_count_towards_quorum() {
         use ktcw_model::plan::{Accel, samples};
         let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
-        let check = |node, silent: &[u8], how| {
+        let check = |node, silent: &[u8], action| {
             let silent: Vec<_> = silent.iter().map(|n| (NodeName::controller(*n), "connection refused".to_owned())).collect();
-            judge_quorum(&plan, &silent, how, &NodeName::controller(node)).map_err(|error| error.text())
+            judge_quorum(&plan, &silent, action, &NodeName::controller(node)).map_err(|error| error.text())
         };
         assert_eq!(check(1, &[], PowerAction::Stop), Ok(()));
         assert_eq!(check(2, &[2], PowerAction::Stop), Ok(()), "it has no vote anyway");
         assert_eq!(check(1, &[0, 2], PowerAction::Pause), Ok(()), "quorum is already lost");
-        let errors = [PowerAction::Stop, PowerAction::Pause].map(|how| check(1, &[2], how).expect_err("one of three is left"));
+        let errors =
+            [PowerAction::Stop, PowerAction::Pause].map(|action| check(1, &[2], action).expect_err("one of three is left"));
         insta::assert_snapshot!(errors.join("\n"));
     }
 

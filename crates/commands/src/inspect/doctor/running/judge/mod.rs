@@ -5,6 +5,7 @@ use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::node_memory;
+use ktcw_engine::observe::observer::DiskUsage;
 use ktcw_engine::records::lab::Refused;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
@@ -126,7 +127,7 @@ fn disks(plan: &Plan, node: &NodeName, seen: &NodeFacts) -> Vec<Line> {
         return vec![line("disk", Severity::Fail, "could not read the disks".to_owned(), ssh_command(plan, node, "df"))];
     }
     let database_bytes = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |etcd| etcd.database_bytes);
-    let lines = seen.system.disks.iter().map(|(mount, total, used)| {
+    let lines = seen.system.disks.iter().map(|DiskUsage { mount, total_bytes: total, used_bytes: used }| {
         let text = format!("{mount}: {} % of {} MiB used", percent(*used, *total), total >> 20);
         let next = match mount.as_str() {
             ETCD_DISK => {

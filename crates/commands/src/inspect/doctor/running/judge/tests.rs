@@ -43,7 +43,7 @@ fn healthy(plan: &Plan) -> Facts {
         system: System {
             clock: Some(ClockOffset { ahead_s: 0.02, uncertain_s: 0.01 }),
             memory: Some(node_memory::Memory { total_mib: 1000, available_mib: 500, swap_mib: 500 }),
-            disks: vec![("/".to_owned(), 10 << 30, 1 << 30)],
+            disks: vec![DiskUsage { mount: "/".to_owned(), total_bytes: 10 << 30, used_bytes: 1 << 30 }],
             generation_id: true,
             ..System::default()
         },
@@ -101,8 +101,8 @@ fn a_healthy_cluster_passes_and_each_problem_gives_one_finding() {
         (of(|node| node.system.clock = Some(ClockOffset { ahead_s: 0.7, uncertain_s: 0.0 })), "clock", Severity::Warn),
         (of(|node| node.system.clock = Some(ClockOffset { ahead_s: -7.0, uncertain_s: 0.1 })), "clock", Severity::Fail),
         (of(|node| node.system.clock = None), "clock", Severity::Fail),
-        (of(|node| node.system.disks[0].2 = 9 << 30), "disk", Severity::Warn),
-        (of(|node| node.system.disks[0].2 = 10 << 30), "disk", Severity::Fail),
+        (of(|node| node.system.disks[0].used_bytes = 9 << 30), "disk", Severity::Warn),
+        (of(|node| node.system.disks[0].used_bytes = 10 << 30), "disk", Severity::Fail),
         (of(|node| node.system.disks.clear()), "disk", Severity::Fail),
         (of(|node| node.etcd = Some(Ok(etcd(1600 << 20, "")))), "etcd quota", Severity::Fail),
         (of(|node| node.etcd = Some(Ok(etcd(1, "memberID:1 alarm:NOSPACE")))), "alarms", Severity::Fail),
@@ -242,7 +242,7 @@ fn the_command_for_a_full_disk_frees_space_on_that_disk() {
     let next = |at: &str, store: u64| {
         let mut facts = healthy(&plan);
         let node = facts.nodes.get_mut(&NodeName::controller(0)).expect("there");
-        node.system.disks = vec![(at.to_owned(), 2000 << 20, 1990 << 20)];
+        node.system.disks = vec![DiskUsage { mount: at.to_owned(), total_bytes: 2000 << 20, used_bytes: 1990 << 20 }];
         node.etcd = Some(Ok(etcd(store, "")));
         let lines = judge(&plan, &facts).expect("judged");
         lines.into_iter().find(|line| line.what == "disk" && line.state == Severity::Fail).and_then(|line| line.next)
