@@ -9,7 +9,7 @@ use ktcw_image::archive::ArchivedImage;
 use ktcw_image::{ImageEvent, addons, cache_dir};
 use ktcw_model::plan::{AddonPlan, Plan};
 
-/// The programs that workers must load: those that the plan names in their current version, unless the node image has them.
+/// Returns the programs that workers must load: those that the plan names in their current version, unless the node image has them.
 fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
     let is_planned = |program: &&Program| plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
     let is_missing = |program: &&Program| plan.resolved.image.versions.addons.get(program.binary) != Some(&program.version());
@@ -29,7 +29,7 @@ pub fn build_missing(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpEr
     Ok(())
 }
 
-/// An add-on of the plan that is not in the cache. That matters only to a worker which does not have it yet.
+/// Returns an add-on of the plan that is not in the cache. That matters only to a worker which does not have it yet.
 pub(crate) fn unbuilt(plan: &Plan) -> Option<&'static str> {
     programs_to_load(plan).map(|program| program.module).find(|addon| addons::find(&cache_dir(), addon).is_none())
 }
@@ -45,7 +45,7 @@ pub fn archives(plan: &Plan) -> Vec<LoadedArchive> {
     programs_to_load(plan).map(archive).collect()
 }
 
-/// The manifest of the standard APIs that an add-on needs. Empty if it needs none.
+/// The manifest of the standard APIs that an add-on needs. It is empty if the add-on needs none.
 pub fn definitions(addon: &AddonPlan) -> String {
     let directory = ON_DEMAND.into_iter().find(|name| *name == addon.name).and_then(|name| addons::find(&cache_dir(), name));
     directory.and_then(|directory| std::fs::read_to_string(directory.join(addons::DEFINITIONS)).ok()).unwrap_or_default()

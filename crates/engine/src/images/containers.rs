@@ -16,37 +16,33 @@ use std::time::Duration;
 /// An archive that was loaded, and the images that are still used from it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadedArchive {
-    /// File name in the cluster's image directory. For an add-on, an absolute path.
+    /// The file's name in the cluster's image directory. For an add-on, it is an absolute path.
     pub file: String,
-    /// Size of the stored tar file; 0 for an add-on.
+    /// The size of the stored tar file. It is 0 for an add-on.
     pub bytes: u64,
-    /// When the archive was copied to the cluster's directory; the Unix epoch for an add-on.
+    /// When the archive was copied to the cluster's directory. It is the Unix epoch for an add-on.
     pub loaded: Timestamp,
     /// Its images, without those whose names a later archive has taken over.
     pub images: Vec<ArchivedImage>,
 }
 
-/// Cluster time allowed for importing an archive on a node.
+/// How long a node may take to import an archive, in cluster time.
 pub const IMPORT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// Label of an image on a worker: the archive that it was loaded from.
+/// This label of an image on a worker names the archive that it was loaded from.
 const ARCHIVE_LABEL: &str = "ktcw-archive";
 
 /// Enlarges the pipe from sshd from 64 KiB to 1 MiB (1031 is `F_SETPIPE_SZ`), which is as much as ctr reads at once. The two then wake each
 /// other less often, which saves an emulated worker about a fifth of its CPU time. An import also works if this fails.
 const ENLARGE_PIPE: &str = "perl -e 'fcntl(STDIN, 1031, 1 << 20)' 2>/dev/null";
 
-/// Free space to leave on the host's disk, in bytes.
+/// The free space to leave on the host's disk, in bytes.
 pub const RESERVE: u64 = 1 << 30;
 
-/// The names by tag and by digest. Several tags may share a digest.
+/// Returns the names of all images, by tag and by digest. Several tags may share a digest.
 pub fn all_names(archives: &[LoadedArchive]) -> BTreeSet<String> {
-    archives
-        .iter()
-        .flat_map(|archive| &archive.images)
-        .flat_map(|image| image.digests.iter().chain([&image.name]))
-        .cloned()
-        .collect()
+    let images = archives.iter().flat_map(|archive| &archive.images);
+    images.flat_map(|image| image.digests.iter().chain([&image.name])).cloned().collect()
 }
 
 /// Imports an archive on all workers at the same time. Returns the errors.
@@ -64,13 +60,16 @@ async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[Arch
     succeeded(node, "ctr images import", output).map(drop)
 }
 
+/// Builds the command that imports an archive from standard input, gives each image its full name and its names by digest, pins and
+/// labels it, and flushes the disk. `file` is the archive's name, for the label.
 fn import_command(images: &[ArchivedImage], file: &str) -> String {
     // Without `--local`, ctr streams the archive through containerd's transfer service, which takes half as long again.
     let chosen_name = images.iter().find(|image| image.reference.is_none()).map(|image| &image.name);
     let naming = chosen_name.map(|name| format!(" --index-name {}", quote(name))).unwrap_or_default();
     let mut line = format!("{ENLARGE_PIPE}; ctr -n k8s.io images import --local{naming} - >/dev/null");
     for ArchivedImage { reference, name, digests } in images {
-        let (short, name) = (quote(reference.as_ref().or(chosen_name).unwrap_or(name)), quote(name));
+        let short = quote(reference.as_ref().or(chosen_name).unwrap_or(name));
+        let name = quote(name);
         // containerd completes the names of some archives, but not of all.
         if short != name {
             line.push_str(&format!(
@@ -81,7 +80,7 @@ fn import_command(images: &[ArchivedImage], file: &str) -> String {
         for by_digest in digests {
             line.push_str(&format!(" && ctr -n k8s.io images tag --local --force {name} {} >/dev/null", quote(by_digest)));
         }
-        // Pinned, the kubelet does not delete the image when the disk gets full: it could not be pulled again. The archive tells
+        // The kubelet keeps a pinned image when the disk gets full; ours could not be pulled again. The archive's label tells
         // different builds of the same name apart. An import resets the labels.
         line.push_str(&format!(
             " && ctr -n k8s.io images label {name} io.cri-containerd.pinned=pinned {ARCHIVE_LABEL}={file} >/dev/null"
@@ -91,7 +90,7 @@ fn import_command(images: &[ArchivedImage], file: &str) -> String {
     line + " && sync --file-system /var/lib/containerd"
 }
 
-/// The archives with images that a worker does not have. All of them if the worker does not answer.
+/// Returns the files of the archives that a worker must import. These are all archives if the worker does not answer.
 pub(crate) async fn missing_on(
     guests: &dyn Guest,
     node: &NodeName,
@@ -102,17 +101,20 @@ pub(crate) async fn missing_on(
         return BTreeSet::new();
     }
     let output = run_ok(guests, node, Cmd::new("ctr -n k8s.io images list", timeout)).await;
-    let text = output.map(|output| output.stdout_text()).unwrap_or_default();
-    let has = |name: &str, file: &str| {
-        let label = format!("{ARCHIVE_LABEL}={}", Path::new(file).file_name().unwrap_or_default().display());
-        text.lines().any(|line| line.split_whitespace().next() == Some(name) && line.contains(&label))
-    };
-    let first = archives.iter().position(|archive| archive.images.iter().any(|image| !has(&image.name, &archive.file)));
-    // An archive may contain old images that a later one replaces, so load all later ones again.
-    archives[first.unwrap_or(archives.len())..].iter().map(|archive| archive.file.clone()).collect()
+    let listing = output.map(|output| output.stdout_text()).unwrap_or_default();
+    // An archive may contain old images that a later one replaces, so all archives after a missing one are loaded again.
+    archives.iter().skip_while(|archive| is_imported(archive, &listing)).map(|archive| archive.file.clone()).collect()
 }
 
-/// Loads the images that a worker does not have. Returns whether there were any. `dir`: directory of the archives.
+/// Whether the output of `ctr images list` has every image of the archive, with the label of this archive.
+fn is_imported(archive: &LoadedArchive, listing: &str) -> bool {
+    let label = format!("{ARCHIVE_LABEL}={}", Path::new(&archive.file).file_name().unwrap_or_default().display());
+    archive.images.iter().all(|image| {
+        listing.lines().any(|line| line.split_whitespace().next() == Some(image.name.as_str()) && line.contains(&label))
+    })
+}
+
+/// Loads the images that a worker does not have. Returns whether there were any. The archives are in `dir`.
 /// `announce` is called before each import.
 pub(crate) async fn load_missing(
     guests: &dyn Guest,
@@ -140,7 +142,7 @@ pub fn save(dir: &ClusterDir, lock: &Lock, archives: &[LoadedArchive]) -> Result
     Ok(dir.delete_other_image_archives(lock, &files)?)
 }
 
-/// The archives after loading a new one. A name that it contains no longer belongs to an older archive.
+/// Returns the archives after loading a new one. A name that it contains no longer belongs to an older archive.
 pub fn with_archive(before: &[LoadedArchive], new: &LoadedArchive) -> Vec<LoadedArchive> {
     let replaced: BTreeSet<&str> = new.images.iter().map(|image| image.name.as_str()).collect();
     let mut after: Vec<LoadedArchive> = before.to_vec();

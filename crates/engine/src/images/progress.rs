@@ -5,15 +5,17 @@ use ktcw_image::{BuildOptions, ImageEvent};
 use ktcw_model::event::{Event, Events, Stage};
 use std::path::PathBuf;
 
-/// Options whose estimates of the remaining time suit this computer.
+/// Returns options whose estimates of the remaining time suit this computer.
 pub fn build_options(cache: impl Into<PathBuf>) -> BuildOptions {
+    BuildOptions { speed: measure_build_speed, ..BuildOptions::new(cache) }
+}
+
+/// Measures how fast this computer compiles, relative to the reference host.
+fn measure_build_speed() -> f64 {
     // The Go compiler hardly gains from more cores.
     const MAX_CORES: u32 = 8;
-    let speed = || {
-        let cpus = Cpus::measure(&Shell::Local, MAX_CORES as usize).unwrap_or(Cpus::REFERENCE);
-        cpus.speed * f64::from(cpus.cores.min(MAX_CORES)) / f64::from(Cpus::REFERENCE.cores)
-    };
-    BuildOptions { speed, ..BuildOptions::new(cache) }
+    let cpus = Cpus::measure(&Shell::Local, MAX_CORES as usize).unwrap_or(Cpus::REFERENCE);
+    cpus.speed * f64::from(cpus.cores.min(MAX_CORES)) / f64::from(Cpus::REFERENCE.cores)
 }
 
 /// Shows a line of a build in the progress of `up`.

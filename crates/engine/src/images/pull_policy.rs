@@ -16,15 +16,23 @@ use std::collections::BTreeSet;
 /// not find their image.
 pub async fn ensure(api: &Api, plan: &Plan, set: ImageSet, archives: &[LoadedArchive]) -> Result<(), OpError> {
     let names = if plan.spec.settings.keep_pull_policy { BTreeSet::new() } else { all_names(archives) };
-    let references = archives.iter().flat_map(|archive| &archive.images).filter(|image| names.contains(&image.name));
-    // A pod may name both a tag and a digest. The kubelet then looks only for the digest.
-    let with_both = references
-        .flat_map(|image| image.digests.iter().filter_map(|name| Some(format!("{}@{}", image.name, name.split_once('@')?.1))));
-    let references = names.iter().cloned().chain(with_both).flat_map(|name| spellings(&name)).collect();
+    let references = all_references(&names, archives);
     let attempt = || async {
         api.set_pull_policy(set, &references).await?;
         if names.is_empty() { Ok(()) } else { api.check_pull_policy(&names).await }
     };
     let ended = retry("the admission policy for loaded images", plan.timers.probe_deadline() * 2, attempt).await;
     ended.map_err(|late| OpError::failed(late).left("Pods with imagePullPolicy: Always may not find their loaded image."))
+}
+
+/// Returns every spelling with which a pod may refer to the images that have these names.
+fn all_references(names: &BTreeSet<String>, archives: &[LoadedArchive]) -> BTreeSet<String> {
+    let mut full_names = names.clone();
+    let images = archives.iter().flat_map(|archive| &archive.images).filter(|image| names.contains(&image.name));
+    for image in images {
+        // A pod may name both a tag and a digest. The kubelet then looks only for the digest.
+        let digests = image.digests.iter().filter_map(|name| name.split_once('@'));
+        full_names.extend(digests.map(|(_, digest)| format!("{}@{digest}", image.name)));
+    }
+    full_names.iter().flat_map(|name| spellings(name)).collect()
 }

@@ -25,28 +25,27 @@ pub async fn reload(
     show: &(dyn Fn(&str) + Sync),
 ) -> Result<(), OpError> {
     let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
-    let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
-    let reload_on = async |node: &NodeName| {
-        let announce = |archive: &LoadedArchive| {
-            let names: Vec<String> = archive.images.iter().map(|image| image.name.clone()).collect();
-            let (names, mib) = (examples(&names), archive.bytes >> 20);
-            show(&format!(
-                "{node}: loading {names} ({mib} MiB) again, because the snapshot is older; a new snapshot would keep it"
-            ));
-        };
-        load_missing(guests, node, &archives, &images, timeout, announce).await
-    };
-    let reloads = join_all(plan.kubelets().map(|node| reload_on(&node.name))).await;
-    let mut problems: Vec<String> = reloads
-        .iter()
-        .filter_map(|result| result.as_ref().err())
-        .map(|error| format!("loaded images are missing: {error}"))
-        .collect();
+    let directory = dir.images();
+    let reloads = plan.kubelets().map(|node| {
+        let announce = |archive: &LoadedArchive| show(&announcement(&node.name, archive));
+        load_missing(guests, &node.name, &archives, &directory, plan.timers.probe_deadline(), announce)
+    });
+    let reloads = join_all(reloads).await;
+    let errors = reloads.iter().filter_map(|result| result.as_ref().err());
+    let mut problems: Vec<String> = errors.map(|error| format!("loaded images are missing: {error}")).collect();
     // A snapshot that has all images also has their policy.
     if reloads.iter().any(|result| matches!(result, Ok(true))) {
         let updated = pull_policy::ensure(&crate::env::api(plan, keyring)?, plan, ImageSet::Loaded, &archives).await;
         problems.extend(updated.err().map(|error| error.message));
     }
-    problems.iter().for_each(|problem| show(&format!("{problem}; to try again: ktcw-vm up -c {}", plan.cluster)));
+    for problem in problems {
+        show(&format!("{problem}; to try again: ktcw-vm up -c {}", plan.cluster));
+    }
     Ok(())
+}
+
+fn announcement(node: &NodeName, archive: &LoadedArchive) -> String {
+    let names: Vec<String> = archive.images.iter().map(|image| image.name.clone()).collect();
+    let mib = archive.bytes >> 20;
+    format!("{node}: loading {} ({mib} MiB) again, because the snapshot is older; a new snapshot would keep it", examples(&names))
 }

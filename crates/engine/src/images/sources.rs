@@ -4,7 +4,7 @@ use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::images::containers::{LoadedArchive, RESERVE};
 use jiff::Timestamp;
-use ktcw_image::archive;
+use ktcw_image::archive::{self, ArchiveError};
 use ktcw_state::{ClusterDir, Lock};
 use std::fs::File;
 use std::io::Write as _;
@@ -20,46 +20,19 @@ const TOOLS: [(&str, &[&str]); 4] = [
     ("ctr", &["images", "export", "-"]),
 ];
 
+/// The free disk space is checked again after this many bytes of a copy.
+const CHUNK_BYTES: u64 = 16 << 20;
+
 /// Copies an archive to the cluster's directory and checks it. Returns the path of the copy, and its record. `source` is a file, `-` for
 /// standard input, or the name of an image in a container tool. `name` is for an image that has no name in the archive.
 ///
 /// # Errors
 /// `Kind::Usage` for an unusable source: with `Reason::NotFound` if there is no such file or image, `Reason::Damaged` if it is corrupt, and
 /// `Reason::Incompatible` if it is for another platform. `Kind::Host` if the disk is nearly full. The copy is deleted.
-pub fn read_source<'a>(
-    dir: &ClusterDir,
-    lock: &Lock,
-    source: &'a str,
-    mut name: Option<&'a str>,
-) -> Result<(PathBuf, LoadedArchive), OpError> {
+pub fn read_source(dir: &ClusterDir, lock: &Lock, source: &str, name: Option<&str>) -> Result<(PathBuf, LoadedArchive), OpError> {
     let (path, copy) = dir.new_image_archive(lock)?;
-    let checked = (|| {
-        if source == "-" {
-            unpack(dir, describe(source), io::stdin().lock(), &copy)?;
-        } else if Path::new(source).is_dir() || matches!(Path::new(source).try_exists(), Ok(false)) {
-            // Docker and Podman write no name for an image that is saved by its digest.
-            name = name.or(source.contains('@').then_some(source));
-            save_from_tool(dir, source, &copy)?;
-        } else {
-            let file = File::open(source).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
-            unpack(dir, source, file, &copy)?;
-        }
-        copy.sync_all().map_err(OpError::failed)?;
-        let images = archive::read(&path, name).map_err(|error| {
-            let message = OpError::usage(error.to_string().replace(&path.display().to_string(), describe(source)));
-            match error {
-                archive::ArchiveError::Unnamed { .. } => {
-                    message.hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST")
-                }
-                archive::ArchiveError::Damaged { .. } => message.reason(Reason::Damaged),
-                archive::ArchiveError::Platform { .. } => message.reason(Reason::Incompatible),
-                _ => message,
-            }
-        })?;
-        let bytes = copy.metadata().map_err(OpError::failed)?.len();
-        let digest = File::open(&path).and_then(ktcw_model::digest::sha256).map_err(OpError::failed)?;
-        Ok(LoadedArchive { file: format!("{}.tar", &digest[..16]), bytes, loaded: Timestamp::now(), images })
-    })();
+    let checked =
+        copy_source(dir, source, &copy).and_then(|implied_name| check_copy(&path, &copy, source, name.or(implied_name)));
     match checked {
         Ok(archive) => Ok((path, archive)),
         Err(error) => {
@@ -67,6 +40,42 @@ pub fn read_source<'a>(
             let _ = std::fs::remove_file(&path);
             Err(error)
         }
+    }
+}
+
+/// Writes the source to `copy`, and flushes it. Returns a name for the image if the archive is known to have none.
+fn copy_source<'a>(dir: &ClusterDir, source: &'a str, copy: &File) -> Result<Option<&'a str>, OpError> {
+    let mut implied_name = None;
+    if source == "-" {
+        unpack(dir, describe(source), io::stdin().lock(), copy)?;
+    } else if Path::new(source).is_dir() || matches!(Path::new(source).try_exists(), Ok(false)) {
+        // Docker and Podman write no name for an image that is saved by its digest.
+        implied_name = source.contains('@').then_some(source);
+        save_from_tool(dir, source, copy)?;
+    } else {
+        let file = File::open(source).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
+        unpack(dir, source, file, copy)?;
+    }
+    copy.sync_all().map_err(OpError::failed)?;
+    Ok(implied_name)
+}
+
+/// Reads the images in the copy at `path`, and returns its record. The archive is named after its digest.
+fn check_copy(path: &Path, copy: &File, source: &str, name: Option<&str>) -> Result<LoadedArchive, OpError> {
+    let images = archive::read(path, name).map_err(|error| unusable_archive(&error, path, source))?;
+    let bytes = copy.metadata().map_err(OpError::failed)?.len();
+    let digest = File::open(path).and_then(ktcw_model::digest::sha256).map_err(OpError::failed)?;
+    Ok(LoadedArchive { file: format!("{}.tar", &digest[..16]), bytes, loaded: Timestamp::now(), images })
+}
+
+/// Words an error about the copy at `path` as one about the source, because the user does not know the copy.
+fn unusable_archive(error: &ArchiveError, path: &Path, source: &str) -> OpError {
+    let usage = OpError::usage(error.to_string().replace(&path.display().to_string(), describe(source)));
+    match error {
+        ArchiveError::Unnamed { .. } => usage.hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST"),
+        ArchiveError::Damaged { .. } => usage.reason(Reason::Damaged),
+        ArchiveError::Platform { .. } => usage.reason(Reason::Incompatible),
+        _ => usage,
     }
 }
 
@@ -78,8 +87,9 @@ pub fn describe(source: &str) -> &str {
 /// Copies a stream, decompressed, as long as the host has room. Emulated workers would take far longer to decompress it.
 fn unpack(dir: &ClusterDir, source: &str, from: impl Read, mut to: &File) -> Result<(), OpError> {
     let damaged = |error| OpError::usage(format!("could not read {source}: {error}")).reason(Reason::Damaged);
-    let (mut from, mut chunk) = (archive::decompressed(from).map_err(damaged)?, Vec::new());
-    while from.by_ref().take(16 << 20).read_to_end(&mut chunk).map_err(damaged)? > 0 {
+    let mut from = archive::decompressed(from).map_err(damaged)?;
+    let mut chunk = Vec::new();
+    while from.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(damaged)? > 0 {
         if dir.free_bytes()? < RESERVE {
             return Err(OpError::host(format!("not enough disk space for {source}")).hint("free some disk space"));
         }
@@ -89,7 +99,8 @@ fn unpack(dir: &ClusterDir, source: &str, from: impl Read, mut to: &File) -> Res
     Ok(())
 }
 
-/// Asks the container tools on this host for an image, and writes it to `to`.
+/// Asks the container tools on this host for an image, one after the other, and writes it to `to`. Skips tools that are not
+/// installed. If none has the image, the error quotes the last line of each tool's error output.
 fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError> {
     let mut refusals = Vec::new();
     for (tool, arguments) in TOOLS {
@@ -114,9 +125,10 @@ fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError
         let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
         refusals.push(format!("{tool}: {}", ktcw_model::sanitize::one_line(stderr.lines().last().unwrap_or("it failed"))));
     }
-    let asked = match refusals.is_empty() {
-        true => "neither docker, podman, nerdctl nor ctr is installed to look for an image of that name".to_owned(),
-        false => refusals.join("; "),
+    let asked = if refusals.is_empty() {
+        "neither docker, podman, nerdctl nor ctr is installed to look for an image of that name".to_owned()
+    } else {
+        refusals.join("; ")
     };
     Err(OpError::usage(format!("there is no file {name}; {asked}"))
         .reason(Reason::NotFound)

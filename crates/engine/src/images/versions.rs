@@ -14,7 +14,7 @@ use ktcw_state::ClusterDir;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Time for loading a container image.
+/// How long a node may take to load a container image, in cluster time.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// Sets the versions that `raw` asks for. An existing cluster must already have them.
@@ -26,23 +26,28 @@ pub fn choose(raw: &RawSpec, mut spec: ClusterSpec, existing: Option<&ClusterDir
     let mut chosen = spec.versions.cluster.unwrap_or_else(release::defaults);
     let mut problems = Vec::new();
     for (product, text) in [(Product::Kubernetes, &raw.kubernetes), (Product::Etcd, &raw.etcd_version)] {
-        let (Some(text), field) = (text, product.option()) else { continue };
-        let version = text.parse().and_then(|request: VersionRequest| match running.map(|running| running.get(product)) {
-            Some(version) if request.matches(version) => Ok(version),
-            Some(version) => {
-                Err(format!("the cluster runs {product} {version}; only `ktcw-vm upgrade` or a new cluster changes that"))
-            }
-            None => release::choose(product, request).map_err(|error| error.to_string()),
-        });
-        match version {
+        let Some(text) = text else { continue };
+        match choose_version(product, text, running.map(|running| running.get(product))) {
             Ok(version) => chosen = chosen.with(product, version),
-            Err(message) => problems.push(Problem { field, message }),
+            Err(message) => problems.push(Problem { field: product.option(), message }),
         }
     }
     if running.is_none() {
         spec.versions = VersionSpec::uniform(chosen, release::defaults());
     }
     if problems.is_empty() { Ok(spec) } else { Err(problems) }
+}
+
+/// Resolves the version that the user has requested as `text`. If the cluster exists, it must match the `running` one.
+fn choose_version(product: Product, text: &str, running: Option<Version>) -> Result<Version, String> {
+    let request: VersionRequest = text.parse()?;
+    match running {
+        Some(version) if request.matches(version) => Ok(version),
+        Some(version) => {
+            Err(format!("the cluster runs {product} {version}; only `ktcw-vm upgrade` or a new cluster changes that"))
+        }
+        None => release::choose(product, request).map_err(|error| error.to_string()),
+    }
 }
 
 /// The directory on this host with a version's programs, if it is built.
@@ -58,14 +63,23 @@ pub fn programs(image: &ImageRef, product: Product, version: Version) -> Option<
 /// `Kind::Usage` for an unknown version, `Reason::Unavailable` if a source cannot be downloaded, `Kind::Host` if this computer lacks a
 /// requirement of the build, and `Kind::Failed` if a build tool fails. No cluster is changed.
 pub fn ensure_built(image: &ImageRef, releases: Releases, on_progress: &dyn Fn(&str)) -> Result<PathBuf, OpError> {
-    let ensure = |product| {
-        let (version, options) = (releases.get(product), build_options(cache_dir()));
-        let mut on_event = |event: ImageEvent| on_progress(&progress::line(&event));
-        let built = programs(image, product, version)
-            .map_or_else(|| ktcw_image::build_release(&options, product, version, &mut on_event), Ok);
-        built.map_err(|error| OpError::from(error).left("No changes were made."))
-    };
-    ensure(Product::Etcd).and_then(|_| ensure(Product::Kubernetes))
+    ensure_product_built(image, Product::Etcd, releases.get(Product::Etcd), on_progress)?;
+    ensure_product_built(image, Product::Kubernetes, releases.get(Product::Kubernetes), on_progress)
+}
+
+/// Returns the directory with a version's programs, and builds them first if necessary.
+fn ensure_product_built(
+    image: &ImageRef,
+    product: Product,
+    version: Version,
+    on_progress: &dyn Fn(&str),
+) -> Result<PathBuf, OpError> {
+    if let Some(directory) = programs(image, product, version) {
+        return Ok(directory);
+    }
+    let mut on_event = |event: ImageEvent| on_progress(&progress::line(&event));
+    let built = ktcw_image::build_release(&build_options(cache_dir()), product, version, &mut on_event);
+    built.map_err(|error| OpError::from(error).left("No changes were made."))
 }
 
 /// The products that a node runs.
