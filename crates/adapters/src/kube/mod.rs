@@ -7,16 +7,16 @@ mod labels;
 mod node_data;
 pub mod objects;
 mod pull_policy;
-mod requests;
 mod servers;
+mod signing_requests;
 mod user_edits;
 mod workloads;
 
 pub use drain::{Budgets, Drain, Pods, RefusedEviction, Remaining};
 pub use node_data::NodeData;
 pub use pull_policy::ImageSet;
-pub use requests::{WaitingRequest, Written};
 pub use servers::ApiServers;
+pub use signing_requests::{WaitingRequest, Written};
 pub use workloads::{Change, Watchable};
 
 use crate::tls::Tls;

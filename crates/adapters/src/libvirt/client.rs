@@ -16,7 +16,7 @@ mod volumes;
 
 pub(super) use volumes::lock_for_upload;
 
-use super::watch::{self, tracked_call};
+use super::call_timeouts::{self, tracked_call};
 use super::xml::{self, Layout};
 use super::{Console, Host, HostFacts, OnUploadProgress};
 use crate::faketime;
@@ -85,12 +85,12 @@ impl LibvirtHost {
 
     /// Runs `effect` with the default timeout. `what` names the call in timeout errors.
     fn call<T>(&self, what: &'static str, effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
-        tracked_call(what, self.uri(), watch::CALL_TIMEOUT, || self.connections.run(effect))
+        tracked_call(what, self.uri(), call_timeouts::CALL_TIMEOUT, || self.connections.run(effect))
     }
 
     /// Like `call`, for operations that transfer data.
     fn long_call<T>(&self, what: &'static str, effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
-        tracked_call(what, self.uri(), watch::LONG_CALL_TIMEOUT, || self.connections.run(effect))
+        tracked_call(what, self.uri(), call_timeouts::LONG_CALL_TIMEOUT, || self.connections.run(effect))
     }
 
     fn pool_root(&self) -> PathBuf {

@@ -1,6 +1,7 @@
 //! Manages VMs, networks, storage pools and volumes through the `Host` trait, which `client` implements with libvirt.
 //! Names, sizes and addresses come from the plan. Resources without the cluster's ownership mark are never changed.
 
+mod call_timeouts;
 pub mod client;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
@@ -9,13 +10,12 @@ mod owner;
 mod qcow2;
 #[cfg(test)]
 pub(crate) mod samples;
-mod watch;
 pub mod xml;
 
+pub use call_timeouts::{CALL_TIMEOUT, blocking};
 pub use fleet::{Fleet, MemberFacts};
 pub(crate) use owner::{MARK_VOLUME, check_owner};
 pub use owner::{describe_owner, is_cluster_volume};
-pub use watch::{CALL_TIMEOUT, blocking};
 
 use ktcw_model::host::HostError;
 use ktcw_model::host::{Done, ObservedHost, ObservedNetwork, Owner, SnapshotSize, VolumeFormat};
