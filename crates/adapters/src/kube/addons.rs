@@ -5,25 +5,26 @@
 
 use super::apply::documents;
 use super::{Api, ApiError, objects};
-use crate::kube::apply::identity;
+use crate::kube::apply::Identity;
 use crate::kube::user_edits;
 use futures::future::try_join_all;
-use ktcw_model::plan::{AddonPlan, Plan};
+use ktcw_model::plan::{AddonPlan, Plan, Workload};
 use serde_json::{Value, json};
 
+/// Returns the ConfigMap that records the add-on's manifest.
 fn record(addon: &AddonPlan) -> Value {
     let metadata = json!({ "name": format!("ktcw-addon-{}", addon.name), "namespace": "kube-system" });
     json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "manifest": addon.manifest } })
 }
 
-/// The first error among the answers about an add-on's workloads. A deleted workload must not hide one that is not ready.
+/// Returns the first error among the answers about an add-on's workloads. A deleted workload must not hide one that is not ready.
 fn readiness(answers: Vec<Result<(), ApiError>>) -> Result<(), ApiError> {
     let errors = answers.into_iter().filter_map(Result::err);
     errors.min_by_key(|error| matches!(error, ApiError::Status { status: 404, .. })).map_or(Ok(()), Err)
 }
 
 impl Api {
-    /// Succeeds if all workloads of an add-on are ready. `nodes`: the number of kubelets.
+    /// Succeeds if all workloads of an add-on are ready. `nodes` is the number of kubelets.
     ///
     /// # Errors
     /// [`ApiError::NotYet`] names the first workload that is not ready; status 404 means that one does not exist, and all others are
@@ -31,17 +32,22 @@ impl Api {
     pub async fn addon_ready(&self, addon: &AddonPlan, nodes: u64) -> Result<(), ApiError> {
         let mut answers = Vec::new();
         for workload in &addon.workloads {
-            let not_ready = || ApiError::NotYet { what: format!("{} of the add-on {} is not ready", workload.name, addon.name) };
-            let object = self.get_json(&workload.path()).await;
-            answers.push(
-                object
-                    .and_then(|object| objects::is_workload_ready(workload, &object, nodes).then_some(()).ok_or_else(not_ready)),
-            );
-            if answers.last().is_some_and(|answer| matches!(answer, Err(ApiError::NoAnswer { .. }))) {
+            let answer = self.workload_ready(addon, workload, nodes).await;
+            let is_unreachable = matches!(answer, Err(ApiError::NoAnswer { .. }));
+            answers.push(answer);
+            if is_unreachable {
                 break;
             }
         }
         readiness(answers)
+    }
+
+    async fn workload_ready(&self, addon: &AddonPlan, workload: &Workload, nodes: u64) -> Result<(), ApiError> {
+        let object = self.get_json(&workload.path()).await?;
+        if !objects::is_workload_ready(workload, &object, nodes) {
+            return Err(ApiError::NotYet { what: format!("{} of the add-on {} is not ready", workload.name, addon.name) });
+        }
+        Ok(())
     }
 
     /// Succeeds if all add-ons are ready, apart from the workloads that the user has deleted.
@@ -56,7 +62,7 @@ impl Api {
         Ok(())
     }
 
-    /// Empty if the add-on is not installed.
+    /// Returns the manifest that the add-on was installed from. It is empty if the add-on is not installed.
     async fn installed_manifest(&self, addon: &AddonPlan) -> Result<String, ApiError> {
         let record = self.find(&record(addon)).await?.unwrap_or_default();
         Ok(record["data"]["manifest"].as_str().unwrap_or_default().to_owned())
@@ -68,7 +74,8 @@ impl Api {
         installed.is_ok_and(|installed| installed.iter().eq(plan.addons.iter().map(|addon| &addon.manifest)))
     }
 
-    /// Installs an add-on, or makes the changes since its last manifest. `definitions`: a manifest of standard APIs that it needs.
+    /// Installs an add-on, or makes the changes since its last manifest. The user's edits and deletions stay.
+    /// `definitions` is a manifest of the standard APIs that the add-on needs.
     ///
     /// # Errors
     /// [`ApiError::Invalid`] if a manifest is not YAML, status 409 if an object changes during its update. Also the
@@ -83,7 +90,7 @@ impl Api {
         }
         let installed = documents(&installed)?;
         for new in documents(&addon.manifest)? {
-            match installed.iter().find(|old| identity(old) == identity(&new)) {
+            match installed.iter().find(|old| Identity::of(old) == Identity::of(&new)) {
                 Some(old) if *old == new => {}
                 Some(old) => {
                     if let Some(mut live) = self.find(&new).await? {
@@ -101,6 +108,7 @@ impl Api {
         self.apply(&record(addon), true).await
     }
 
+    /// Creates the objects of a manifest that do not exist yet.
     /// Other software may have installed the same standard APIs, perhaps in a newer version.
     async fn create_missing(&self, definitions: &str) -> Result<(), ApiError> {
         for document in documents(definitions)? {
@@ -123,7 +131,7 @@ impl Api {
                 Some(live) if user_edits::is_edited(&live, &document) => "was edited",
                 Some(_) => continue,
             };
-            let [kind, _, name] = identity(&document);
+            let Identity { kind, name, .. } = Identity::of(&document);
             changes.push(format!("{kind} {name} {change}"));
         }
         Ok(changes)
@@ -141,21 +149,25 @@ impl Api {
                 if !user_edits::is_edited(&live, &document) {
                     continue;
                 }
-                let mut original = document.clone();
-                original["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
-                // One empty entry makes the API forget who has set which field.
-                original["metadata"]["managedFields"] = json!([{}]);
-                // Deleting one of these would also delete the user's objects.
-                let has_content = document["kind"] == "Namespace" || document["kind"] == "CustomResourceDefinition";
-                match self.replace(&original).await {
-                    // An immutable field differs.
-                    Err(ApiError::Status { status: 422, .. }) if !has_content => self.delete(&document).await?,
-                    other => other?,
-                }
+                self.discard_edits(&live, &document).await?;
             }
             self.apply(&document, true).await?;
         }
         self.apply(&record(addon), true).await
+    }
+
+    /// Replaces an edited object with its document. If an immutable field differs, deletes it instead, and the caller creates it anew.
+    async fn discard_edits(&self, live: &Value, document: &Value) -> Result<(), ApiError> {
+        let mut original = document.clone();
+        original["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+        // One empty entry makes the API forget who has set which field.
+        original["metadata"]["managedFields"] = json!([{}]);
+        // Deleting one of these would also delete the user's objects.
+        let has_content = matches!(Identity::of(document).kind, "Namespace" | "CustomResourceDefinition");
+        match self.replace(&original).await {
+            Err(ApiError::Status { status: 422, .. }) if !has_content => self.delete(document).await,
+            other => other,
+        }
     }
 }
 

@@ -8,42 +8,57 @@ use serde_json::{Value, json};
 /// Our name in the `managedFields` of objects.
 pub(super) const FIELD_MANAGER: &str = "ktcw-vm";
 
-/// The documents of a YAML manifest as JSON.
+/// Returns the documents of a YAML manifest as JSON, without those that have only comments.
 pub(super) fn documents(manifest: &str) -> Result<Vec<Value>, ApiError> {
     let parts = manifest.split("\n---\n").filter(|part| part.lines().any(|l| !l.trim().is_empty() && !l.starts_with('#')));
     parts.map(|part| serde_saphyr::from_str(part).map_err(|error| invalid("manifest", error))).collect()
 }
 
-/// Kind, namespace and name. Missing ones are empty.
-pub(super) fn identity(object: &Value) -> [&str; 3] {
-    [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default())
+/// What tells an object from all others. A part that the object lacks is empty.
+#[derive(PartialEq, Eq)]
+pub(super) struct Identity<'a> {
+    pub kind: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
 }
 
+impl Identity<'_> {
+    pub(super) fn of(object: &Value) -> Identity<'_> {
+        let metadata = &object["metadata"];
+        Identity {
+            kind: object["kind"].as_str().unwrap_or_default(),
+            namespace: metadata["namespace"].as_str().unwrap_or_default(),
+            name: metadata["name"].as_str().unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns the API resource that serves objects of this kind and version.
 fn resource(object: &Value) -> ApiResource {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     let (group, version) = version.split_once('/').unwrap_or(("", version));
-    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, identity(object)[0]))
+    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, Identity::of(object).kind))
 }
 
 impl Api {
-    /// The collection of an object, and its name.
+    /// Returns a client for the object's collection, and the object's name.
     fn locate<'a>(&self, object: &'a Value) -> (kube::Api<DynamicObject>, &'a str) {
-        match identity(object) {
-            [_, "", name] => (kube::Api::all_with(self.client(), &resource(object)), name),
-            [_, namespace, name] => (kube::Api::namespaced_with(self.client(), namespace, &resource(object)), name),
-        }
+        let Identity { namespace, name, .. } = Identity::of(object);
+        let collection = if namespace.is_empty() {
+            kube::Api::all_with(self.client(), &resource(object))
+        } else {
+            kube::Api::namespaced_with(self.client(), namespace, &resource(object))
+        };
+        (collection, name)
     }
 
-    /// The live version of an object, if it exists.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors). Status 404 becomes `None`.
+    /// Returns the live version of an object, or `None` if it does not exist.
     pub async fn find(&self, object: &Value) -> Result<Option<Value>, ApiError> {
         let (collection, name) = self.locate(object);
         Ok(if_exists(self.send(collection.get(name)).await)?.map(|live| json!(live)))
     }
 
-    /// Fails with status 409 unless `object` has the current resource version.
+    /// Replaces the whole object. Fails with status 409 unless `object` has the current resource version.
     pub(super) async fn replace(&self, object: &Value) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);
         let object = DynamicObject::deserialize(object).map_err(|error| invalid("manifest", error))?;
@@ -82,7 +97,7 @@ mod tests {
     fn every_add_on_object_has_a_resource_and_a_scope() {
         let plan = ktcw_model::plan::samples::plan("lab", 1, 2, ktcw_model::plan::Accel::Tcg);
         let objects = plan.addons.iter().flat_map(|addon| documents(&addon.manifest).expect("YAML"));
-        let line = |object| format!("{} namespaced={}\n", resource(&object).plural, !identity(&object)[1].is_empty());
+        let line = |object| format!("{} namespaced={}\n", resource(&object).plural, !Identity::of(&object).namespace.is_empty());
         insta::assert_snapshot!(objects.map(line).collect::<BTreeSet<_>>().into_iter().collect::<String>());
     }
 

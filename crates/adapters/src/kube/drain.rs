@@ -1,7 +1,6 @@
 //! Cordons, drains and deletes a Kubernetes node. Respects PodDisruptionBudgets and grace periods.
 
-use super::objects::is_mirror;
-use super::objects::{full_name, grace_period, has_ended};
+use super::objects::{full_name, grace_period, has_ended, is_mirror};
 use super::{Api, ApiError, if_exists};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -9,7 +8,7 @@ use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::TimedOut;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, EvictParams, ListParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use kube::core::{Selector, SelectorExt as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -27,13 +26,16 @@ const REMINDER: &str = "ktcw-vm/awaiting-taint";
 /// Parts of the API's answer to an eviction that no retry can change: the pod has two budgets, or a webhook or a policy forbids it.
 const PERMANENT: [&str; 3] = ["more than one PodDisruptionBudget", "denied the request", "denied request"];
 
+/// The HTTP status of an eviction that a PodDisruptionBudget does not allow at the moment.
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// Which pods to evict from a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pods {
-    /// Also those without a controller, which are then lost. Static, DaemonSet and finished pods always stay.
+    /// Evict also the pods without a controller, which are then lost. Static, DaemonSet and finished pods always stay.
     All,
-    /// Only those that a controller recreates on another node.
+    /// Evict only the pods that a controller recreates on another node.
     Managed,
 }
 
@@ -43,17 +45,18 @@ pub struct Drain {
     /// The node to empty. The caller cordons it first.
     pub node: NodeName,
     pods: Pods,
+    /// The UIDs of the pods that the first round has found.
     uids: OnceLock<BTreeSet<Option<String>>>,
 }
 
 /// A pod that a drain still waits for.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Remaining {
-    /// Names the pod, and says why.
+    /// The status names the pod, and says why it is still there.
     pub status: String,
-    /// Its grace period, once it is terminating.
+    /// The pod's grace period, once it is terminating.
     pub grace_period: Option<Duration>,
-    /// Set if the API has refused to evict it.
+    /// The refusal, if the API has refused to evict the pod.
     pub refusal: Option<RefusedEviction>,
 }
 
@@ -62,23 +65,23 @@ pub struct Remaining {
 pub struct RefusedEviction {
     /// The pod as it was listed before the attempt.
     pub pod: Box<Pod>,
-    /// In the API's words.
+    /// The reason, in the API's words.
     pub why: String,
-    /// Waiting does not help, and `kubectl drain` would give up.
+    /// Whether waiting does not help, so that `kubectl drain` would give up.
     pub is_permanent: bool,
 }
 
 /// The PodDisruptionBudgets of one pod.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Budgets {
-    /// Without the namespace, which is the pod's. Empty if no budget covers the pod.
+    /// The names of the budgets, which are in the pod's namespace. The list is empty if no budget covers the pod.
     pub names: Vec<String>,
     /// All pods that they cover, except those that have ended.
     pub pods: Vec<Pod>,
 }
 
 impl Drain {
-    /// Sends no request yet: [`Api::evict`] chooses the pods.
+    /// Prepares a drain without sending a request. The first call of [`Api::evict`] chooses the pods.
     pub fn new(node: &NodeName, pods: Pods) -> Drain {
         Drain { node: node.clone(), pods, uids: OnceLock::new() }
     }
@@ -94,35 +97,29 @@ impl Drain {
         evict: impl Fn() -> F,
     ) -> Result<(), TimedOut> {
         let start = Instant::now();
-        let (mut last, mut progress, mut fewest) = (String::new(), start, usize::MAX);
-        // The status of each terminating pod → when its grace period ends.
-        let mut ends: BTreeMap<String, Instant> = BTreeMap::new();
+        let mut progress = DrainProgress::new(start);
+        let mut last_status = String::new();
         loop {
             let status = match evict().await {
-                Ok(left) if left.is_empty() => return Ok(()),
-                Ok(left) => {
-                    if left.len() < fewest {
-                        (progress, fewest) = (Instant::now(), left.len());
-                    }
-                    let end =
-                        |pod: &Remaining| Some(ends.get(&pod.status).copied().unwrap_or(Instant::now() + pod.grace_period?));
-                    ends = left.iter().filter_map(|pod| Some((pod.status.clone(), end(pod)?))).collect();
-                    left.into_iter().map(|pod| pod.status).collect::<Vec<_>>().join("; ")
+                Ok(remaining) if remaining.is_empty() => return Ok(()),
+                Ok(remaining) => {
+                    progress.observe(&remaining, Instant::now());
+                    remaining.into_iter().map(|pod| pod.status).collect::<Vec<_>>().join("; ")
                 }
                 Err(error) => error.to_string(),
             };
-            if status != last {
+            if status != last_status {
                 on_status(&status);
-                last = status;
+                last_status = status;
             }
-            if Instant::now() >= ends.values().copied().fold(progress, Instant::max) + patience {
-                return Err(TimedOut { what: format!("{} to be drained", self.node), after: start.elapsed(), last });
+            if Instant::now() >= progress.stalled_from() + patience {
+                return Err(TimedOut { what: format!("{} to be drained", self.node), after: start.elapsed(), last: last_status });
             }
             cluster_time::sleep(Duration::from_secs(1)).await;
         }
     }
 
-    /// Those of the node's present pods that belong to this drain. The first call decides.
+    /// Keeps the pods that belong to this drain, which are those of the first call.
     fn own(&self, mut pods: Vec<Pod>) -> Vec<Pod> {
         let uids = self.uids.get_or_init(|| pods.iter().map(Pod::uid).collect());
         pods.retain(|pod| uids.contains(&pod.uid()));
@@ -130,20 +127,53 @@ impl Drain {
     }
 }
 
+/// Decides from one round of evictions after another whether a drain is still getting somewhere.
+struct DrainProgress {
+    /// The smallest number of remaining pods so far.
+    fewest_pods: usize,
+    /// When that number was reached.
+    last_progress: Instant,
+    /// When the grace period of each terminating pod ends. The key is the pod's status, which names it.
+    grace_ends: BTreeMap<String, Instant>,
+}
+
+impl DrainProgress {
+    fn new(start: Instant) -> DrainProgress {
+        DrainProgress { fewest_pods: usize::MAX, last_progress: start, grace_ends: BTreeMap::new() }
+    }
+
+    /// Records the pods that remain after a round. A pod's grace period counts from the first round in which it is terminating.
+    fn observe(&mut self, remaining: &[Remaining], now: Instant) {
+        if remaining.len() < self.fewest_pods {
+            self.fewest_pods = remaining.len();
+            self.last_progress = now;
+        }
+        let known_ends = std::mem::take(&mut self.grace_ends);
+        for pod in remaining {
+            let Some(grace_period) = pod.grace_period else { continue };
+            let end = known_ends.get(&pod.status).copied().unwrap_or(now + grace_period);
+            self.grace_ends.insert(pod.status.clone(), end);
+        }
+    }
+
+    /// Returns the time from which the drain counts as stalled: its last progress, or the end of a grace period if that is later.
+    fn stalled_from(&self) -> Instant {
+        self.grace_ends.values().copied().fold(self.last_progress, Instant::max)
+    }
+}
+
 impl Api {
+    /// Whether the Node object exists, Ready or not.
     pub(crate) async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
         Ok(if_exists(self.node(node).await)?.is_some())
     }
 
-    /// Sends a JSON merge patch.
+    /// Changes the Node with a JSON merge patch.
     pub(super) async fn patch_node(&self, node: &NodeName, patch: Value) -> Result<(), ApiError> {
         self.send(self.all::<Node>().patch(&node.to_string(), &PatchParams::default(), &Patch::Merge(patch))).await.map(drop)
     }
 
     /// Marks the node as unschedulable, or as schedulable again. Succeeds if it is not registered.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
     pub async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
         let patch = json!({ "metadata": { "annotations": { REMINDER: null } }, "spec": { "unschedulable": cordoned } });
         if_exists(self.patch_node(node, patch).await).map(drop)
@@ -158,9 +188,6 @@ impl Api {
     }
 
     /// The pods that a drain with [`Pods::All`] would evict.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
     pub async fn evictable_pods(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
         Ok(self.pods_on(node).await?.into_iter().filter(must_leave).collect())
     }
@@ -177,7 +204,8 @@ impl Api {
         Ok(pods)
     }
 
-    /// Evicts the pods of a drain, as far as their PodDisruptionBudgets allow. Returns those that remain; empty if the node is drained.
+    /// Evicts the pods of a drain, as far as their PodDisruptionBudgets allow. Returns the pods that remain, which are none once
+    /// the node is drained.
     ///
     /// Evicts nothing until the controller manager has reacted to the cordon. After a restart it waits for its old lease to expire, and
     /// until then evicted pods would stay in their Services and not be replaced.
@@ -193,38 +221,37 @@ impl Api {
             self.patch_node(&drain.node, json!({ "metadata": { "annotations": { REMINDER: now } } })).await?;
             return Err(ApiError::NotYet { what: format!("waiting for the controller manager to add the taint {CORDON_TAINT}") });
         }
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for pod in drain.own(found) {
-            let (pods, name) = (self.namespaced::<Pod>(&pod.namespace().unwrap_or_default()), full_name(&pod.metadata));
-            // The successor of a StatefulSet's pod has the same name.
-            let only_this = DeleteParams::default().preconditions(Preconditions { uid: pod.uid(), resource_version: None });
-            let evicted = match pod.metadata.deletion_timestamp {
-                Some(_) => Ok(()),
-                None => {
-                    let options = EvictParams { delete_options: Some(only_this), ..EvictParams::default() };
-                    self.send(pods.evict(&pod.name_any(), &options)).await.map(drop)
-                }
-            };
-            match evicted {
-                Ok(()) => left.push(Remaining {
-                    status: format!("{name} is terminating"),
-                    grace_period: Some(grace_period(&pod)),
-                    refusal: None,
-                }),
-                // 429: a PodDisruptionBudget does not allow it now.
-                Err(ApiError::Status { status, body, .. })
-                    if status == 429 || PERMANENT.iter().any(|part| body.contains(part)) =>
-                {
-                    let is_permanent = status != 429;
-                    let status = format!("{name} cannot be evicted{}: {body}", if is_permanent { "" } else { " yet" });
-                    let refusal = Some(RefusedEviction { pod: Box::new(pod), why: body, is_permanent });
-                    left.push(Remaining { status, grace_period: None, refusal });
-                }
-                Err(ApiError::Status { status: 404, .. }) => {}
-                Err(error) => return Err(error),
-            }
+            remaining.extend(self.evict_pod(pod).await?);
         }
-        Ok(left)
+        Ok(remaining)
+    }
+
+    /// Asks the API to evict a pod, unless it is already terminating. Returns why the pod is still there, or `None` if it is gone.
+    async fn evict_pod(&self, pod: Pod) -> Result<Option<Remaining>, ApiError> {
+        let name = full_name(&pod.metadata);
+        let is_terminating = pod.metadata.deletion_timestamp.is_some();
+        let evicted = if is_terminating { Ok(()) } else { self.request_eviction(&pod).await };
+        let (why, is_permanent) = match evicted {
+            Ok(()) => {
+                let status = format!("{name} is terminating");
+                return Ok(Some(Remaining { status, grace_period: Some(grace_period(&pod)), refusal: None }));
+            }
+            Err(ApiError::Status { status: TOO_MANY_REQUESTS, body, .. }) => (body, false),
+            Err(ApiError::Status { body, .. }) if PERMANENT.iter().any(|part| body.contains(part)) => (body, true),
+            Err(ApiError::Status { status: 404, .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let status = format!("{name} cannot be evicted{}: {why}", if is_permanent { "" } else { " yet" });
+        let refusal = RefusedEviction { pod: Box::new(pod), why, is_permanent };
+        Ok(Some(Remaining { status, grace_period: None, refusal: Some(refusal) }))
+    }
+
+    async fn request_eviction(&self, pod: &Pod) -> Result<(), ApiError> {
+        let pods = self.namespaced::<Pod>(&pod.namespace().unwrap_or_default());
+        let options = EvictParams { delete_options: Some(only_with_uid(pod.uid())), ..EvictParams::default() };
+        self.send(pods.evict(&pod.name_any(), &options)).await.map(drop)
     }
 
     /// The budgets whose selectors match the pod.
@@ -233,22 +260,24 @@ impl Api {
     /// The [request errors](Api#errors). A budget with an invalid selector is skipped.
     pub async fn budgets_of(&self, pod: &Pod) -> Result<Budgets, ApiError> {
         let namespace = pod.namespace().unwrap_or_default();
-        let all = self.send(self.namespaced::<PodDisruptionBudget>(&namespace).list(&ListParams::default())).await?;
-        let all =
-            all.into_iter().filter_map(|budget| Some((budget.name_any(), Selector::try_from(budget.spec?.selector?).ok()?)));
-        let (names, selectors): (Vec<_>, Vec<_>) = all.filter(|(_, selector)| selector.matches(pod.labels())).unzip();
+        let mut names = Vec::new();
+        let mut selectors = Vec::new();
+        for budget in self.list_in::<PodDisruptionBudget>(&namespace).await? {
+            let name = budget.name_any();
+            let selector = budget.spec.and_then(|spec| Selector::try_from(spec.selector?).ok());
+            if let Some(selector) = selector.filter(|selector| selector.matches(pod.labels())) {
+                names.push(name);
+                selectors.push(selector);
+            }
+        }
         let mut pods = self.pods_in(&namespace, "").await?;
         pods.retain(|other| !has_ended(other) && selectors.iter().any(|selector| selector.matches(other.labels())));
         Ok(Budgets { names, pods })
     }
 
     /// Begins the deletion of a pod. Succeeds if it is gone, and leaves a successor of the same name alone.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
     pub async fn delete_pod(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiError> {
-        let only_this =
-            DeleteParams::default().preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None });
+        let only_this = only_with_uid(Some(uid.to_owned()));
         match self.send(self.namespaced::<Pod>(namespace).delete(name, &only_this)).await {
             Ok(_) | Err(ApiError::Status { status: 404 | 409, .. }) => Ok(()),
             Err(error) => Err(error),
@@ -260,8 +289,7 @@ impl Api {
     /// # Errors
     /// The API server answers with a conflict if a successor of the same name has replaced the pod.
     pub async fn delete_pod_now(&self, pod: &Pod) -> Result<(), ApiError> {
-        let only_this =
-            DeleteParams::default().grace_period(0).preconditions(Preconditions { uid: pod.uid(), resource_version: None });
+        let only_this = only_with_uid(pod.uid()).grace_period(0);
         let pods = self.namespaced::<Pod>(&pod.namespace().unwrap_or_default());
         if_exists(self.send(pods.delete(&pod.name_any(), &only_this)).await).map(drop)
     }
@@ -279,6 +307,11 @@ impl Api {
         }
         Ok(())
     }
+}
+
+/// Limits a deletion to the pod with this UID, because the successor of a StatefulSet's pod has the same name.
+fn only_with_uid(uid: Option<String>) -> DeleteParams {
+    DeleteParams::default().preconditions(Preconditions { uid, resource_version: None })
 }
 
 /// Whether the node is cordoned, but does not have the taint yet.
@@ -329,6 +362,21 @@ mod tests {
         assert_eq!(drain(&[(9999, Some(30))]).await, (false, 130));
         assert_eq!(drain(&[(9999, None)]).await, (false, 100));
         assert_eq!(drain(&[(180, Some(1800)), (9999, None)]).await, (false, 280));
+    }
+
+    #[test]
+    fn a_grace_period_counts_from_the_first_round_and_ends_with_its_pod() {
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let terminating = Remaining { status: "a".to_owned(), grace_period: Some(Duration::from_secs(60)), refusal: None };
+        let refused = Remaining { status: "b".to_owned(), grace_period: None, refusal: None };
+        let mut progress = DrainProgress::new(start);
+        for second in [1, 20] {
+            progress.observe(&[terminating.clone(), refused.clone()], after(second));
+            assert_eq!(progress.stalled_from(), after(61));
+        }
+        progress.observe(&[refused], after(30));
+        assert_eq!(progress.stalled_from(), after(30));
     }
 
     #[test]

@@ -1,15 +1,18 @@
 //! Gives a Node its planned labels, taints and pod network. A kubelet can set only some of them, and only when it registers.
 
 use super::{Api, ApiError};
+use k8s_openapi::api::core::v1::Node;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Taint;
+use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Annotation with the last [`Applied`]. Only later changes of the plan are made, so the user's `kubectl label` and `kubectl taint` stay.
+/// This annotation holds the last [`Applied`]. Only later changes of the plan are made, so the user's `kubectl label` and `kubectl taint` stay.
 const APPLIED: &str = "ktcw-vm/applied";
 
+/// The labels and taints that a plan has given a Node.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Applied {
     labels: BTreeMap<String, String>,
@@ -19,7 +22,7 @@ struct Applied {
 impl Api {
     /// Whether the Node exists and [`Api::label_node`] would change nothing.
     pub(crate) async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool {
-        self.node(&node.name).await.is_ok_and(|live| patch(plan, node, &json!(live)).is_none())
+        self.node(&node.name).await.is_ok_and(|live| patch(plan, node, &live).is_none())
     }
 
     /// Applies the changes to the planned labels and taints since the last call, and sets the pod network if the Node has none.
@@ -28,39 +31,47 @@ impl Api {
     /// Status 404 until the node is registered, and 409 if it changes at the same time; retry in both cases. Also the
     /// [request errors](Api#errors).
     pub async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError> {
-        let Some(patch) = patch(plan, node, &json!(self.node(&node.name).await?)) else { return Ok(()) };
+        let Some(patch) = patch(plan, node, &self.node(&node.name).await?) else { return Ok(()) };
         self.patch_node(&node.name, patch).await
     }
 }
 
-/// A JSON merge patch for the Node, unless it is up to date.
-fn patch(plan: &Plan, node: &NodePlan, live: &Value) -> Option<Value> {
+/// Returns a JSON merge patch for the Node, or `None` if it is up to date.
+fn patch(plan: &Plan, node: &NodePlan, live: &Node) -> Option<Value> {
     let new = Applied { labels: plan.spec.labels_of(&node.name), taints: plan.spec.taints_of(&node.name) };
-    let old: Option<Applied> = live["metadata"]["annotations"][APPLIED].as_str().and_then(|text| serde_json::from_str(text).ok());
+    let old: Option<Applied> = live.annotations().get(APPLIED).and_then(|text| serde_json::from_str(text).ok());
     if old.as_ref() == Some(&new) {
         return None;
     }
     let old = old.unwrap_or_default();
-    let changed = old.labels.keys().chain(new.labels.keys()).filter(|key| old.labels.get(*key) != new.labels.get(*key));
-    let labels: BTreeMap<_, _> = changed.map(|key| (key, new.labels.get(key))).collect();
-
-    let added = new.taints.iter().filter(|taint| !old.taints.contains(taint));
-    let removed = old.taints.iter().filter(|taint| !new.taints.contains(taint));
-    let mut taints = live["spec"]["taints"].as_array().cloned().unwrap_or_default();
-    for Taint { key, effect, .. } in removed.chain(added.clone()) {
-        taints.retain(|taint| taint["key"] != *key || taint["effect"] != *effect);
-    }
-    taints.extend(added.map(|taint| json!(taint)));
-
-    let mut spec = json!({ "taints": taints });
-    if live["spec"]["podCIDR"].is_null() {
+    let mut spec = json!({ "taints": updated_taints(live, &old, &new) });
+    if live.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none()) {
         spec["podCIDR"] = json!(node.pod_subnet);
     }
-    // The patch replaces all taints, so it must fail if a controller has just changed one.
-    let version = &live["metadata"]["resourceVersion"];
-    Some(
-        json!({ "metadata": { "resourceVersion": version, "labels": labels, "annotations": { APPLIED: json!(new).to_string() } }, "spec": spec }),
-    )
+    let metadata = json!({
+        // The patch replaces all taints, so it must fail if a controller has just changed one.
+        "resourceVersion": live.metadata.resource_version,
+        "labels": changed_labels(&old, &new),
+        "annotations": { APPLIED: json!(new).to_string() },
+    });
+    Some(json!({ "metadata": metadata, "spec": spec }))
+}
+
+/// Returns the new value of each label that has changed. `None` removes a label.
+fn changed_labels<'a>(old: &'a Applied, new: &'a Applied) -> BTreeMap<&'a String, Option<&'a String>> {
+    let keys = old.labels.keys().chain(new.labels.keys());
+    keys.filter(|key| old.labels.get(*key) != new.labels.get(*key)).map(|key| (key, new.labels.get(key))).collect()
+}
+
+/// Returns all taints that the Node has after the changes from `old` to `new`. A taint is identified by its key and its effect.
+fn updated_taints(live: &Node, old: &Applied, new: &Applied) -> Vec<Value> {
+    let added = new.taints.iter().filter(|taint| !old.taints.contains(taint));
+    let removed = old.taints.iter().filter(|taint| !new.taints.contains(taint));
+    let mut kept = live.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
+    for changed in removed.chain(added.clone()) {
+        kept.retain(|taint| taint.key != changed.key || taint.effect != changed.effect);
+    }
+    kept.iter().map(|taint| json!(taint)).chain(added.map(|taint| json!(taint))).collect()
 }
 
 #[cfg(test)]
@@ -74,7 +85,7 @@ mod tests {
         let patch_for = |settings: &str, live: &Value| {
             let mut plan = samples::plan("lab", 1, 1, samples::kvm());
             plan.spec.settings.nodes = parse_config(&format!("nodes.workers = {settings}")).0.nodes.unwrap();
-            patch(&plan, &plan.nodes[1], live)
+            patch(&plan, &plan.nodes[1], &Node::deserialize(live).expect("a Node"))
         };
         let taint = |key| json!({ "key": key, "effect": "NoSchedule" });
         let first = "{ labels = { a = '1', b = '1' }, taints = ['a:NoSchedule', 'b:NoSchedule'] }";

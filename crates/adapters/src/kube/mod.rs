@@ -51,7 +51,7 @@ pub enum ApiError {
     NoAnswer {
         /// The virtual IP, or the address of one control plane node.
         address: Ipv4Addr,
-        /// `timed out`, or the client's error with its causes.
+        /// The reason is `timed out`, or the client's error with its causes.
         reason: String,
     },
     /// The server answered with an error.
@@ -61,7 +61,7 @@ pub enum ApiError {
         address: Ipv4Addr,
         /// The HTTP status code, such as 404 for a missing object or 409 for a conflict.
         status: u16,
-        /// The server's message on one line. For `/readyz`, the names of the failed checks.
+        /// The server's message on one line. For `/readyz`, it has the names of the failed checks.
         body: String,
     },
     /// The server answered, but the awaited condition does not hold yet.
@@ -80,8 +80,11 @@ pub enum ApiError {
     },
 }
 
-/// Largest accepted response, in bytes. Far above any expected list; protects the host's memory from a compromised server.
+/// The largest accepted response, in bytes. It is far above any expected list, and protects the host's memory from a compromised server.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+/// An unused connection is closed after this cluster time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Connector = TimeoutConnector<HttpsConnector<HttpConnector>>;
 
@@ -101,7 +104,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// A client for the virtual IP. Each request may take the plan's probe deadline.
+    /// Returns a client for the virtual IP. Each request may take the plan's probe deadline.
     ///
     /// # Errors
     /// A certificate or the key in `tls` cannot be parsed. No connection is opened yet.
@@ -114,7 +117,7 @@ impl Api {
         let mut connector = TimeoutConnector::new(https.wrap_connector(tcp));
         // An unreachable address must not use up the time of a whole request.
         connector.set_connect_timeout(Some(cluster_time::to_host(Duration::from_secs(plan.timers.vip_timeout_s.into()))));
-        let idle = cluster_time::to_host(Duration::from_secs(5));
+        let idle = cluster_time::to_host(IDLE_TIMEOUT);
         let http = HttpClient::builder(TokioExecutor::new()).pool_idle_timeout(idle).build(connector.clone());
         Ok(Api { connector, http, address: plan.network.vip, timeout: plan.timers.probe_deadline() })
     }
@@ -124,18 +127,20 @@ impl Api {
         Api { http: HttpClient::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(self.connector.clone()), ..self }
     }
 
-    /// A client for the API server at `address`, with the same timeout and connection pool.
+    /// Returns a client for the API server at `address`, with the same timeout and connection pool.
     pub fn at(&self, address: Ipv4Addr) -> Api {
         Api { address, ..self.clone() }
     }
 
-    /// A client with another timeout for each request, in cluster time. The timeout for connecting stays the same.
+    /// Returns a client with another timeout for each request, in cluster time. The timeout for connecting stays the same.
     pub fn within(&self, timeout: Duration) -> Api {
         Api { timeout, ..self.clone() }
     }
 
+    /// Returns a client of the crate `kube` that sends all requests to this client's address.
     fn client(&self) -> kube::Client {
-        let (http, address) = (self.http.clone(), self.address);
+        let http = self.http.clone();
+        let address = self.address;
         limited_client(move |mut request| {
             *request.uri_mut() = format!("https://{address}:6443{}", request.uri()).parse().unwrap_or_default();
             http.request(request)
@@ -153,15 +158,17 @@ impl Api {
     /// Applies the timeout to a request, and converts its error.
     async fn send<T>(&self, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
         let address = self.address;
-        let answer = cluster_time::timeout(self.timeout, Box::pin(request)).await;
-        answer.map_err(|_| ApiError::NoAnswer { address, reason: "timed out".to_owned() })?.map_err(|error| match error {
+        let Ok(answer) = cluster_time::timeout(self.timeout, Box::pin(request)).await else {
+            return Err(ApiError::NoAnswer { address, reason: "timed out".to_owned() });
+        };
+        answer.map_err(|error| match error {
             kube::Error::Api(status) => ApiError::Status { address, status: status.code, body: error_message(&status) },
             kube::Error::SerdeError(error) => invalid(&format!("the response of {address}"), error),
             other => ApiError::NoAnswer { address, reason: chain(&other) },
         })
     }
 
-    /// Reads any path, which starts with `/`. For custom resources, and for code that treats several kinds alike.
+    /// Reads any path, which starts with `/`. Use it for custom resources, and in code that treats several kinds alike.
     ///
     /// # Errors
     /// [`ApiError::Invalid`] if `path` is not valid in a URI, status 404 if nothing is there. Also the [request errors](Api#errors).
@@ -169,10 +176,7 @@ impl Api {
         self.send(self.client().request(get(path)?)).await
     }
 
-    /// The items of the list at any path. Empty if the answer is not a list.
-    ///
-    /// # Errors
-    /// Those of [`Api::get_json`].
+    /// Returns the items of the list at any path. There are none if the answer is not a list.
     pub async fn list(&self, path: &str) -> Result<Vec<Value>, ApiError> {
         let mut list = self.get_json(path).await?;
         Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
@@ -222,9 +226,6 @@ impl Api {
     }
 
     /// All registered Nodes, including those that ktcw-vm did not create.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
     pub async fn nodes(&self) -> Result<Vec<Node>, ApiError> {
         Ok(self.send(self.all().list(&ListParams::default())).await?.items)
     }
@@ -237,10 +238,7 @@ impl Api {
         Ok(self.send(self.all().list(&ListParams::default().fields(fields))).await?.items)
     }
 
-    /// Reads one Service; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
+    /// Reads one Service. Returns `None` if it does not exist.
     pub async fn service(&self, namespace: &str, name: &str) -> Result<Option<Service>, ApiError> {
         self.send(self.namespaced(namespace).get_opt(name)).await
     }
@@ -250,26 +248,26 @@ impl Api {
     /// # Errors
     /// [`ApiError::NotYet`] with the reason if it is not Ready, and those of [`Api::node`].
     pub async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
-        judge_node(&self.node(node).await?).map_err(|what| ApiError::NotYet { what })
+        judge_node(&self.node(node).await?)
     }
 
-    /// The leases of the controller manager and the scheduler, by name. One that does not exist is empty.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
+    /// The leases of the controller manager and the scheduler, by name. A lease that does not exist is empty.
     pub async fn leases(&self) -> Result<[(&'static str, LeaseSpec); 2], ApiError> {
         let all = self.send(self.namespaced::<Lease>("kube-system").list(&ListParams::default())).await?;
         let find = |name| all.iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec.clone();
         Ok(ELECTIONS.map(|name| (name, find(name).unwrap_or_default())))
     }
 
-    /// When each of these leases was last renewed. Fails if one has no holder.
+    /// Returns when the leases of the controller manager and the scheduler were last renewed. Fails if one has no holder.
     pub(crate) async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError> {
-        let renewal = |(name, lease): (&str, LeaseSpec)| match (lease.holder_identity, lease.renew_time) {
-            (Some(holder), Some(renewed)) if !holder.is_empty() => Ok(renewed.0),
-            _ => Err(ApiError::NotYet { what: format!("{name} has no leader yet") }),
-        };
-        self.leases().await?.into_iter().map(renewal).collect()
+        let mut renewals = Vec::new();
+        for (name, lease) in self.leases().await? {
+            match (lease.holder_identity, lease.renew_time) {
+                (Some(holder), Some(renewed)) if !holder.is_empty() => renewals.push(renewed.0),
+                _ => return Err(ApiError::NotYet { what: format!("{name} has no leader yet") }),
+            }
+        }
+        Ok(renewals)
     }
 
     /// Succeeds if both leases name a holder. That holder may have stopped.
@@ -285,9 +283,9 @@ impl Api {
     /// # Errors
     /// The watch was refused, its connection broke, or it was silent for the client's timeout.
     pub async fn watch_config_map(&self, name: &str, on_change: impl Fn()) -> Result<(), ApiError> {
-        let (maps, only) =
-            (self.namespaced::<ConfigMap>("default"), WatchParams::default().fields(&format!("metadata.name={name}")));
-        let mut events = self.send(maps.watch(&only, "")).await?.boxed();
+        let maps = self.namespaced::<ConfigMap>("default");
+        let by_name = WatchParams::default().fields(&format!("metadata.name={name}"));
+        let mut events = self.send(maps.watch(&by_name, "")).await?.boxed();
         while let Some(event) = self.send(async { events.next().await.transpose() }).await? {
             match event {
                 WatchEvent::Modified(_) => on_change(),
@@ -299,7 +297,7 @@ impl Api {
     }
 }
 
-/// A client that sends requests with `send`, and limits the size of all responses except watches.
+/// Returns a client that sends requests with `send`, and limits the size of all responses except watches.
 fn limited_client<F, B, E>(send: impl Fn(Request<Body>) -> F + Send + 'static) -> kube::Client
 where
     F: Future<Output = Result<hyper::Response<B>, E>> + Send + 'static,
@@ -322,7 +320,7 @@ fn invalid(what: &str, reason: impl ToString) -> ApiError {
     ApiError::Invalid { what: what.to_owned(), reason: one_line(&reason.to_string()) }
 }
 
-/// `None` if the object does not exist.
+/// Turns status 404 into `None`.
 fn if_exists<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match answer {
         Err(ApiError::Status { status: 404, .. }) => Ok(None),
@@ -330,7 +328,7 @@ fn if_exists<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     }
 }
 
-/// The message of an error on one line. For `/readyz`, only the names of the failed checks.
+/// Returns the message of an error on one line. For `/readyz`, it has only the names of the failed checks.
 fn error_message(status: &Status) -> String {
     // When an eviction is refused, only the cause names the budget.
     let budget = status.details.iter().flat_map(|details| &details.causes).find(|cause| cause.reason == "DisruptionBudget");
@@ -339,16 +337,18 @@ fn error_message(status: &Status) -> String {
     one_line(&if failed.is_empty() { message.clone() } else { format!("failed checks: {}", failed.join(", ")) })
 }
 
-fn judge_node(node: &Node) -> Result<(), String> {
-    match objects::ready_condition(node) {
-        None => Err("registered, but without a Ready condition yet".to_owned()),
-        Some(ready) if ready.status == "True" => Ok(()),
-        Some(ready) => Err(format!("not Ready: {}", one_line(ready.message.as_deref().unwrap_or_default()))),
-    }
+/// Succeeds if the node is Ready, and otherwise says why it is not.
+fn judge_node(node: &Node) -> Result<(), ApiError> {
+    let what = match objects::ready_condition(node) {
+        Some(ready) if ready.status == "True" => return Ok(()),
+        Some(ready) => format!("not Ready: {}", one_line(ready.message.as_deref().unwrap_or_default())),
+        None => "registered, but without a Ready condition yet".to_owned(),
+    };
+    Err(ApiError::NotYet { what })
 }
 
 /// Repeats a read that got no answer, for at most three attempts. A VIP that moves resets the connections to its previous holder.
-/// Not for checks and measurements, which must notice that.
+/// Do not use it in checks and measurements, which must notice that.
 ///
 /// # Errors
 /// [`ApiError::NoAnswer`] after the third attempt; any other error of `read` at once.
@@ -372,7 +372,7 @@ mod tests {
         let judge_node = |json: &Value| judge_node(&serde_json::from_value(json.clone()).expect("a Node"));
         let node = |status| json!({"status": {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": status, "message": "m"}]}});
         assert_eq!(judge_node(&node("True")), Ok(()));
-        let messages = ["False", "Unknown"].map(|status| judge_node(&node(status)).expect_err(status));
+        let messages = ["False", "Unknown"].map(|status| judge_node(&node(status)).expect_err(status).to_string());
         insta::assert_snapshot!(messages.join("\n"));
         assert!(judge_node(&json!({})).is_err());
     }

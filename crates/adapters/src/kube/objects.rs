@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 /// A condition in the status of a node or pod.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -20,47 +21,49 @@ pub struct Condition {
     pub kind: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
-    /// The cause as one word, such as `KubeletNotReady`. May be empty.
+    /// The cause as one word, such as `KubeletNotReady`. It may be empty.
     #[serde(default)]
     pub reason: String,
-    /// The cause as text for people. May be empty.
+    /// The cause as text for people. It may be empty.
     #[serde(default)]
     pub message: String,
 }
 
 impl Condition {
-    /// `Unknown` counts as false.
+    /// Whether the condition holds. `Unknown` counts as false.
     pub fn is_true(&self) -> bool {
         self.status == "True"
     }
 }
 
-/// The `Ready` condition; `None` until its controller has written one.
+/// Returns the `Ready` condition, or `None` until its controller has written one.
 pub fn find_ready(conditions: &[Condition]) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.kind == "Ready")
 }
 
-/// `None` until the kubelet has reported.
+/// Returns the node's `Ready` condition, or `None` until the kubelet has reported.
 pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
     node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
 }
 
-/// `None` for a Node that ktcw-vm did not create.
+/// Returns the node's name, or `None` for a Node that ktcw-vm did not create.
 pub fn node_name(node: &Node) -> Option<NodeName> {
     NodeName::parse(node.metadata.name.as_ref()?).ok()
 }
 
-/// `NAMESPACE/NAME`
+/// Returns `NAMESPACE/NAME`.
 pub fn full_name(object: &ObjectMeta) -> String {
     one_line(&[&object.namespace, &object.name].map(|part| part.as_deref().unwrap_or_default()).join("/"))
 }
 
-/// How long the pod's containers may take to end after its deletion. Kubernetes' default is 30 s.
-pub fn grace_period(pod: &Pod) -> std::time::Duration {
-    let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-    std::time::Duration::from_secs(
-        pod.metadata.deletion_grace_period_seconds.or(own).map_or(30, |seconds| seconds.clamp(0, u32::MAX.into()).unsigned_abs()),
-    )
+/// How long the pod's containers may take to end after its deletion.
+pub fn grace_period(pod: &Pod) -> Duration {
+    const KUBERNETES_DEFAULT: Duration = Duration::from_secs(30);
+    let from_spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    match pod.metadata.deletion_grace_period_seconds.or(from_spec) {
+        Some(seconds) => Duration::from_secs(seconds.clamp(0, u32::MAX.into()).unsigned_abs()),
+        None => KUBERNETES_DEFAULT,
+    }
 }
 
 /// Whether the object only shows a static pod, which a kubelet runs from a file. Deleting the object does not affect that pod.
@@ -80,24 +83,17 @@ pub fn is_serving(pod: &Pod) -> bool {
         && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// The first IPv4 address in the Service's load balancer status; `None` until one is assigned.
+/// The first IPv4 address in the Service's load balancer status, or `None` until one is assigned.
 pub fn load_balancer_address(service: &Service) -> Option<Ipv4Addr> {
-    service
-        .status
-        .as_ref()?
-        .load_balancer
-        .as_ref()?
-        .ingress
-        .as_ref()?
-        .iter()
-        .find_map(|ingress| ingress.ip.as_ref()?.parse().ok())
+    let entries = service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
+    entries.iter().find_map(|entry| entry.ip.as_ref()?.parse().ok())
 }
 
 /// The `spec` of a lease for leader election. It names a stopped leader until another takes over, unless that leader released it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaseSpec {
-    /// The node's name and a random part, such as `controller-0_2f…`. Empty if there is no holder.
+    /// The node's name and a random part, such as `controller-0_2f…`. It is empty if there is no holder.
     #[serde(default)]
     pub holder_identity: String,
     /// How long other candidates wait after the last renewal before they take over, in cluster time.
@@ -114,29 +110,32 @@ pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/le
 
 /// Whether a Deployment has a ready pod, or a DaemonSet one on each of `workers` nodes. The user may have asked for fewer.
 pub fn is_workload_ready(workload: &Workload, object: &Value, workers: u64) -> bool {
-    let pod = &object["spec"]["template"]["spec"];
-    let selects_nodes = pod["nodeSelector"].is_object() || pod["affinity"].is_object();
-    let (field, wanted) = match workload.kind {
-        WorkloadKind::Deployment => ("/status/readyReplicas", u64::from(object["spec"]["replicas"] != 0)),
-        WorkloadKind::DaemonSet if selects_nodes => {
-            ("/status/numberReady", object["status"]["desiredNumberScheduled"].as_u64().unwrap_or(workers))
+    let status = &object["status"];
+    match workload.kind {
+        WorkloadKind::Deployment => {
+            let is_scaled_to_zero = object["spec"]["replicas"] == 0;
+            is_scaled_to_zero || status["readyReplicas"].as_u64().unwrap_or(0) >= 1
         }
-        WorkloadKind::DaemonSet => ("/status/numberReady", workers),
-    };
-    object.pointer(field).and_then(Value::as_u64).unwrap_or(0) >= wanted
+        WorkloadKind::DaemonSet => {
+            let pod = &object["spec"]["template"]["spec"];
+            let selects_nodes = pod["nodeSelector"].is_object() || pod["affinity"].is_object();
+            let wanted = if selects_nodes { status["desiredNumberScheduled"].as_u64().unwrap_or(workers) } else { workers };
+            status["numberReady"].as_u64().unwrap_or(0) >= wanted
+        }
+    }
 }
 
 /// A node's own IP addresses, from its `/proc/net/fib_trie`: each `|-- ADDRESS` line is followed by lines with its type. Reading the file
 /// needs no process on the node.
 pub fn local_addresses(body: &str) -> BTreeSet<&str> {
-    let mut last = None;
+    let mut last_address = None;
     let mut own = BTreeSet::new();
     for line in body.lines() {
         let mut words = line.split_whitespace().skip_while(|word| *word != "|--").skip(1);
         if let Some(address) = words.next() {
-            last = Some(address);
+            last_address = Some(address);
         } else if line.ends_with("/32 host LOCAL") {
-            own.extend(last);
+            own.extend(last_address);
         }
     }
     own

@@ -13,49 +13,56 @@ use std::collections::BTreeSet;
 /// A changed pod has this annotation for each changed container, with the container's name appended.
 const ANNOTATION: &str = "loaded-image.ktcw-vm/";
 
-/// Each set has a policy of its own, because they change at different times.
+/// A set of images on the nodes. Each set has a policy of its own, because the sets change at different times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageSet {
-    /// Those of `image load`.
+    /// The images that the user has added with `image load`.
     Loaded,
-    /// Those of a drill's setup, which exist only in its snapshot.
+    /// The images of a drill's setup, which exist only in its snapshot.
     Setup,
 }
 
 impl ImageSet {
-    /// The policy and its binding. `references`: the images, in every spelling that a pod may use.
+    /// Returns the policy and its binding. `references` has the images in every spelling that a pod may use.
     fn objects(self, references: &BTreeSet<String>) -> [Value; 2] {
-        let name = if self == ImageSet::Loaded { "ktcw-loaded-images" } else { "ktcw-setup-images" };
-        let object = |kind: &str, spec: Value| json!({ "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": { "name": name }, "spec": spec });
-        let patch = |expression: String| json!({ "patchType": "JSONPatch", "jsonPatch": { "expression": expression } });
-        let is_affected = "c.imagePullPolicy == 'Always' && c.image in variables.images";
-        // The patches for all affected containers `c`, which have the index `i` in LIST.
-        let for_each = |change: &str| {
-            let of_list =
-                format!("object.spec.?LIST.orValue([]).transformList(i, c, {is_affected}, JSONPatch{{op: 'add', {change}}})");
-            ["initContainers", "containers"].map(|list| of_list.replace("LIST", list)).join(" + ")
+        let name = match self {
+            ImageSet::Loaded => "ktcw-loaded-images",
+            ImageSet::Setup => "ktcw-setup-images",
         };
-        let annotate = for_each(&format!(
-            "path: '/metadata/annotations/' + jsonpatch.escapeKey('{ANNOTATION}' + c.name), value: 'imagePullPolicy was Always'"
-        ));
-        // An empty map does not survive to the next mutation, so the same one must fill it.
-        let create_map =
-            "has(object.metadata.annotations) ? [] : [JSONPatch{op: 'add', path: '/metadata/annotations', value: {}}]";
-        let mutations = [
-            patch(format!("({create_map}) + {annotate}")),
-            patch(for_each("path: '/spec/LIST/' + string(i) + '/imagePullPolicy', value: 'IfNotPresent'")),
-        ];
         let pods = json!({ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"] });
         let policy = json!({
             "matchConstraints": { "resourceRules": [pods] },
             "variables": [{ "name": "images", "expression": json!(references).to_string() }],
-            "mutations": mutations,
+            "mutations": mutations(),
             "failurePolicy": "Ignore",
             // A webhook may add a sidecar.
             "reinvocationPolicy": "IfNeeded",
         });
-        [object("MutatingAdmissionPolicy", policy), object("MutatingAdmissionPolicyBinding", json!({ "policyName": name }))]
+        let binding = json!({ "policyName": name });
+        [("MutatingAdmissionPolicy", policy), ("MutatingAdmissionPolicyBinding", binding)].map(|(kind, spec)| {
+            json!({ "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": { "name": name }, "spec": spec })
+        })
     }
+}
+
+/// Returns the policy's two mutations, written in CEL. The first annotates the pod, and the second changes the pull policies.
+fn mutations() -> [Value; 2] {
+    // An empty map does not survive to the next mutation, so the same one must fill it.
+    let create_map = "has(object.metadata.annotations) ? [] : [JSONPatch{op: 'add', path: '/metadata/annotations', value: {}}]";
+    let annotate = patch_affected_containers(&format!(
+        "path: '/metadata/annotations/' + jsonpatch.escapeKey('{ANNOTATION}' + c.name), value: 'imagePullPolicy was Always'"
+    ));
+    let change_policy = patch_affected_containers("path: '/spec/LIST/' + string(i) + '/imagePullPolicy', value: 'IfNotPresent'");
+    [format!("({create_map}) + {annotate}"), change_policy]
+        .map(|expression| json!({ "patchType": "JSONPatch", "jsonPatch": { "expression": expression } }))
+}
+
+/// Returns a CEL expression with one JSON patch for each container that would pull a loaded image. In `change`, `c` is the container,
+/// `LIST` stands for the name of its list in the pod, and `i` is its index there.
+fn patch_affected_containers(change: &str) -> String {
+    let is_affected = "c.imagePullPolicy == 'Always' && c.image in variables.images";
+    let template = format!("object.spec.?LIST.orValue([]).transformList(i, c, {is_affected}, JSONPatch{{op: 'add', {change}}})");
+    ["initContainers", "containers"].map(|list| template.replace("LIST", list)).join(" + ")
 }
 
 impl Api {

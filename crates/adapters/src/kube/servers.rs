@@ -18,15 +18,15 @@ pub trait ApiServers: Send + Sync {
     async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError>;
     /// Succeeds if the controller manager and the scheduler have a leader: see [`Api::leaders_elected`].
     async fn leaders_elected(&self) -> Result<(), ApiError>;
-    /// When the leases of the controller manager and the scheduler were last renewed. [`ApiError::NotYet`] if one has no holder.
+    /// When the leases of the controller manager and the scheduler were last renewed. Fails if one has no holder.
     async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError>;
     /// Succeeds if all add-ons are ready, except those whose workload the user has deleted: see [`Api::addon_ready`].
     async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError>;
-    /// Whether all add-ons were installed from their planned manifests; `false` also if a request fails.
+    /// Whether all add-ons were installed from their planned manifests. A failed request counts as `false`.
     async fn addons_present(&self, plan: &Plan) -> bool;
     /// Installs or updates an add-on: see [`Api::install_addon`].
     async fn install_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError>;
-    /// Whether the Node exists and `label_node` would change nothing; `false` also if the request fails.
+    /// Whether the Node exists and `label_node` would change nothing. A failed request counts as `false`.
     async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool;
     /// Sets the planned labels, taints and pod network: see [`Api::label_node`].
     async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError>;

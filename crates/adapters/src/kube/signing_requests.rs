@@ -10,15 +10,15 @@ use std::time::Duration;
 /// An approved request without a certificate.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WaitingRequest {
-    /// `metadata.name`, as `kubectl get csr` shows it.
+    /// The request's name, as `kubectl get csr` shows it.
     pub name: String,
-    /// `spec.signerName`
+    /// The name of the signer that is asked for the certificate.
     pub signer: String,
-    /// `spec.request`, decoded: PKCS#10 as PEM.
+    /// The request itself: PKCS#10 as PEM.
     pub pem: String,
-    /// `spec.usages`, such as `digital signature` and `client auth`.
+    /// The requested key usages, such as `digital signature` and `client auth`.
     pub usages: Vec<String>,
-    /// `spec.expirationSeconds`
+    /// How long the certificate should be valid, if the request says so.
     pub lifetime: Option<Duration>,
     /// The object, as required for the update. Its resourceVersion prevents two signers from answering the same request.
     object: CertificateSigningRequest,
@@ -35,9 +35,6 @@ pub enum Written {
 
 impl Api {
     /// All approved requests without a certificate, of every signer.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
     pub async fn waiting_requests(&self) -> Result<Vec<WaitingRequest>, ApiError> {
         Ok(self.send(self.all().list(&ListParams::default())).await?.into_iter().filter_map(waiting).collect())
     }
@@ -55,9 +52,10 @@ impl Api {
     }
 }
 
-/// The request, if it is approved, and neither denied, failed nor issued.
+/// Returns the request if it is approved, and neither denied, failed nor issued.
 fn waiting(object: CertificateSigningRequest) -> Option<WaitingRequest> {
-    let (spec, status) = (object.spec.clone(), object.status.clone()?);
+    let spec = object.spec.clone();
+    let status = object.status.clone()?;
     let has = |kind| status.conditions.iter().flatten().any(|condition| condition.type_ == kind && condition.status == "True");
     let issued = status.certificate.as_ref().is_some_and(|pem| !pem.0.is_empty());
     (has("Approved") && !has("Denied") && !has("Failed") && !issued).then_some(WaitingRequest {
@@ -70,6 +68,7 @@ fn waiting(object: CertificateSigningRequest) -> Option<WaitingRequest> {
     })
 }
 
+/// Puts the certificate, or the reason why there is none, into the request's status.
 fn answered(mut request: CertificateSigningRequest, answer: Result<&str, &str>) -> CertificateSigningRequest {
     let status = request.status.get_or_insert_default();
     match answer {

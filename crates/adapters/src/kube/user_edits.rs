@@ -20,10 +20,9 @@ fn contains(live: &Value, wanted: &Value) -> bool {
 pub(super) fn is_edited(live: &Value, document: &Value) -> bool {
     let managers = live["metadata"]["managedFields"].as_array().into_iter().flatten();
     // After a reset, the API attributes the existing fields to "before-first-apply".
-    let others = managers
-        .filter(|entry| entry["manager"] != FIELD_MANAGER && entry["manager"] != "before-first-apply")
-        .filter_map(|entry| entry["fieldsV1"].as_object());
-    !contains(live, document) || others.flatten().any(|(field, _)| field != "f:metadata" && field != "f:status")
+    let others = managers.filter(|entry| entry["manager"] != FIELD_MANAGER && entry["manager"] != "before-first-apply");
+    let mut fields_of_others = others.filter_map(|entry| entry["fieldsV1"].as_object()).flat_map(|fields| fields.keys());
+    !contains(live, document) || fields_of_others.any(|field| field != "f:metadata" && field != "f:status")
 }
 
 /// A three-way merge: makes the changes from `old` to `new`, except where `live` no longer matches `old`.
@@ -38,8 +37,8 @@ pub(super) fn update(live: &mut Value, old: &Value, new: &Value) {
         && names(new).as_ref() == Some(&before)
     {
         for element in live {
-            if let Some(at) = before.iter().position(|name| element["name"] == *name) {
-                update(element, &old[at], &new[at]);
+            if let Some(index) = before.iter().position(|name| element["name"] == *name) {
+                update(element, &old[index], &new[index]);
             }
         }
     } else if old != new && contains(live, old) {
@@ -47,6 +46,7 @@ pub(super) fn update(live: &mut Value, old: &Value, new: &Value) {
     }
 }
 
+/// Returns the names of a list's elements, or `None` unless it is a list in which every element has a name.
 fn names(list: &Value) -> Option<Vec<&str>> {
     list.as_array()?.iter().map(|element| element["name"].as_str()).collect()
 }

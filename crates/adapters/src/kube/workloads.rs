@@ -18,9 +18,9 @@ impl<K: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Se
 
 /// What a watch reports.
 pub enum Change<K> {
-    /// Created or modified.
+    /// The object was created or modified.
     Written(K),
-    /// Removed from the API. Holds the object's last state.
+    /// The object was removed from the API. This is its last state.
     Deleted(K),
 }
 
@@ -55,14 +55,13 @@ impl Api {
     ) -> Result<(), ApiError> {
         let mut events = self.send(self.all::<K>().watch(&WatchParams::default(), position)).await?.boxed();
         while let Some(event) = self.send(async { events.next().await.transpose() }).await? {
-            let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
             match event {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                    *position = version(&object);
+                    *position = object.resource_version().unwrap_or_default();
                     on_change(Change::Written(object));
                 }
                 WatchEvent::Deleted(object) => {
-                    *position = version(&object);
+                    *position = object.resource_version().unwrap_or_default();
                     on_change(Change::Deleted(object));
                 }
                 WatchEvent::Bookmark(bookmark) => *position = bookmark.metadata.resource_version,
@@ -102,32 +101,35 @@ impl Api {
         max_bytes: i64,
         mut on_line: impl FnMut(&str),
     ) -> Result<(), ApiError> {
-        let (container, tail_lines, limit_bytes) = (Some(container.to_owned()), Some(lines), Some(max_bytes));
-        let options = LogParams { container, tail_lines, limit_bytes, follow: true, timestamps: true, ..LogParams::default() };
-        let (pods, name) = (self.namespaced::<Pod>(&pod.namespace().unwrap_or_default()), pod.name_any());
-        let (mut log, mut line) = (Box::pin(self.send(pods.log_stream(&name, &options)).await?), Vec::new());
+        let options = LogParams {
+            container: Some(container.to_owned()),
+            tail_lines: Some(lines),
+            limit_bytes: Some(max_bytes),
+            follow: true,
+            timestamps: true,
+            ..LogParams::default()
+        };
+        let pods = self.namespaced::<Pod>(&pod.namespace().unwrap_or_default());
+        let name = pod.name_any();
+        let mut log = Box::pin(self.send(pods.log_stream(&name, &options)).await?);
+        let mut line = Vec::new();
         while log.read_until(b'\n', &mut line).await.is_ok() && line.pop() == Some(b'\n') {
             on_line(&String::from_utf8_lossy(&std::mem::take(&mut line)));
         }
         Ok(())
     }
 
-    /// The value of one key of a Secret. `None`: the Secret or the key does not exist.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
+    /// The value of one key of a Secret, or `None` if the Secret or the key does not exist.
     pub async fn secret_value(&self, namespace: &str, name: &str, key: &str) -> Result<Option<Vec<u8>>, ApiError> {
         let secret = self.send(self.namespaced::<Secret>(namespace).get_opt(name)).await?;
         Ok(secret.and_then(|secret| secret.data?.remove(key)).map(|value| value.0))
     }
 
-    /// All Secrets in a namespace: name → key → value.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors).
+    /// Returns the keys and values of all Secrets in a namespace, by the name of the Secret.
     pub async fn secrets_in(&self, namespace: &str) -> Result<BTreeMap<String, BTreeMap<String, Vec<u8>>>, ApiError> {
-        let (secrets, mut page, mut values) =
-            (self.namespaced::<Secret>(namespace), ListParams::default().limit(SECRETS_PER_PAGE), BTreeMap::new());
+        let secrets = self.namespaced::<Secret>(namespace);
+        let mut page = ListParams::default().limit(SECRETS_PER_PAGE);
+        let mut values = BTreeMap::new();
         loop {
             let list = self.send(secrets.list(&page)).await?;
             for secret in list.items {
