@@ -5,7 +5,21 @@ use super::{Member, Status};
 use serde::Deserialize;
 use std::net::Ipv4Addr;
 
-/// A script that runs `etcdctl` on a controller against the member at `endpoint`, with the node's own client certificate.
+/// Why the output of `etcdctl` is not the expected answer.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// The output is not the expected JSON. It may be an error message of etcdctl.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The list of endpoints is empty.
+    #[error("no status in the answer")]
+    NoStatus,
+    /// The answer has no members.
+    #[error("the member list is empty")]
+    NoMembers,
+}
+
+/// Returns a script that runs `etcdctl` on a controller against the member at `endpoint`, with the node's own client certificate.
 pub fn script(endpoint: Ipv4Addr, arguments: &str) -> String {
     format!("{}\nexec etcdctl {arguments}\n", environment(endpoint))
 }
@@ -19,27 +33,21 @@ pub(crate) fn environment(endpoint: Ipv4Addr) -> String {
 }
 
 /// Reads the output of `etcdctl endpoint status -w json` for one endpoint.
-///
-/// # Errors
-/// The reason if the output is not a status, such as an error message of etcdctl.
-pub fn parse_status(output: &str) -> Result<Status, String> {
+pub fn parse_status(output: &str) -> Result<Status, ParseError> {
     #[derive(Deserialize)]
     struct Endpoint {
         #[serde(rename = "Status")]
         status: StatusAnswer,
     }
-    let endpoints: Vec<Endpoint> = serde_json::from_str(output.trim()).map_err(|error| error.to_string())?;
-    endpoints.into_iter().next().map(|endpoint| endpoint.status.into()).ok_or_else(|| "no status in the answer".to_owned())
+    let endpoints: Vec<Endpoint> = serde_json::from_str(output.trim())?;
+    endpoints.into_iter().next().map(|endpoint| endpoint.status.into()).ok_or(ParseError::NoStatus)
 }
 
 /// Reads the output of `etcdctl member list -w json`.
-///
-/// # Errors
-/// The reason if the output is not a member list, or the list is empty.
-pub fn parse_members(output: &str) -> Result<Vec<Member>, String> {
-    let answer: MembersAnswer = serde_json::from_str(output.trim()).map_err(|error| error.to_string())?;
+pub fn parse_members(output: &str) -> Result<Vec<Member>, ParseError> {
+    let answer: MembersAnswer = serde_json::from_str(output.trim())?;
     let members: Vec<Member> = answer.into();
-    if members.is_empty() { Err("the member list is empty".to_owned()) } else { Ok(members) }
+    if members.is_empty() { Err(ParseError::NoMembers) } else { Ok(members) }
 }
 
 #[cfg(test)]
@@ -55,8 +63,8 @@ mod tests {
 
     #[test]
     fn a_member_is_the_leader_if_it_reports_its_own_id_as_leader() {
-        assert_eq!(parse_status(&status(7)).map(|status| status.is_leader()), Ok(true));
-        assert_eq!(parse_status(&status(8)).map(|status| status.is_leader()), Ok(false));
+        assert_eq!(parse_status(&status(7)).map(|status| status.is_leader()).ok(), Some(true));
+        assert_eq!(parse_status(&status(8)).map(|status| status.is_leader()).ok(), Some(false));
     }
 
     #[test]

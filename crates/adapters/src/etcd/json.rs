@@ -28,18 +28,18 @@ where
 /// The start of every answer. It names the member that answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Header {
-    /// The same on all members of one cluster.
+    /// The cluster's ID, which is the same on all members.
     #[serde(deserialize_with = "number")]
     pub cluster_id: u64,
     /// The member that answered.
     #[serde(deserialize_with = "number")]
     pub member_id: u64,
-    /// The revision of that member's key-value store; 0 if the answer has none.
+    /// The revision of that member's key-value store, or 0 if the answer has none.
     #[serde(default, deserialize_with = "number")]
     pub revision: i64,
 }
 
-/// `/v3/maintenance/status`
+/// The answer of `/v3/maintenance/status`.
 #[derive(Deserialize)]
 pub struct StatusAnswer {
     header: Header,
@@ -75,10 +75,10 @@ impl From<StatusAnswer> for Status {
     }
 }
 
-/// `/v3/cluster/member/list`
+/// The answer of `/v3/cluster/member/list`.
 #[derive(Deserialize)]
 pub struct MembersAnswer {
-    /// Names the member whose view this list is.
+    /// The header names the member whose view this list is.
     pub header: Header,
     #[serde(default)]
     members: Vec<MemberAnswer>,
@@ -111,7 +111,7 @@ impl From<MembersAnswer> for Vec<Member> {
     }
 }
 
-/// `/v3/maintenance/hashkv`
+/// The answer of `/v3/maintenance/hashkv`.
 #[derive(Deserialize)]
 pub struct HashAnswer {
     #[serde(deserialize_with = "number")]

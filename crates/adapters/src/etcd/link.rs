@@ -4,7 +4,7 @@
 
 use super::{Hash, Id, Member, Status};
 use crate::tls::Tls;
-use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
+use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, ResponseHeader, TlsOptions};
 use ktcw_model::cluster_time::{self, Instant};
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -49,12 +49,13 @@ pub struct Link {
     tls: Option<Tls>,
     connect_timeout: Duration,
     max_silence: Duration,
+    /// The current client, and when it was created.
     state: Mutex<Option<(Client, Instant)>>,
     last_response: std::sync::Mutex<Instant>,
 }
 
 impl Link {
-    /// `url`: the member's client URL. Connects with the first request.
+    /// Creates a link to the member with this client URL. It connects with the first request.
     pub fn new(url: &str, tls: Option<&Tls>, connect_timeout: Duration, max_silence: Duration) -> Link {
         Link {
             url: url.to_owned(),
@@ -128,15 +129,14 @@ impl Link {
     /// Those of [`Link::ask`]. Alarms are not errors here; they are in [`Status::errors`].
     pub async fn status(&self, deadline: Duration) -> Result<Status, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.status().await }).await?;
-        let (id, cluster, revision) =
-            answer.header().map_or((0, 0, 0), |header| (header.member_id(), header.cluster_id(), header.revision()));
+        let header = answer.header();
         Ok(Status {
-            id: Id(id),
-            cluster: Id(cluster),
+            id: Id(header.map_or(0, ResponseHeader::member_id)),
+            cluster: Id(header.map_or(0, ResponseHeader::cluster_id)),
             leader: Id(answer.leader()),
             term: answer.raft_term(),
             index: answer.raft_index(),
-            revision,
+            revision: header.map_or(0, ResponseHeader::revision),
             learner: answer.is_learner(),
             db_bytes: answer.db_size(),
             version: answer.version().to_owned(),
@@ -164,7 +164,7 @@ impl Link {
         }
     }
 
-    /// Hash of the member's key history up to `revision`. 0 means the latest.
+    /// Returns the hash of the member's key history up to `revision`. Revision 0 means the latest.
     ///
     /// # Errors
     /// [`EtcdError::Status`] if the member has compacted `revision` or has not reached it yet, and those of [`Link::ask`].
@@ -179,14 +179,14 @@ impl Link {
     /// Those of [`Link::ask`]; no other member is tried.
     pub async fn members(&self, deadline: Duration) -> Result<Vec<Member>, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.member_list().await }).await?;
-        let listed = |member: &etcd_client::Member| Member {
+        let members = answer.members().iter().map(|member| Member {
             id: Id(member.id()),
             name: member.name().to_owned(),
             peer_urls: member.peer_urls().to_vec(),
             client_urls: member.client_urls().to_vec(),
             learner: member.is_learner(),
-        };
-        let mut all: Vec<Member> = answer.members().iter().map(listed).collect();
+        });
+        let mut all: Vec<Member> = members.collect();
         all.sort();
         Ok(all)
     }

@@ -22,7 +22,7 @@ use std::fmt;
 pub struct Id(pub u64);
 
 impl Id {
-    /// Stands for "no member", for example if there is no leader.
+    /// This ID stands for "no member", for example if there is no leader.
     pub const NONE: Id = Id(0);
 }
 
@@ -98,12 +98,12 @@ pub struct Member {
     pub learner: bool,
 }
 
-/// Hash of a member's key history. Two hashes of the same revision can only be compared if the compaction revision is the same, too.
+/// The hash of a member's key history. Two hashes of the same revision can only be compared if the compaction revision is the same, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hash {
     /// A CRC-32C checksum, computed by the member.
     pub hash: u32,
-    /// -1 if the history was never compacted.
+    /// The revision of the last compaction, or -1 if the history was never compacted.
     pub compact_revision: i64,
 }
 

@@ -36,7 +36,7 @@ async fn list_members<'a>(plan: &'a Plan, world: &World) -> Result<(&'a NodePlan
         match run_etcdctl(plan, world, via, via.ip, "member list -w json").await {
             Ok(output) => {
                 let unreadable = |reason| StepError::Unreadable { node: via.name.clone(), what: "etcd member list", reason };
-                return Ok((via, parse_members(&output).map_err(unreadable)?));
+                return Ok((via, parse_members(&output).map_err(|error| unreadable(error.to_string()))?));
             }
             Err(error) => last_error = Some(error),
         }

@@ -12,7 +12,7 @@ use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 
 pub(crate) async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
-    version::versions(&*context.vms.guest, member, context.plan.timers.probe_deadline()).await
+    version::versions(&*context.vms.guest, member, context.plan.timers.probe_deadline()).await.map_err(|error| error.to_string())
 }
 
 pub(crate) async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
