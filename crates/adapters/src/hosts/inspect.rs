@@ -12,7 +12,7 @@ use std::path::Path;
 /// The result of [`inspect()`]. A fact that could not be read has its default value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SystemFacts {
-    /// As `uname -m` prints it.
+    /// The architecture, as `uname -m` prints it.
     pub architecture: String,
     /// A UUID that the kernel generates at every boot.
     pub boot_id: String,
@@ -22,17 +22,17 @@ pub struct SystemFacts {
     pub cpuinfo: String,
     /// Programs that a host may need and that are not installed.
     pub missing: Vec<String>,
-    /// libfaketime works.
+    /// Whether libfaketime works.
     pub faketime: bool,
-    /// Milliseconds by which its clock is at least ahead of this computer's; negative if it is behind.
+    /// How many milliseconds the host's clock is at least ahead of this computer's. The number is negative if it is behind.
     pub clock_ahead_ms: i64,
-    /// Free MiB in the directory of the storage pools.
+    /// The free space in the directory of the storage pools.
     pub free_disk_mib: Option<u64>,
-    /// Its IPv4 routes.
+    /// The host's IPv4 routes.
     pub routes: Vec<HostRoute>,
 }
 
-/// Reads the facts with one script that changes nothing. `pool_root`: the directory of the storage pools, which need not exist yet.
+/// Reads the facts with one script that changes nothing. `pool_root` is the directory of the storage pools, which need not exist yet.
 ///
 /// # Errors
 /// Those of [`Shell::run`]. A fact that cannot be read is not an error.
@@ -49,7 +49,7 @@ pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError
     Ok(parse(&text, before, Timestamp::now().as_millisecond()))
 }
 
-/// `before` and `after`: this computer's time around the script, in Unix milliseconds.
+/// Parses the script's output. `before` and `after` are this computer's time around the script, in Unix milliseconds.
 fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
     let sections: BTreeMap<&str, &str> =
         text.split("\n@@ ").map(|section| section.split_once('\n').unwrap_or((section, ""))).collect();
@@ -62,10 +62,15 @@ fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
         cpuinfo: section("cpuinfo").to_owned(),
         missing: section("missing").lines().map(str::to_owned).collect(),
         faketime: section("faketime") == "works",
-        clock_ahead_ms: section("time").parse().map_or(0, |time: i64| time.saturating_sub(time.clamp(before, after.max(before)))),
+        clock_ahead_ms: section("time").parse().map_or(0, |time| least_offset(time, before, after)),
         free_disk_mib: section("free-disk").split_whitespace().last().and_then(|mib| mib.parse().ok()),
         routes: [parse_routes(section("routes")), parse_policy_routes(section("policy-routes"))].concat(),
     }
+}
+
+/// Returns how far `time` lies after the interval from `before` to `after`. That is negative if it is earlier, and 0 if it is inside.
+fn least_offset(time: i64, before: i64, after: i64) -> i64 {
+    time.saturating_sub(time.clamp(before, after.max(before)))
 }
 
 #[cfg(test)]

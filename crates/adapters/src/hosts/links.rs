@@ -10,34 +10,36 @@ const SCRIPT: &str = include_str!("links.sh");
 /// A computer that takes part in a cluster's network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostEndpoint {
-    /// Runs scripts on that computer.
+    /// The shell that runs scripts on that computer.
     pub shell: Shell,
     /// Where the other endpoints send their packets for it.
     pub address: Ipv4Addr,
 }
 
-/// The address from which this computer sends packets to the hosts. `None`: it is one of the hosts.
+/// The address from which this computer sends packets to the hosts, or `None` if it is one of the hosts.
 ///
 /// # Errors
 /// It has no route to any of them.
 pub fn own_address(hosts: &[Ipv4Addr]) -> Result<Option<Ipv4Addr>, HostError> {
-    // Connecting a UDP socket only asks the kernel for a route.
-    let source = |host: &Ipv4Addr| {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        socket.connect((*host, 9)).ok()?;
-        match socket.local_addr().ok()?.ip() {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        }
-    };
-    let sources: Vec<Ipv4Addr> = hosts.iter().filter_map(source).collect();
+    let sources: Vec<Ipv4Addr> = hosts.iter().copied().filter_map(source_address).collect();
+    if sources.iter().any(|source| hosts.contains(source)) {
+        return Ok(None);
+    }
     match sources.first() {
-        _ if sources.iter().any(|source| hosts.contains(source)) => Ok(None),
         Some(address) => Ok(Some(*address)),
-        None => {
-            let (place, reason) = (Shell::Local.name().to_owned(), "there is no route to their addresses".to_owned());
-            Err(HostError::Script { place, action: "reach the hosts", reason })
-        }
+        None => Err(Shell::Local.error("reach the hosts", "there is no route to their addresses")),
+    }
+}
+
+/// Returns the address from which this computer sends packets to `host`, or `None` if it has no route there.
+fn source_address(host: Ipv4Addr) -> Option<Ipv4Addr> {
+    const DISCARD_PORT: u16 = 9;
+    // Connecting a UDP socket only asks the kernel for a route.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((host, DISCARD_PORT)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
     }
 }
 
@@ -56,17 +58,17 @@ pub fn path_mtu(endpoints: &[HostEndpoint]) -> Result<u16, HostError> {
     let action = "measure the MTU";
     let sizes = try_in_parallel(endpoints, |own| {
         let text = own.shell.run(action, &format!("{SCRIPT}path_mtu {LARGEST}{}", others(endpoints, own)))?;
-        let unreadable = |_| HostError::Script { place: own.shell.name().to_owned(), action, reason: format!("got {text:?}") };
-        text.trim().parse::<u16>().map_err(unreadable)
+        text.trim().parse::<u16>().map_err(|_| own.shell.error(action, format!("got {text:?}")))
     })?;
     Ok(sizes.into_iter().min().unwrap_or(LARGEST))
 }
 
-/// Proves that packets of `mtu` bytes get through between any two endpoints. `port`: the UDP port that carries them, for the error.
+/// Proves that packets of `mtu` bytes get through between any two endpoints. The error names `port`, the UDP port that carries them.
 pub(super) fn check(endpoints: &[HostEndpoint], mtu: u16, port: u16) -> Result<(), HostError> {
     let checked = try_in_parallel(endpoints, |own| {
         let text =
             own.shell.run("test the cluster's network", &format!("{SCRIPT}find_broken_links {mtu}{}", others(endpoints, own)))?;
+        // The script prints "ADDRESS small" if only small packets arrive, and "ADDRESS none" if none do.
         let Some((address, passing)) = text.lines().next().and_then(|line| line.split_once(' ')) else { return Ok(()) };
         let peer = endpoints.iter().find(|peer| peer.address.to_string() == address).map_or(address, |peer| peer.shell.name());
         let between = format!("{} and {peer}", own.shell.name());

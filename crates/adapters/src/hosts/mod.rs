@@ -26,7 +26,7 @@ use std::net::Ipv4Addr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct HostEntry {
-    /// Chosen by the user. It need not be the host's name in DNS.
+    /// The name that the user has chosen. It need not be the host's name in DNS.
     pub name: HostName,
     /// How to log in to the host and reach its libvirt.
     pub uri: SshUri,
@@ -34,13 +34,13 @@ pub struct HostEntry {
     pub host_key: HostKey,
     /// Where the other hosts and this computer send its VXLAN packets.
     pub address: Ipv4Addr,
-    /// The failure domain. `None`: the host is its own zone.
+    /// The failure domain. Without one, the host is its own zone.
     pub zone: Option<HostName>,
     /// A shell command on this computer that cuts the host's power, for `drill run --for-real`.
     pub power_off: Option<String>,
     /// The command that undoes `power_off`.
     pub power_on: Option<String>,
-    /// Set by `host drain`: the host gets no new nodes.
+    /// Whether the host gets no new nodes. `host drain` sets this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
 }

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use std::net::Ipv4Addr;
 
 const SCRIPT: &str = include_str!("overlay.sh");
-/// RFC 7348. All clusters share it.
+/// The standard port of VXLAN (RFC 7348). All clusters share it.
 pub(crate) const VXLAN_PORT: u16 = 4789;
 /// Each cluster needs a WireGuard port of its own: this one plus the third number of its network.
 const FIRST_WIREGUARD_PORT: u16 = 47_000;
@@ -23,7 +23,7 @@ const FIRST_WIREGUARD_PORT: u16 = 47_000;
 /// A host of the cluster, or this computer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// With its address in the physical network.
+    /// The computer, with its address in the physical network.
     pub endpoint: HostEndpoint,
     /// Its address in the cluster's network.
     pub inner_address: Ipv4Addr,
@@ -41,13 +41,14 @@ impl Peer {
 
 /// The UDP port on which the computers of this network must accept each other's packets.
 pub(crate) fn port(network: &NetworkPlan) -> u16 {
-    match network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt) {
-        true => FIRST_WIREGUARD_PORT + u16::from(network.subnet.network().octets()[2]),
-        false => VXLAN_PORT,
+    if network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt) {
+        FIRST_WIREGUARD_PORT + u16::from(network.subnet.network().octets()[2])
+    } else {
+        VXLAN_PORT
     }
 }
 
-/// The functions of the script, with the names and numbers of this cluster.
+/// Returns the functions of `overlay.sh`, preceded by the names and numbers of this cluster.
 fn functions(shell: &Shell, owner: &Owner) -> String {
     let bridge = identity::bridge(&owner.cluster);
     let id = bridge.trim_start_matches("kt");
@@ -59,44 +60,80 @@ fn functions(shell: &Shell, owner: &Owner) -> String {
 /// Configures every reachable peer, then proves with full-size packets that they reach each other. The hosts' bridges must exist.
 pub(crate) fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], owner: &Owner) -> Result<Done, HostError> {
     let reachable: Vec<&Peer> = peers.iter().filter(|peer| peer.reachable).collect();
-    let keys = try_in_parallel(reachable.iter().copied().filter(|_| overlay.encrypt), |peer| {
-        let (shell, mtu) = (&peer.endpoint.shell, overlay.mtu + VXLAN_OVERHEAD);
-        let script = format!("{}create_tunnel {}/28 {} {mtu}", functions(shell, owner), peer.tunnel_address(), port(network));
-        Ok((peer, shell.run("set up WireGuard", &script)?.trim().to_owned()))
-    })?;
+    let mut keys = Vec::new();
+    if overlay.encrypt {
+        keys = try_in_parallel(reachable.iter().copied(), |peer| Ok((peer, create_tunnel(network, overlay, peer, owner)?)))?;
+    }
+    let mesh = Mesh { network, overlay, peers, keys };
     let outputs = try_in_parallel(reachable.iter().copied(), |own| {
         let shell = &own.endpoint.shell;
-        shell.run("join the cluster's network", &(functions(shell, owner) + &commands(network, overlay, own, peers, &keys)))
+        shell.run("join the cluster's network", &(functions(shell, owner) + &mesh.script_for(own)))
     })?;
-    let inner = |peer: &&Peer| HostEndpoint { shell: peer.endpoint.shell.clone(), address: peer.inner_address };
-    links::check(&reachable.iter().map(inner).collect::<Vec<_>>(), overlay.mtu, port(network))?;
+    let inner_endpoints: Vec<HostEndpoint> =
+        reachable.iter().map(|peer| HostEndpoint { shell: peer.endpoint.shell.clone(), address: peer.inner_address }).collect();
+    links::check(&inner_endpoints, overlay.mtu, port(network))?;
     Ok(if outputs.iter().any(|output| output.contains("changed")) { Done::Changed } else { Done::Unchanged })
 }
 
-/// The commands that configure one peer. `keys`: the public WireGuard keys of the reachable peers.
-fn commands(network: &NetworkPlan, overlay: &OverlayPlan, own: &Peer, peers: &[Peer], keys: &[(&Peer, String)]) -> String {
-    let outer = |peer: &Peer| if overlay.encrypt { peer.tunnel_address() } else { peer.endpoint.address };
-    let others: String = peers.iter().filter(|peer| *peer != own).map(|peer| format!(" {}", outer(peer))).collect();
-    let mut lines: Vec<String> = Vec::new();
-    for (peer, key) in keys.iter().filter(|(peer, _)| *peer != own) {
-        lines.push(format!("add_tunnel_peer {} {}:{} {}", quote(key), peer.endpoint.address, port(network), outer(peer)));
-    }
-    lines.extend(overlay.encrypt.then(|| format!("keep_tunnel_peers{others}")));
-    lines.push(format!("connect {} {}{others}", overlay.mtu, outer(own)));
-    if own.endpoint.shell != Shell::Local {
-        return format!("{}\nip link set dev \"$vxlan\" master {}", lines.join("\n"), network.bridge);
-    }
-    lines.push(format!("ip address replace {}/{} dev \"$vxlan\"", own.inner_address, network.subnet.prefix_len()));
-    // The alias records what was configured, so that the next run needs no password if nothing has changed.
-    let (commands, own_key) = (lines.join("\n"), keys.iter().find(|(peer, _)| *peer == own).map_or("", |(_, key)| key));
-    let digest = hex(&Sha256::digest(format!("{commands}{own_key}"))[..8]);
-    format!(
-        "if is_ours && has \"$vxlan\" ',UP' && has \"$vxlan\" ' alias {digest}'; then exit; fi\nrequire_root\n{commands}\n\
-         ip link set dev \"$vxlan\" alias {digest}"
-    )
+/// Creates the peer's WireGuard device if it has none, and returns its public key.
+fn create_tunnel(network: &NetworkPlan, overlay: &OverlayPlan, peer: &Peer, owner: &Owner) -> Result<String, HostError> {
+    let shell = &peer.endpoint.shell;
+    let mtu = overlay.mtu + VXLAN_OVERHEAD;
+    let script = format!("{}create_tunnel {}/28 {} {mtu}", functions(shell, owner), peer.tunnel_address(), port(network));
+    Ok(shell.run("set up WireGuard", &script)?.trim().to_owned())
 }
 
-/// Deletes the cluster's devices and packet rules on one computer. Idempotent.
+/// The peers of one network, each of which is connected to all others.
+struct Mesh<'a> {
+    network: &'a NetworkPlan,
+    overlay: &'a OverlayPlan,
+    peers: &'a [Peer],
+    /// The public WireGuard keys of the reachable peers. There are none without encryption.
+    keys: Vec<(&'a Peer, String)>,
+}
+
+impl Mesh<'_> {
+    /// Returns the script that configures one peer. A host adds its VXLAN device to its bridge. This computer has no bridge, and gives
+    /// the device an address instead.
+    fn script_for(&self, own: &Peer) -> String {
+        let mut lines = self.connect_commands(own);
+        if own.endpoint.shell != Shell::Local {
+            return format!("{}\nip link set dev \"$vxlan\" master {}", lines.join("\n"), self.network.bridge);
+        }
+        lines.push(format!("ip address replace {}/{} dev \"$vxlan\"", own.inner_address, self.network.subnet.prefix_len()));
+        let commands = lines.join("\n");
+        // The alias records what was configured, so that the next run needs no password if nothing has changed.
+        let own_key = self.keys.iter().find(|(peer, _)| *peer == own).map_or("", |(_, key)| key);
+        let digest = hex(&Sha256::digest(format!("{commands}{own_key}"))[..8]);
+        format!(
+            "if is_ours && has \"$vxlan\" ',UP' && has \"$vxlan\" ' alias {digest}'; then exit; fi\nrequire_root\n{commands}\n\
+             ip link set dev \"$vxlan\" alias {digest}"
+        )
+    }
+
+    /// Returns the calls of functions in `overlay.sh` that connect one peer to all others.
+    fn connect_commands(&self, own: &Peer) -> Vec<String> {
+        let other_peers = self.peers.iter().filter(|peer| *peer != own);
+        let others: String = other_peers.map(|peer| format!(" {}", self.vxlan_address(peer))).collect();
+        let mut lines = Vec::new();
+        for (peer, key) in self.keys.iter().filter(|(peer, _)| *peer != own) {
+            let endpoint = format!("{}:{}", peer.endpoint.address, port(self.network));
+            lines.push(format!("add_tunnel_peer {} {endpoint} {}", quote(key), self.vxlan_address(peer)));
+        }
+        if self.overlay.encrypt {
+            lines.push(format!("keep_tunnel_peers{others}"));
+        }
+        lines.push(format!("connect {} {}{others}", self.overlay.mtu, self.vxlan_address(own)));
+        lines
+    }
+
+    /// Returns the address at which a peer receives VXLAN packets.
+    fn vxlan_address(&self, peer: &Peer) -> Ipv4Addr {
+        if self.overlay.encrypt { peer.tunnel_address() } else { peer.endpoint.address }
+    }
+}
+
+/// Deletes the cluster's devices and packet rules on one computer. This is idempotent.
 ///
 /// # Errors
 /// Those of [`Shell::run`]. Some devices may remain; another call deletes them.

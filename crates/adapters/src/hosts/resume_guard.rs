@@ -3,20 +3,24 @@
 use super::Shell;
 use ktcw_model::host::HostError;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::Stdio;
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// The script resumes the VMs after 15 s without a heartbeat.
+/// The interval between heartbeats. The script resumes the VMs after 15 s without one.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A login script may print lines of its own, so this many lines are searched for an answer.
+const MAX_LINES: usize = 100;
 
-/// Dropping it makes the host resume the VMs that are still paused. That waits for the host, so that a later pause is not undone.
+/// A running guard. Dropping it makes the host resume the VMs that are still paused.
+/// That waits for the host, so that a later pause is not undone.
 pub struct ResumeGuard {
     host: String,
-    /// `None` closes the script's input.
+    /// Each message makes the script report its state. Dropping the sender closes the script's input.
     questions: Option<Sender<()>>,
+    /// The lines that the script prints.
     answers: Mutex<Receiver<String>>,
 }
 
@@ -27,31 +31,17 @@ impl ResumeGuard {
     /// [`HostError::Script`] if the script cannot start, ends early or is silent for 30 s of real time, also if the host is unreachable.
     /// Nothing would resume the VMs then, so do not pause them.
     pub fn arm(shell: &Shell, domains: &[String]) -> Result<ResumeGuard, HostError> {
-        let (host, action) = (shell.name().to_owned(), "start the timer that resumes its VMs");
+        let action = "start the timer that resumes its VMs";
         let mut command = shell.command(&format!("{}guard {}", include_str!("resume_guard.sh"), domains.join(" ")));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut child = child.map_err(|error| HostError::Script { place: host.clone(), action, reason: error.to_string() })?;
-        let ((questions, asked), (answer, answers)) = (mpsc::channel(), mpsc::channel());
-        if let (Some(mut stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) {
-            std::thread::spawn(move || {
-                loop {
-                    let line = match asked.recv_timeout(HEARTBEAT) {
-                        Ok(()) => "ask\n",
-                        Err(RecvTimeoutError::Timeout) => "\n",
-                        Err(RecvTimeoutError::Disconnected) => return,
-                    };
-                    if stdin.write_all(line.as_bytes()).is_err() {
-                        return;
-                    }
-                }
-            });
-            std::thread::spawn(move || {
-                BufReader::new(stdout).lines().map_while(Result::ok).for_each(|line| drop(answer.send(line)));
-                drop(answer);
-                child.wait()
-            });
+        let mut child = child.map_err(|error| shell.error(action, error))?;
+        let (questions, pending_questions) = mpsc::channel();
+        let (answer_sender, answers) = mpsc::channel();
+        if let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) {
+            std::thread::spawn(move || send_heartbeats(stdin, &pending_questions));
+            std::thread::spawn(move || forward_answers(child, stdout, answer_sender));
         }
-        let guard = ResumeGuard { host, questions: Some(questions), answers: Mutex::new(answers) };
+        let guard = ResumeGuard { host: shell.name().to_owned(), questions: Some(questions), answers: Mutex::new(answers) };
         guard.expect("armed", action, "it did not answer")?;
         Ok(guard)
     }
@@ -65,15 +55,38 @@ impl ResumeGuard {
         self.expect("waiting", "keep its VMs paused", "the connection was interrupted, so it may have resumed them")
     }
 
+    /// Waits until the script prints the line `wanted`. `action` and `reason` are for the error.
     fn expect(&self, wanted: &str, action: &'static str, reason: &str) -> Result<(), HostError> {
-        // A login script may print lines of its own.
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut lines = std::iter::from_fn(|| answers.recv_timeout(ANSWER_TIMEOUT).ok()).take(100);
-        match lines.any(|line| line == wanted) {
-            true => Ok(()),
-            false => Err(HostError::Script { place: self.host.clone(), action, reason: reason.to_owned() }),
+        let mut lines = std::iter::from_fn(|| answers.recv_timeout(ANSWER_TIMEOUT).ok()).take(MAX_LINES);
+        if lines.any(|line| line == wanted) {
+            return Ok(());
+        }
+        Err(HostError::Script { place: self.host.clone(), action, reason: reason.to_owned() })
+    }
+}
+
+/// Sends the script each question, and an empty line as a heartbeat in between, until the guard is dropped or the script ends.
+fn send_heartbeats(mut stdin: ChildStdin, questions: &Receiver<()>) {
+    loop {
+        let line = match questions.recv_timeout(HEARTBEAT) {
+            Ok(()) => "ask\n",
+            Err(RecvTimeoutError::Timeout) => "\n",
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+        if stdin.write_all(line.as_bytes()).is_err() {
+            return;
         }
     }
+}
+
+/// Passes on the lines that the script prints, and then waits for its process.
+fn forward_answers(mut child: Child, stdout: ChildStdout, answers: Sender<String>) {
+    for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+        let _ = answers.send(line);
+    }
+    drop(answers);
+    let _ = child.wait();
 }
 
 impl Drop for ResumeGuard {

@@ -21,30 +21,33 @@ struct Route {
     dst: String,
     #[serde(default)]
     dev: String,
-    /// Name or number of the routing table. `None`: the main table.
+    /// The name or number of the routing table, or `None` for the main table.
     table: Option<String>,
-    /// Who added the route. `kernel`: it follows from the interface's own address, as for a local network.
+    /// Who added the route. `kernel` means that it follows from the interface's own address, as for a local network.
     protocol: Option<String>,
 }
+
+/// The end of every message about a conflict.
+const UNREACHABLE: &str = "the cluster's VMs cannot be reached from this host";
 
 /// The kernel's decision about one address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Decision {
     Route(Route),
-    /// There is no route, or one of type `unreachable`, `blackhole` or `prohibit`. Holds the kernel's error message.
+    /// There is no route, or one of type `unreachable`, `blackhole` or `prohibit`. The text is the kernel's error message.
     Refused(String),
 }
 
 /// Routes that send packets for the cluster's VMs to another interface than the cluster's bridge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RouteConflict {
-    /// Interfaces of these routes. Empty: the kernel has no usable route.
+    /// The interfaces of these routes. The list is empty if the kernel has no usable route.
     pub interfaces: Vec<String>,
-    /// Destinations of these routes: networks, or `default`.
+    /// The destinations of these routes: networks, or `default`.
     pub routes: Vec<String>,
     /// The cluster's own network.
     pub subnet: Ipv4Net,
-    /// Describes the conflict to the user, in one line.
+    /// The description of the conflict for the user, in one line.
     pub message: String,
     /// What the user can do about it.
     pub hint: String,
@@ -56,10 +59,10 @@ impl fmt::Display for RouteConflict {
     }
 }
 
-/// Routes that prevent this host from reaching the VMs at `addresses`. `None`: there are none, or `ip` failed.
+/// Finds routes that prevent this host from reaching the VMs at `addresses`. Returns `None` if there are none, or if `ip` fails.
 ///
-/// Always `None` for a fork: its network namespace has no other interface.
-/// Only meaningful when the cluster's libvirt runs on this host.
+/// A fork never has a conflict, because its network namespace has no other interface. The result is only meaningful if the cluster's
+/// libvirt runs on this host.
 pub fn route_conflict(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<RouteConflict> {
     if network.namespace {
         return None;
@@ -69,7 +72,7 @@ pub fn route_conflict(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<R
     find_conflict(network, bridge_exists, &decisions)
 }
 
-/// `None`: `ip` is not installed, timed out, or printed something unexpected.
+/// Asks the kernel how it routes an address. Returns `None` if `ip` is not installed, times out, or prints something unexpected.
 fn query_route(address: Ipv4Addr) -> Option<Decision> {
     let mut ip = std::process::Command::new("ip");
     ip.args(["-json", "route", "get", "fibmatch", &address.to_string()]).env("LC_ALL", "C");
@@ -83,68 +86,82 @@ fn parse(text: &str) -> Option<Route> {
     routes.into_iter().next()
 }
 
-/// The kernel's error message in the output of `ip`. `None`: the error is about `ip` itself.
+/// The kernel's error message in the output of `ip`, or `None` if the error is about `ip` itself.
 fn refusal(stderr: &str) -> Option<String> {
     stderr.lines().find_map(|line| line.strip_prefix("RTNETLINK answers: ")).map(|reason| reason.trim().to_owned())
 }
 
+/// Judges the kernel's decisions. A route through another interface is reported before a missing route.
 fn find_conflict(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<Decision>) -> Option<RouteConflict> {
-    let subnet = network.subnet;
-    // While the VMs are off there is no bridge and no route for it. That route will be more specific than wider ones.
-    let as_specific = |route: &Route| route.table.is_none() && prefix(&route.dst) >= subnet.prefix_len();
-    let conflicts = |route: &&Route| route.dev != network.bridge && (bridge_exists || as_specific(route));
-    let routes: Vec<&Route> = decisions
-        .iter()
-        .filter_map(|decision| match decision {
-            Decision::Route(route) => Some(route),
-            Decision::Refused(_) => None,
-        })
-        .filter(conflicts)
-        .collect();
-    let refused = decisions.iter().find_map(|decision| match decision {
-        Decision::Refused(reason) if bridge_exists => Some(reason),
-        _ => None,
-    });
-    let unreachable = "the cluster's VMs cannot be reached from this host";
-    if routes.is_empty() {
-        let reason = refused?;
-        return Some(RouteConflict {
+    let mut detours = Vec::new();
+    let mut first_refusal = None;
+    for decision in decisions {
+        match decision {
+            Decision::Route(route) if route.dev == network.bridge => {}
+            // While the VMs are off, there is no bridge and no route for it. Only a route that would beat that one matters then.
+            Decision::Route(route) if bridge_exists || beats_bridge_route(route, network.subnet) => detours.push(route),
+            Decision::Refused(reason) if bridge_exists => first_refusal = first_refusal.or(Some(reason)),
+            Decision::Route(_) | Decision::Refused(_) => {}
+        }
+    }
+    if detours.is_empty() {
+        return first_refusal.map(|reason| RouteConflict::no_route(network.subnet, reason));
+    }
+    Some(RouteConflict::detours(network.subnet, &detours))
+}
+
+/// Whether a route is in the main table, and at least as specific as the route to `subnet` that the bridge will get.
+fn beats_bridge_route(route: &Route, subnet: Ipv4Net) -> bool {
+    route.table.is_none() && prefix(&route.dst) >= subnet.prefix_len()
+}
+
+impl RouteConflict {
+    /// Reports that the kernel refuses to route packets to `subnet`. `reason` is its error message.
+    fn no_route(subnet: Ipv4Net, reason: &str) -> RouteConflict {
+        RouteConflict {
             interfaces: Vec::new(),
             routes: Vec::new(),
             subnet,
-            message: format!("this host has no usable route to {subnet} ({reason}); {unreachable}"),
+            message: format!("this host has no usable route to {subnet} ({reason}); {UNREACHABLE}"),
             hint: format!("check `ip rule` and `ip route show table all`; exclude {subnet} from a VPN client's kill switch"),
-        });
+        }
     }
-    let interfaces: BTreeSet<&str> = routes.iter().map(|route| route.dev.as_str()).collect();
-    let destinations: BTreeSet<&str> = routes.iter().map(|route| route.dst.as_str()).collect();
-    let part = destinations.iter().all(|dst| **dst != subnet.to_string());
-    let overlap = if part { format!(", which overlaps the cluster's network {subnet}") } else { String::new() };
-    let destination = |route: &Route| if prefix(&route.dst) == 0 { "all addresses".to_owned() } else { route.dst.clone() };
-    let conflicts: Vec<String> =
-        routes.iter().map(|route| format!("{} has the route to {}", route.dev, destination(route))).collect();
-    let deletions: Option<Vec<String>> = routes.iter().map(|route| delete_command(route)).collect();
-    let exclude = format!("disconnect that network (a VPN?) or exclude {subnet} from it");
-    Some(RouteConflict {
-        interfaces: interfaces.into_iter().map(str::to_owned).collect(),
-        routes: destinations.into_iter().map(str::to_owned).collect(),
-        subnet,
-        message: format!("{}{overlap}; {unreachable}", conflicts.join(", ")),
-        hint: match deletions {
-            Some(deletions) => format!("{exclude}; temporary fix until it reconnects: {}", deletions.join("; ")),
-            None => exclude,
-        },
-    })
+
+    /// Reports routes that lead packets for `subnet` elsewhere. The hint offers to delete them if that is safe for all of them.
+    fn detours(subnet: Ipv4Net, routes: &[&Route]) -> RouteConflict {
+        let interfaces: BTreeSet<String> = routes.iter().map(|route| route.dev.clone()).collect();
+        let destinations: BTreeSet<String> = routes.iter().map(|route| route.dst.clone()).collect();
+        let mut message = routes.iter().map(|route| describe(route)).collect::<Vec<_>>().join(", ");
+        if !destinations.contains(&subnet.to_string()) {
+            message += &format!(", which overlaps the cluster's network {subnet}");
+        }
+        let mut hint = format!("disconnect that network (a VPN?) or exclude {subnet} from it");
+        if let Some(deletions) = routes.iter().map(|route| delete_command(route)).collect::<Option<Vec<_>>>() {
+            hint += &format!("; temporary fix until it reconnects: {}", deletions.join("; "));
+        }
+        RouteConflict {
+            interfaces: interfaces.into_iter().collect(),
+            routes: destinations.into_iter().collect(),
+            subnet,
+            message: format!("{message}; {UNREACHABLE}"),
+            hint,
+        }
+    }
 }
 
-/// The command that deletes a route. `None`: a VPN would lose its only route, or this host its local network.
+fn describe(route: &Route) -> String {
+    let destination = if prefix(&route.dst) == 0 { "all addresses" } else { &route.dst };
+    format!("{} has the route to {destination}", route.dev)
+}
+
+/// Returns the command that deletes a route, or `None` if a VPN would lose its only route, or this host its local network.
 fn delete_command(route: &Route) -> Option<String> {
     let removable = prefix(&route.dst) >= SPECIFIC_BITS && route.protocol.as_deref() != Some("kernel");
     let table = route.table.as_ref().map_or_else(String::new, |table| format!(" table {table}"));
     removable.then(|| format!("sudo ip route delete {} dev {}{table}", route.dst, route.dev))
 }
 
-/// Prefix length of a destination in bits: 32 for a single address, 0 for `default`.
+/// Returns the prefix length of a destination in bits: 32 for a single address, 0 for `default`.
 fn prefix(dst: &str) -> u8 {
     match dst.parse::<Ipv4Net>() {
         Ok(net) => net.prefix_len(),

@@ -13,13 +13,13 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Scripts take a second or two. On this computer, the user may have to type a password.
+/// How long a script may take. Most take a second or two. On this computer, the user may have to type a password.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The exit code of `ssh` for its own errors.
 const SSH_FAILED: i32 = 255;
 /// The exit code with which a script on this computer asks to be run again with sudo.
 const NEEDS_ROOT: i32 = 77;
-/// An ordinary user's PATH may lack these.
+/// Every script begins with this line. An ordinary user's PATH may lack the `sbin` directories.
 const PROLOGUE: &str = "set -euo pipefail; export LC_ALL=C PATH=$PATH:/usr/sbin:/sbin\n";
 
 /// Where a script runs. It holds no connection: each script on another host starts its own `ssh`.
@@ -39,7 +39,7 @@ pub enum Shell {
 }
 
 impl Shell {
-    /// `nuc1`, or `this computer`.
+    /// The name in messages, such as `nuc1` or `this computer`.
     pub fn name(&self) -> &str {
         match self {
             Shell::Local => "this computer",
@@ -47,7 +47,12 @@ impl Shell {
         }
     }
 
-    /// The command that runs a bash script. It ends at the first error.
+    /// Returns the error for an action that has failed here. `action` completes "could not …".
+    pub(super) fn error(&self, action: &'static str, reason: impl ToString) -> HostError {
+        HostError::Script { place: self.name().to_owned(), action, reason: reason.to_string() }
+    }
+
+    /// Returns the command that runs a bash script. The script ends at the first error.
     pub fn command(&self, script: &str) -> Command {
         let script = format!("{PROLOGUE}{script}");
         if *self == Shell::Local {
@@ -59,23 +64,24 @@ impl Shell {
         self.as_login_user(&format!("sh -c {} sh {}", quote(as_root), quote(&script)))
     }
 
+    /// Returns the command that runs a line of shell without becoming root.
     fn as_login_user(&self, line: &str) -> Command {
-        let mut command;
         match self {
             Shell::Local => {
-                command = Command::new("sh");
+                let mut command = Command::new("sh");
                 command.args(["-c", line]);
+                command
             }
             Shell::Remote { wrapper, destination, .. } => {
-                command = Command::new(wrapper);
+                let mut command = Command::new(wrapper);
                 // In its own process group, Ctrl-C in the terminal does not end a script halfway.
                 command.args(["--", destination, line]).process_group(0);
+                command
             }
         }
-        command
     }
 
-    /// The address at which this computer's SSH connections arrive on the host. Empty if the host does not set `SSH_CONNECTION`.
+    /// The address at which this computer's SSH connections arrive on the host. It is empty if the host does not set `SSH_CONNECTION`.
     ///
     /// # Errors
     /// [`HostError::HostUnreachable`] if the connection or the login fails, [`HostError::Script`] if `ssh` cannot start or hangs.
@@ -95,9 +101,6 @@ impl Shell {
     }
 
     /// Like `run`, with binary input and output.
-    ///
-    /// # Errors
-    /// Those of [`Shell::run`].
     pub fn transfer(&self, action: &'static str, script: &str, input: &[u8]) -> Result<Vec<u8>, HostError> {
         let mut output = run_with_timeout(&mut self.command(script), input, TIMEOUT);
         if *self == Shell::Local && output.as_ref().is_ok_and(|output| output.status.code() == Some(NEEDS_ROOT)) {
@@ -109,15 +112,15 @@ impl Shell {
         self.check(action, output)
     }
 
+    /// Returns the standard output of a script that has succeeded. Tells a failure of `ssh` from a failure of the script.
     fn check(&self, action: &'static str, output: io::Result<Output>) -> Result<Vec<u8>, HostError> {
-        let failed = |reason| HostError::Script { place: self.name().to_owned(), action, reason };
-        let output = output.map_err(|error| failed(error.to_string()))?;
+        let output = output.map_err(|error| self.error(action, error))?;
         let message = String::from_utf8_lossy(&output.stderr);
         match (self, output.status.code()) {
             (_, Some(0)) => Ok(output.stdout),
             (Shell::Remote { host, .. }, Some(SSH_FAILED)) => Err(Cause::classify(host, &message)),
-            _ if message.trim().is_empty() => Err(failed(output.status.to_string())),
-            _ => Err(failed(one_line(message.trim()))),
+            _ if message.trim().is_empty() => Err(self.error(action, output.status)),
+            _ => Err(self.error(action, one_line(message.trim()))),
         }
     }
 }
@@ -125,7 +128,9 @@ impl Shell {
 /// Runs a program to its end, and ends it after `timeout`.
 pub(super) fn run_with_timeout(command: &mut Command, input: &[u8], timeout: Duration) -> io::Result<Output> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (pid, stdin, input) = (child.id(), child.stdin.take(), input.to_vec());
+    let pid = child.id();
+    let stdin = child.stdin.take();
+    let input = input.to_vec();
     // A program that does not read its input reports that through its exit code.
     std::thread::spawn(move || stdin.map(|mut stdin| stdin.write_all(&input)));
     let (sender, receiver) = mpsc::channel();

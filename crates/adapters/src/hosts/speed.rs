@@ -6,13 +6,14 @@ use ktcw_model::host::HostError;
 
 /// The result of `speed.sh` on an idle core of the reference host, an AMD EPYC (Zen 3) in a cloud VM.
 const REFERENCE_ROUNDS: f64 = 2600.0;
-/// A cluster keeps its factor for life, so a short disturbance must not decide it. Right after `down`, a host can seem half as fast.
+/// How often the test runs. A cluster keeps its dilation factor for life, so a short disturbance must not decide it.
+/// Right after `down`, a host can seem half as fast.
 const SAMPLES: usize = 5;
 
 /// The computing power that a host has for emulated VMs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cpus {
-    /// At least 1.
+    /// The number of usable cores, which is at least 1.
     pub cores: u32,
     /// The speed of one core, above 0. The reference host has 1.
     pub speed: f64,
@@ -32,18 +33,24 @@ impl Cpus {
         let script = format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh"));
         fastest(|| {
             let output = shell.run(action, &script)?;
-            let invalid =
-                || HostError::Script { place: shell.name().to_owned(), action, reason: format!("invalid output {output:?}") };
-            parse(&output).ok_or_else(invalid)
+            parse(&output).ok_or_else(|| shell.error(action, format!("invalid output {output:?}")))
         })
     }
 }
 
+/// Takes `SAMPLES` samples, and returns the fastest.
 fn fastest(mut sample: impl FnMut() -> Result<Cpus, HostError>) -> Result<Cpus, HostError> {
-    let first = sample()?;
-    (1..SAMPLES).try_fold(first, |best, _| sample().map(|next| if next.speed > best.speed { next } else { best }))
+    let mut best = sample()?;
+    for _ in 1..SAMPLES {
+        let next = sample()?;
+        if next.speed > best.speed {
+            best = next;
+        }
+    }
+    Ok(best)
 }
 
+/// Parses the output of `speed.sh`: the number of cores, and then the rounds that each loaded core has counted.
 fn parse(output: &str) -> Option<Cpus> {
     let numbers: Vec<u32> = output.lines().map(|line| line.parse().ok()).collect::<Option<_>>()?;
     let (&cores, rounds) = numbers.split_first()?;

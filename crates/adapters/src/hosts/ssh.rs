@@ -17,6 +17,8 @@ use std::process::Command;
 use std::time::Duration;
 use url::Url;
 
+/// The options of every `ssh` command.
+///
 /// A dead host is noticed after 3 s when connecting, and after 10 s on an open connection. A connection that is shared with the
 /// user's other sessions would bypass these timeouts and the pinned key. AES-GCM uploads images faster than the default cipher.
 const OPTIONS: [&str; 12] = [
@@ -34,7 +36,7 @@ const OPTIONS: [&str; 12] = [
     "LogLevel=ERROR",
 ];
 
-/// `qemu+ssh://[USER@]HOST[:PORT]/system[?keyfile=PATH]`
+/// The URI of a host's libvirt, of the form `qemu+ssh://[USER@]HOST[:PORT]/system[?keyfile=PATH]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SshUri(Url);
@@ -45,25 +47,20 @@ impl SshUri {
     /// # Errors
     /// A description of the accepted form if `text` has another one, for example with a password or a relative `keyfile`.
     pub fn parse(text: &str) -> Result<SshUri, String> {
-        let is_valid = |url: &Url| {
-            let has_host = url.host_str().is_some_and(|host| host.starts_with(|c: char| c.is_ascii_alphanumeric()));
-            let only_keyfile = url.query_pairs().all(|(key, path)| key == "keyfile" && path.starts_with('/'));
-            url.scheme() == "qemu+ssh" && has_host && url.password().is_none() && url.path() == "/system" && only_keyfile
-        };
         let accepted = "accepted: qemu+ssh://[USER@]HOST[:PORT]/system, optionally followed by ?keyfile=/path/to/key";
-        Url::parse(text).ok().filter(is_valid).map(SshUri).ok_or_else(|| accepted.to_owned())
+        Url::parse(text).ok().filter(has_accepted_form).map(SshUri).ok_or_else(|| accepted.to_owned())
     }
 
     fn host(&self) -> &str {
         self.0.host_str().unwrap_or_default()
     }
 
-    /// The absolute path of the private key for the login. `None`: `ssh` chooses the key.
+    /// The absolute path of the private key for the login. Without one, `ssh` chooses the key.
     pub fn key_file(&self) -> Option<PathBuf> {
         self.0.query_pairs().next().map(|(_, path)| PathBuf::from(path.into_owned()))
     }
 
-    /// `root@nuc1`, for hints.
+    /// Returns the arguments with which a user would log in, such as `root@nuc1`. Hints show them.
     pub fn login(&self) -> String {
         let port = self.0.port().map(|port| format!("-p {port} ")).unwrap_or_default();
         match self.0.username() {
@@ -73,6 +70,7 @@ impl SshUri {
     }
 
     /// The arguments for `ssh`, without the destination. `known_hosts` lists the key under `name`.
+    /// `checking` is the value of `StrictHostKeyChecking`.
     fn arguments(&self, name: &HostName, known_hosts: &Path, checking: &str) -> Vec<String> {
         let escaped = |path: &str| path.replace('%', "%%");
         let mut options = vec![
@@ -81,13 +79,15 @@ impl SshUri {
             format!("HostKeyAlias={name}"),
         ];
         options.extend(OPTIONS.map(str::to_owned));
-        options.extend(Some(self.0.username()).filter(|user| !user.is_empty()).map(|user| format!("User={user}")));
+        if !self.0.username().is_empty() {
+            options.push(format!("User={}", self.0.username()));
+        }
         options.extend(self.0.port().map(|port| format!("Port={port}")));
         options.extend(self.0.query_pairs().map(|(_, path)| format!("IdentityFile=\"{}\"", escaped(&path))));
         options.into_iter().flat_map(|option| ["-o".to_owned(), option]).collect()
     }
 
-    /// Asks the host for its key, without logging in. `scratch`: an empty directory.
+    /// Asks the host for its key, without logging in. `scratch` must be an empty directory.
     ///
     /// # Errors
     /// [`HostError::HostUnreachable`], with the message of `ssh`, if no key arrives within 20 s of real time.
@@ -104,6 +104,13 @@ impl SshUri {
         let key = line.split_once(' ').and_then(|(_, key)| HostKey::try_from(key.trim().to_owned()).ok());
         key.ok_or(HostError::HostUnreachable { host: name.clone(), cause: Cause::NoAnswer, detail })
     }
+}
+
+/// Whether the URL reaches a system libvirt over SSH, without a password, and with no other parameter than an absolute `keyfile`.
+fn has_accepted_form(url: &Url) -> bool {
+    let has_host = url.host_str().is_some_and(|host| host.starts_with(|c: char| c.is_ascii_alphanumeric()));
+    let only_keyfile = url.query_pairs().all(|(key, path)| key == "keyfile" && path.starts_with('/'));
+    url.scheme() == "qemu+ssh" && has_host && url.password().is_none() && url.path() == "/system" && only_keyfile
 }
 
 impl TryFrom<String> for SshUri {
@@ -131,18 +138,20 @@ impl fmt::Display for SshUri {
 pub struct HostKey(String);
 
 impl HostKey {
-    /// As `ssh-keygen -l` prints it.
+    /// Returns the fingerprint as `ssh-keygen -l` prints it.
     pub fn fingerprint(&self) -> String {
         format!("SHA256:{}", STANDARD_NO_PAD.encode(Sha256::digest(decode(&self.0).unwrap_or_default())))
     }
 
     /// The file on the host that has this key.
     pub fn file(&self) -> String {
-        let kind = ["ed25519", "ecdsa"].into_iter().find(|kind| self.0.split(' ').next().is_some_and(|own| own.contains(kind)));
+        let key_type = self.0.split(' ').next().unwrap_or_default();
+        let kind = ["ed25519", "ecdsa"].into_iter().find(|kind| key_type.contains(kind));
         format!("/etc/ssh/ssh_host_{}_key.pub", kind.unwrap_or("rsa"))
     }
 }
 
+/// Returns the bytes of a key that is written as `TYPE BASE64`, or `None` if it has another form.
 fn decode(key: &str) -> Option<Vec<u8>> {
     let (_, data) = key.split_once(' ').filter(|(kind, _)| kind.chars().all(|c| c.is_ascii_graphic()))?;
     STANDARD.decode(data).ok().filter(|bytes| !bytes.is_empty())
@@ -177,14 +186,14 @@ impl HostEntry {
 
     /// The URI with which libvirt uses the wrapper.
     pub fn libvirt_uri(&self, dir: &Path) -> String {
-        let encode = |byte: &u8| match byte {
-            b'/' | b'.' | b'-' | b'_' => char::from(*byte).to_string(),
-            _ if byte.is_ascii_alphanumeric() => char::from(*byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        };
-        let wrapper: String = self.wrapper(dir).as_os_str().as_encoded_bytes().iter().map(encode).collect();
+        let wrapper: String = self.wrapper(dir).as_os_str().as_encoded_bytes().iter().copied().map(percent_encode).collect();
         format!("qemu+ssh://{}/system?no_tty=1&command={wrapper}", self.uri.host())
     }
+}
+
+/// Encodes one byte of a path for the query of a URI.
+fn percent_encode(byte: u8) -> String {
+    if byte.is_ascii_alphanumeric() || b"/.-_".contains(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
 }
 
 #[cfg(test)]

@@ -13,17 +13,13 @@ fn path(owner: &Owner) -> String {
     format!("{DIRECTORY}/{}.{}.age", owner.cluster, owner.instance)
 }
 
-/// The script that prints how often the cluster had been adopted when its copy was written.
-fn print_adoptions(owner: &Owner) -> String {
-    format!("cat {}.adoptions 2>/dev/null || echo 0", path(owner))
-}
-
 /// How often the cluster has been adopted, as far as this host knows.
 ///
 /// # Errors
 /// Those of [`Shell::run`]. A missing or unreadable counter counts as 0.
 pub fn adoptions(shell: &Shell, owner: &Owner) -> Result<u32, HostError> {
-    Ok(shell.run("read the cluster's state", &print_adoptions(owner))?.trim().parse().unwrap_or(0))
+    let script = format!("cat {}.adoptions 2>/dev/null || echo 0", path(owner));
+    Ok(shell.run("read the cluster's state", &script)?.trim().parse().unwrap_or(0))
 }
 
 /// Replaces the copy atomically.
@@ -32,13 +28,8 @@ pub fn adoptions(shell: &Shell, owner: &Owner) -> Result<u32, HostError> {
 /// [`HostError::Script`] if the host knows of more `adoptions`, because another computer has adopted the cluster; nothing changes then.
 /// Also those of [`Shell::run`]. An incomplete transfer keeps the old copy, but may have updated the number of adoptions.
 pub fn write(shell: &Shell, owner: &Owner, adoptions: u32, bytes: &[u8]) -> Result<(), HostError> {
-    let (path, length, known) = (path(owner), bytes.len(), print_adoptions(owner));
-    let script = format!(
-        "if [ \"$({known})\" -gt {adoptions} ]; then echo 'another computer has adopted the cluster' >&2; exit 1; fi\n\
-         umask 077; mkdir -p {DIRECTORY}; part={path}.$$; trap 'rm -f \"$part\"' EXIT\n\
-         echo {adoptions} >\"$part\"; mv \"$part\" {path}.adoptions\n\
-         cat >\"$part\"; [ \"$(stat -c %s \"$part\")\" = {length} ]; sync \"$part\"; mv \"$part\" {path}; sync {DIRECTORY}"
-    );
+    let variables = format!("directory={DIRECTORY} path={} adoptions={adoptions} length={}", path(owner), bytes.len());
+    let script = format!("{variables}\n{}", include_str!("write_state.sh"));
     shell.transfer("store the cluster's state", &script, bytes).map(drop)
 }
 

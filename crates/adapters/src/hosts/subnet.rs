@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A route of the host: one of its main table, or one of another table that the kernel uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostRoute {
-    /// The destination; `0.0.0.0/0` for the default route.
+    /// The destination, which is `0.0.0.0/0` for the default route.
     pub net: Ipv4Net,
     /// The outgoing interface, such as `eth0`.
     pub interface: String,
@@ -45,7 +45,7 @@ pub enum SubnetError {
 }
 
 /// Returns `wanted` if it is free. Without `wanted`, returns the subnet of the cluster's existing network, or else the first free
-/// candidate. `reserved`: the cluster's ranges for pods and services.
+/// candidate. `reserved` has the cluster's ranges for pods and services.
 ///
 /// # Errors
 /// [`SubnetError::Taken`] if `wanted` overlaps a route, another libvirt network or `reserved`; [`SubnetError::NoneFree`] if all
@@ -58,25 +58,12 @@ pub fn choose_subnet(
     reserved: &[Ipv4Net],
 ) -> Result<Ipv4Net, SubnetError> {
     let own = networks.iter().find(|network| network.owner.as_ref().is_some_and(|owner| &owner.cluster == cluster));
-    let own_bridge = own.and_then(|network| network.bridge.as_deref());
-    let holder = |candidate: Ipv4Net| -> Option<(Ipv4Net, String)> {
-        let network = networks.iter().filter(|network| own.is_none_or(|own| own.uuid != network.uuid)).find_map(|network| {
-            overlapping(&network.subnets, candidate).map(|held| (held, format!("libvirt network {}", network.name)))
-        });
-        let route = || {
-            routes
-                .iter()
-                .filter(|route| occupies_range(route) && own_bridge != Some(route.interface.as_str()))
-                .find(|route| overlap(route.net, candidate))
-                .map(|route| (route.net, format!("the host has a route to it on interface {}", route.interface)))
-        };
-        let own_range = || overlapping(reserved, candidate).map(|held| (held, "the cluster's pods or services".to_owned()));
-        network.or_else(route).or_else(own_range)
-    };
+    let occupied = occupied_ranges(routes, networks, own, reserved);
+    let conflict = |candidate| occupied.iter().find(|range| overlap(range.net, candidate));
     if let Some(wanted) = wanted {
-        return match holder(wanted) {
+        return match conflict(wanted) {
             None => Ok(wanted),
-            Some((held, holder)) => Err(SubnetError::Taken { wanted, held, holder }),
+            Some(range) => Err(SubnetError::Taken { wanted, held: range.net, holder: range.holder.clone() }),
         };
     }
     if let Some(kept) = own.and_then(|network| network.subnets.first()) {
@@ -84,46 +71,91 @@ pub fn choose_subnet(
     }
     let mut taken = None;
     for (tried, candidate) in (1..).zip(candidates(cluster)) {
-        match holder(candidate) {
+        match conflict(candidate) {
             None => return Ok(candidate),
-            Some((_, holder)) => taken = Some(SubnetError::NoneFree { tried, last: candidate, holder }),
+            Some(range) => taken = Some(SubnetError::NoneFree { tried, last: candidate, holder: range.holder.clone() }),
         }
     }
     // `candidates` is never empty, so `taken` is always set.
     Err(taken.unwrap_or(SubnetError::NoneFree { tried: 0, last: Ipv4Net::default(), holder: "unknown".to_owned() }))
 }
 
-/// The blocks of /24 networks to choose from: their first two numbers, their lowest third number, and how many networks they have.
-const BLOCKS: [([u8; 2], u16, u16); 3] = [([192, 168], 64, 64), ([172, 24], 0, 256), ([10, 201], 0, 256)];
+/// A range of addresses that the cluster's network must not overlap.
+struct OccupiedRange {
+    net: Ipv4Net,
+    /// Who uses the range, as text for the user.
+    holder: String,
+}
 
-/// The order within each block starts at an offset derived from the cluster's name, so that clusters rarely compete for the same network.
+/// Lists the ranges that are in use, in the order in which an error should name them. The cluster's `own` network and the routes to its
+/// bridge do not count.
+fn occupied_ranges(
+    routes: &[HostRoute],
+    networks: &[ObservedNetwork],
+    own: Option<&ObservedNetwork>,
+    reserved: &[Ipv4Net],
+) -> Vec<OccupiedRange> {
+    let mut ranges = Vec::new();
+    for network in networks.iter().filter(|network| own.is_none_or(|own| own.uuid != network.uuid)) {
+        let holder = format!("libvirt network {}", network.name);
+        ranges.extend(network.subnets.iter().map(|&net| OccupiedRange { net, holder: holder.clone() }));
+    }
+    let own_bridge = own.and_then(|network| network.bridge.as_deref());
+    for route in routes.iter().filter(|route| occupies_range(route) && own_bridge != Some(route.interface.as_str())) {
+        let holder = format!("the host has a route to it on interface {}", route.interface);
+        ranges.push(OccupiedRange { net: route.net, holder });
+    }
+    ranges.extend(reserved.iter().map(|&net| OccupiedRange { net, holder: "the cluster's pods or services".to_owned() }));
+    ranges
+}
+
+/// Consecutive /24 networks that share their first two numbers.
+#[derive(Clone, Copy)]
+struct Block {
+    /// The first two numbers of the addresses.
+    prefix: [u8; 2],
+    /// The third number of the first network.
+    first: u16,
+    /// The number of networks. `first + count` is at most 256.
+    count: u16,
+}
+
+/// The blocks to choose from, in order of preference.
+const BLOCKS: [Block; 3] = [
+    Block { prefix: [192, 168], first: 64, count: 64 },
+    Block { prefix: [172, 24], first: 0, count: 256 },
+    Block { prefix: [10, 201], first: 0, count: 256 },
+];
+
+impl Block {
+    /// Returns all networks of the block, beginning at `offset` and wrapping around.
+    fn networks_from(self, offset: u16) -> impl Iterator<Item = Ipv4Net> {
+        let Block { prefix: [a, b], first, count } = self;
+        (0..count).map(move |index| {
+            let third = u8::try_from(first + (offset % count + index) % count).unwrap_or(u8::MAX);
+            Ipv4Net::new_assert(Ipv4Addr::new(a, b, third, 0), 24)
+        })
+    }
+}
+
+/// Returns the networks to try. The order within each block starts at an offset derived from the cluster's name, so that clusters rarely
+/// compete for the same network.
 fn candidates(cluster: &ClusterName) -> impl Iterator<Item = Ipv4Net> {
     let [a, b, ..] = *identity::uuid(cluster, "subnet").as_bytes();
-    let start = u16::from_be_bytes([a, b]);
-    let block = move |(first, low, size): ([u8; 2], u16, u16)| {
-        (0..size).map(move |i| {
-            // Below `low + size`, which is at most 256.
-            let third = u8::try_from(low + (start % size + i) % size).unwrap_or(u8::MAX);
-            Ipv4Net::new_assert(Ipv4Addr::new(first[0], first[1], third, 0), 24)
-        })
-    };
-    BLOCKS.into_iter().flat_map(block)
+    let offset = u16::from_be_bytes([a, b]);
+    BLOCKS.into_iter().flat_map(move |block| block.networks_from(offset))
 }
 
 fn overlap(a: Ipv4Net, b: Ipv4Net) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
-fn overlapping(ranges: &[Ipv4Net], candidate: Ipv4Net) -> Option<Ipv4Net> {
-    ranges.iter().copied().find(|range| overlap(*range, candidate))
-}
-
-/// `false` for default routes, and for the halves of the address space that VPNs use in place of a default route.
+/// Whether a route makes its range unusable. Default routes do not, nor do the halves of the address space that VPNs use in place of one.
 fn occupies_range(route: &HostRoute) -> bool {
     route.net.prefix_len() >= 8
 }
 
-/// The routes in the current network namespace; empty if they cannot be read. A conflict that is missed here is reported later by
+/// The routes in the current network namespace, or none if they cannot be read. A conflict that is missed here is reported later by
 /// libvirt, which refuses to start the network.
 pub fn host_routes() -> Vec<HostRoute> {
     let mut shell = Command::new("/bin/sh");
@@ -133,36 +165,24 @@ pub fn host_routes() -> Vec<HostRoute> {
     routes
 }
 
-/// A shell script that asks the kernel where packets would go, if the host has tables besides the main one. VPNs such as Tailscale have
-/// their own. Rules decide whether a table counts, and a route in it may have exceptions, so listing the tables is not enough.
-/// It asks about the start of each route of those tables, and about every candidate. A default route there counts only for the candidates
-/// that a rule leads to it, and only if it does not also take the packets for the internet: then no choice would be better.
+/// Returns a shell script that prints the routes which the kernel uses from other tables than the main one. See `policy_routes.sh`.
 pub(crate) fn policy_routes_script() -> String {
-    /// An address for documentation (RFC 5737). No packet is sent to it.
-    const INTERNET: &str = "203.0.113.1";
-    let candidates: Vec<String> =
-        BLOCKS.iter().map(|([a, b], low, size)| format!("seq -f {a}.{b}.%g.11 {low} {}", low + size - 1)).collect();
-    format!(
-        "PATH=$PATH:/usr/sbin:/sbin\n\
-         candidates() {{ {}; }}\n\
-         if ip -4 route show table all | grep -q '^default.* table ' && ! ip route get {INTERNET} 2>&1 | grep -q ' table '; then\n\
-         candidates | sed 's/^/route get /' | ip -force -batch - | grep ' table '\nfi\n\
-         starts=$(ip -4 route show table all | sed -n '/ table local/d; / table /s/^\\([0-9][0-9.]*\\).*/\\1/p')\n\
-         [ -z \"$starts\" ] || {{ echo \"$starts\"; candidates; }} | sed 's/^/route get fibmatch /' | ip -force -batch - | sort -u\n",
-        candidates.join("; ")
-    )
+    let commands =
+        BLOCKS.map(|Block { prefix: [a, b], first, count }| format!("seq -f {a}.{b}.%g.11 {first} {}", first + count - 1));
+    format!("candidates() {{ {}; }}\n{}", commands.join("; "), include_str!("policy_routes.sh"))
 }
 
 /// Parses the output of that script, such as `192.168.0.0/16 dev tailscale0 table 52`. Skips the routes of the main table.
 pub(crate) fn parse_policy_routes(text: &str) -> Vec<HostRoute> {
-    let route = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let value = |key: &str| words.windows(2).find(|pair| pair[0] == key).map(|pair| pair[1]);
-        let destination = words.first().filter(|_| value("table").is_some())?;
-        let net = destination.parse().or_else(|_| destination.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
-        Some(HostRoute { net, interface: value("dev")?.to_owned() })
-    };
-    text.lines().filter_map(route).collect()
+    text.lines().filter_map(parse_policy_route).collect()
+}
+
+fn parse_policy_route(line: &str) -> Option<HostRoute> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let value = |key: &str| words.windows(2).find(|pair| pair[0] == key).map(|pair| pair[1]);
+    let destination = words.first().filter(|_| value("table").is_some())?;
+    let net = destination.parse().or_else(|_| destination.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
+    Some(HostRoute { net, interface: value("dev")?.to_owned() })
 }
 
 /// Whether the network interface exists in the calling thread's network namespace.
@@ -174,16 +194,15 @@ pub fn interface_exists(name: &str) -> bool {
 
 /// Parses `/proc/net/route`, where addresses and masks are little-endian hexadecimal numbers. Skips invalid lines.
 pub(crate) fn parse_routes(text: &str) -> Vec<HostRoute> {
+    text.lines().skip(1).filter_map(parse_route).collect()
+}
+
+fn parse_route(line: &str) -> Option<HostRoute> {
     let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|word| Ipv4Addr::from(word.to_le_bytes()));
-    text.lines()
-        .skip(1)
-        .filter_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let (interface, destination, mask) = (fields.first()?, address(fields.get(1)?)?, address(fields.get(7)?)?);
-            let net = Ipv4Net::with_netmask(destination, mask).ok()?;
-            Some(HostRoute { net: net.trunc(), interface: (*interface).to_owned() })
-        })
-        .collect()
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let [interface, destination, _gateway, _flags, _references, _uses, _metric, mask, ..] = fields[..] else { return None };
+    let net = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
+    Some(HostRoute { net: net.trunc(), interface: interface.to_owned() })
 }
 
 #[cfg(test)]
@@ -214,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_name_determines_the_subnet_order_and_used_subnets_are_skipped() {
+    fn the_cluster_name_determines_the_subnet_order() {
         let lab = cluster("lab");
         let first = choose_subnet(None, &[], &[], &lab, &[]).expect("free");
         assert_eq!(first, choose_subnet(None, &[], &[], &lab, &[]).expect("free"), "deterministic");
@@ -224,6 +243,13 @@ mod tests {
         let order: Vec<_> = candidates(&lab).collect();
         assert_eq!(order[0], first);
         assert_eq!(order.iter().collect::<BTreeSet<_>>().len(), 64 + 256 + 256, "no candidate twice");
+    }
+
+    #[test]
+    fn used_subnets_are_skipped() {
+        let lab = cluster("lab");
+        let order: Vec<_> = candidates(&lab).collect();
+        let first = order[0];
         let taken_by_route = choose_subnet(None, &[HostRoute { net: first, interface: "eth0".into() }], &[], &lab, &[]);
         assert_eq!(taken_by_route, Ok(order[1]));
         let host_bits = format!("{}/25", first.network());
@@ -237,11 +263,16 @@ mod tests {
     }
 
     #[test]
-    fn default_routes_are_ignored_and_the_error_names_the_conflicting_route() {
+    fn default_routes_are_ignored() {
         let lab = cluster("lab");
         let free = choose_subnet(None, &[], &[], &lab, &[]).expect("free");
         let defaults = [route("0.0.0.0/0", "eth0"), route("0.0.0.0/1", "tun0"), route("128.0.0.0/1", "tun0")];
         assert_eq!(choose_subnet(None, &defaults, &[], &lab, &[]), Ok(free));
+    }
+
+    #[test]
+    fn the_error_names_the_route_that_takes_all_candidates() {
+        let lab = cluster("lab");
         let all = [route("192.168.0.0/16", "vpn0"), route("172.16.0.0/12", "vpn0"), route("10.0.0.0/8", "vpn0")];
         let error = choose_subnet(None, &all, &[], &lab, &[]).expect_err("all taken");
         assert!(matches!(&error, SubnetError::NoneFree { tried: 576, holder, .. } if holder.contains("vpn0")), "{error}");
