@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The dynamic linker replaces `$LIB` with the distribution's library directory, so the path is the same on all hosts.
+/// The path of libfaketime on all hosts. The dynamic linker replaces `$LIB` with the distribution's library directory.
 pub const LIBRARY: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
 
-/// The environment variables for QEMU. Empty without dilation.
+/// Returns the environment variables for QEMU. There are none without dilation.
 pub(crate) fn environment(dilation: Dilation) -> Vec<(&'static str, String)> {
     if dilation.is_none() {
         return Vec::new();

@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-/// Pages for each 20 ms: up to 200 MB/s. With the default of 100, one pass over two clusters takes more than three minutes.
+/// How many pages the kernel scans every 20 ms, which is up to 200 MB/s. With the default of 100,
+/// one pass over two clusters takes more than three minutes.
 const PAGES_TO_SCAN: &str = "1000";
 
 /// The kernel's KSM settings and counters. They apply to the whole host, not to one cluster.
 pub struct Ksm {
     sysfs: PathBuf,
-    /// Exists if ktcw-vm has switched KSM on, and holds the earlier `pages_to_scan`. A reboot resets both.
+    /// This file exists if ktcw-vm has switched KSM on, and holds the earlier `pages_to_scan`. A reboot resets both.
     marker: PathBuf,
 }
 
@@ -20,14 +21,17 @@ impl Ksm {
         Ksm { sysfs: "/sys/kernel/mm/ksm".into(), marker: "/run/ktcw-vm.ksm".into() }
     }
 
-    /// Whether the kernel is merging pages; `false` also if it has no KSM.
+    /// Whether the kernel is merging pages. It is not if it has no KSM.
     pub fn is_on(&self) -> bool {
         self.number("run") == Some(1)
     }
 
-    /// Memory that merged pages save; 0 if KSM is off, because its counters then still include processes that have exited.
+    /// Returns the memory that merged pages save. That is 0 if KSM is off, because its counters then still include processes that have
+    /// exited.
     pub fn saved_mib(&self) -> u64 {
-        self.number("pages_sharing").filter(|_| self.is_on()).unwrap_or(0) * 4 / 1024
+        const PAGE_KIB: u64 = 4;
+        let pages = self.number("pages_sharing").unwrap_or(0);
+        if self.is_on() { pages * PAGE_KIB / 1024 } else { 0 }
     }
 
     /// Starts merging, with a faster scan than the default. Returns `false`, and keeps the host's settings, if KSM was already on.

@@ -19,12 +19,13 @@ use uuid::Uuid;
 static ORIGINAL_NAMESPACE: OnceLock<File> = OnceLock::new();
 /// The calling thread's namespace.
 const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// The network namespace of the user's shell, if this program has moved into a private libvirt. Either the number of an inherited file
-/// descriptor, or a path.
+/// This variable names the network namespace of the user's shell, if this program has moved into a private libvirt. Its value is the
+/// number of an inherited file descriptor, or a path.
 pub const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
-/// Path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`, inside a fork's namespace.
+/// This variable has the path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`,
+/// inside a fork's namespace.
 const ORIGINAL_NETNS_VAR: &str = "KTCW_ORIGINAL_NETNS";
-/// Name of the veth interface inside the namespace.
+/// The name of the veth interface inside the namespace.
 const INNER_INTERFACE: &str = "eth0";
 
 /// Why a fork's network namespace could not be created, entered or deleted.
@@ -72,20 +73,20 @@ impl NetnsError {
     }
 }
 
-/// Names of a cluster's namespace and its interfaces.
+/// The names of a cluster's namespace and its interfaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamespaceNames {
     name: String,
-    /// The veth interface on the bridge. Like the bridge's name, but with another prefix, so that it fits into IFNAMSIZ.
+    /// The veth interface on the bridge. It has the bridge's name with another prefix, so that it fits into IFNAMSIZ.
     outer: String,
     /// The other veth interface, before it is moved into the namespace and renamed to `INNER_INTERFACE`.
     inner_temporary: String,
-    /// MAC address of `outer`.
+    /// The MAC address of `outer`.
     mac: String,
 }
 
 impl NamespaceNames {
-    /// Derived from the cluster's name and instance, so that they are known even if the plan cannot be read.
+    /// Derives the names from the cluster's name and instance, so that they are known even if the plan cannot be read.
     pub fn of(cluster: &ClusterName, instance: Uuid) -> NamespaceNames {
         let bridge = identity::bridge(cluster);
         let id = bridge.trim_start_matches("kt");
@@ -120,7 +121,8 @@ impl NamespaceNames {
         }
     }
 
-    /// Whether the cluster's outer interface exists. It is created before the namespace. `NotOurs` if only a foreign one exists.
+    /// Whether the cluster's outer interface exists. It is created before the namespace.
+    /// Fails with `NotOurs` if only a foreign one exists.
     fn is_ours(&self) -> Result<bool, NetnsError> {
         is_owned(self.exists(), self.link().as_deref(), &self.mac).map_err(|why| NetnsError::NotOurs {
             name: self.name.clone(),
@@ -129,7 +131,7 @@ impl NamespaceNames {
         })
     }
 
-    /// `ip link show` of the outer interface.
+    /// Returns the output of `ip link show` for the outer interface, if it exists.
     fn link(&self) -> Option<String> {
         self.ip(&["-o", "link", "show", "dev", &self.outer]).ok()
     }
@@ -173,6 +175,8 @@ impl NamespaceNames {
     }
 }
 
+/// Returns the nftables commands that switch off connection tracking for a fork's bridge.
+///
 /// With `br_netfilter`, which Docker switches on, packets that only cross a bridge pass the host's NAT rules too. libvirt's rule for the
 /// original cluster then matches the fork's equal addresses, and rewrites packets from its nodes to its pods. NAT skips untracked packets.
 fn untracked(table: &str, bridge: &str) -> String {
@@ -180,13 +184,13 @@ fn untracked(table: &str, bridge: &str) -> String {
     format!("table ip {table}; delete table ip {table}; table ip {table} {{ chain untracked {{ {chain} }}; }}")
 }
 
-/// Whether the outer interface has the cluster's MAC address; `false` if neither it nor the namespace exists. `link`: output of
-/// `ip link show` for the interface.
-fn is_owned(exists: bool, link: Option<&str>, mac: &str) -> Result<bool, &'static str> {
+/// Whether the outer interface has the cluster's MAC address. Returns `false` if neither it nor the namespace exists, and an
+/// error if one of them is foreign. `link` is the output of `ip link show` for the interface.
+fn is_owned(namespace_exists: bool, link: Option<&str>, mac: &str) -> Result<bool, &'static str> {
     match link {
         Some(link) if link.contains(&format!("link/ether {mac} ")) => Ok(true),
         Some(_) => Err("its interface belongs to another cluster"),
-        None if exists => Err("it is not connected to this cluster's bridge"),
+        None if namespace_exists => Err("it is not connected to this cluster's bridge"),
         None => Ok(false),
     }
 }
@@ -206,7 +210,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// `None`: the cluster is not a fork and does not need a namespace.
+    /// Describes the cluster's namespace without creating it. Returns `None` unless the cluster is a fork.
     pub fn of(plan: &NetworkPlan, cluster: &ClusterName, instance: Uuid) -> Option<Namespace> {
         plan.namespace.then(|| Namespace {
             names: NamespaceNames::of(cluster, instance),
@@ -216,7 +220,7 @@ impl Namespace {
         })
     }
 
-    /// As `ip netns` lists it. The cluster's libvirt network has the same name.
+    /// The name, as `ip netns` lists it. The cluster's libvirt network has the same name.
     pub fn name(&self) -> &str {
         &self.names.name
     }
@@ -233,7 +237,8 @@ impl Namespace {
         self.ensure()?;
         let failed = |reason| self.names.error(reason);
         let open = |path: &Path| File::open(path).map_err(|error| failed(format!("{}: {error}", path.display())));
-        let (current, new) = (open(Path::new(CURRENT_NAMESPACE))?, open(&self.names.path())?);
+        let current = open(Path::new(CURRENT_NAMESPACE))?;
+        let new = open(&self.names.path())?;
         // Keep the first value if the process enters several namespaces.
         let _ = ORIGINAL_NAMESPACE.set(current);
         setns(new, CloneFlags::CLONE_NEWNET).map_err(|errno| failed(format!("could not enter it: {errno}")))
@@ -242,7 +247,8 @@ impl Namespace {
     /// Creates the namespace and the veth pair, and gives the inner interface the gateway's address.
     fn ensure(&self) -> Result<(), NetnsError> {
         let names = &self.names;
-        let (name, inner_temporary) = (names.name.as_str(), names.inner_temporary.as_str());
+        let name = names.name.as_str();
+        let inner_temporary = names.inner_temporary.as_str();
         if !names.is_ours()? {
             names.ip(&["link", "add", &names.outer, "address", &names.mac, "type", "veth", "peer", "name", inner_temporary])?;
         }
@@ -259,7 +265,7 @@ impl Namespace {
         self.attach_to_bridge()
     }
 
-    /// Connects the namespace to the bridge, if both exist. Must be called again after libvirt has created the bridge.
+    /// Connects the namespace to the bridge, if both exist. This must be called again after libvirt has created the bridge.
     pub(crate) fn attach_to_bridge(&self) -> Result<(), NetnsError> {
         let names = &self.names;
         if names.ip(&["link", "show", "dev", &self.bridge]).is_err() || !names.is_ours()? {
@@ -280,11 +286,16 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     id(a).is_some_and(|a| id(b) == Some(a))
 }
 
-/// Variables for a child process in the calling thread's namespace, with which it can run ktcw-vm. Valid while the thread exists.
+/// Returns the variables with which a child process in the calling thread's namespace can run ktcw-vm.
+/// They are valid while the thread exists.
 pub fn child_environment() -> Vec<(&'static str, String)> {
     let process = std::process::id();
-    let original = ORIGINAL_NAMESPACE.get().map(|_| original_namespace_variable());
-    original.into_iter().chain([(CALLER_NETNS_VAR, format!("/proc/{process}/task/{}/ns/net", nix::unistd::gettid()))]).collect()
+    let mut variables = Vec::new();
+    if ORIGINAL_NAMESPACE.get().is_some() {
+        variables.push(original_namespace_variable());
+    }
+    variables.push((CALLER_NETNS_VAR, format!("/proc/{process}/task/{}/ns/net", nix::unistd::gettid())));
+    variables
 }
 
 /// A variable with which a ktcw-vm in any other network namespace returns to the one with the bridges. Only root can do that.
@@ -332,11 +343,12 @@ pub fn runs_in_caller_network() -> bool {
     }
 }
 
+/// Whether a value of `CALLER_NETNS_VAR` names the calling thread's namespace. An invalid value counts as if it did.
 fn is_current(value: &str) -> bool {
     namespace_path(value).is_none_or(|path| is_same_file(Path::new(CURRENT_NAMESPACE), &path))
 }
 
-/// The path for a value of `CALLER_NETNS_VAR`. `None`: the value is invalid.
+/// The path for a value of `CALLER_NETNS_VAR`, or `None` if the value is invalid.
 fn namespace_path(value: &str) -> Option<PathBuf> {
     match value.parse::<u32>() {
         Ok(number) => Some(format!("/proc/self/fd/{number}").into()),
@@ -365,7 +377,7 @@ fn in_namespace<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> s
     })
 }
 
-/// Requirements for network namespaces that this host does not meet, as text for the user.
+/// Returns the requirements for network namespaces that this host does not meet, as text for the user.
 pub fn missing_requirements() -> Vec<String> {
     let mut missing = Vec::new();
     if !nix::unistd::geteuid().is_root() {

@@ -25,6 +25,7 @@ pub async fn connect_unverified<S: AsyncRead + AsyncWrite + Unpin>(name: &str, s
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
+/// A verifier that accepts every certificate and every signature.
 #[derive(Debug)]
 struct AnyServer;
 
@@ -80,17 +81,18 @@ impl Tls {
     /// # Errors
     /// A certificate or the key cannot be parsed.
     pub fn config(&self) -> io::Result<ClientConfig> {
-        let parse = || -> Result<_, Box<dyn Error>> {
-            let mut roots = RootCertStore::empty();
-            roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes())?)?;
-            let chain = CertificateDer::pem_slice_iter(self.cert.as_bytes()).collect::<Result<_, _>>()?;
-            let key = PrivateKeyDer::from_pem_slice(self.key.expose().as_bytes())?;
-            Ok(ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?)
-        };
-        parse().map_err(|error| io::Error::other(format!("invalid client certificate: {error}")))
+        self.parse().map_err(|error| io::Error::other(format!("invalid client certificate: {error}")))
     }
 
-    /// Whether `server` presents `certificate` (PEM) in a new handshake. Has no timeout.
+    fn parse(&self) -> Result<ClientConfig, Box<dyn Error>> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes())?)?;
+        let chain = CertificateDer::pem_slice_iter(self.cert.as_bytes()).collect::<Result<_, _>>()?;
+        let key = PrivateKeyDer::from_pem_slice(self.key.expose().as_bytes())?;
+        Ok(ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?)
+    }
+
+    /// Whether `server` presents `certificate` (PEM) in a new handshake. There is no timeout.
     ///
     /// # Errors
     /// A certificate or the key cannot be parsed, or the connection or the handshake fails. So a server certificate that is expired, from

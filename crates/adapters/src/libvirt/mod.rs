@@ -97,9 +97,6 @@ pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
 /// The networks of a host.
 pub trait Networks {
     /// Only the networks. Cheaper than `observe`, which may have to list many volumes.
-    ///
-    /// # Errors
-    /// The [common errors](Host#errors).
     fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError>;
     /// Defines and starts the network. It is not autostarted, so that a reboot of the host does not start half a cluster.
     ///
@@ -313,9 +310,6 @@ pub trait Snapshots {
     /// may be off and its current memory lost.
     fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes one snapshot; later ones are kept. `Unchanged` if the snapshot or the VM does not exist.
-    ///
-    /// # Errors
-    /// The [common errors](Host#errors).
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
 }
 
