@@ -7,6 +7,7 @@ mod console;
 mod copies;
 mod domains;
 mod facts;
+mod image_volumes;
 mod networks;
 mod pool_access;
 mod pools;
@@ -14,7 +15,7 @@ mod snapshots;
 mod transfer;
 mod volumes;
 
-pub(super) use volumes::lock_for_upload;
+pub(super) use image_volumes::lock_for_upload;
 
 use super::call_timeouts::{self, tracked_call};
 use super::xml::{self, Layout};
@@ -67,7 +68,11 @@ impl LibvirtHost {
         let uri = uri.or(from_env.as_deref()).unwrap_or(DEFAULT_URI);
         check_address(uri)?;
         let uri = Some(uri);
-        Ok(LibvirtHost { connections: Connections::open(uri)?, pool_root: configured_pool_root(), abandoned: volumes::ABANDONED })
+        Ok(LibvirtHost {
+            connections: Connections::open(uri)?,
+            pool_root: configured_pool_root(),
+            abandoned: image_volumes::ABANDONED,
+        })
     }
 
     /// Creates new pools in this directory on libvirt's host, instead of `KTCW_POOL_DIR` or libvirt's default directory.
@@ -180,12 +185,12 @@ impl Volumes for LibvirtHost {
         file: &Path,
         progress: &mut OnUploadProgress<'_>,
     ) -> Result<Done, HostError> {
-        let image = volumes::Image { name: volume, format, file, abandoned: self.abandoned, lock_file: self.is_local() };
-        self.long_call("ensure image volume", |conn| volumes::ensure_image(conn, plan, &image, progress))
+        let image = image_volumes::Image { name: volume, format, file, abandoned: self.abandoned, lock_file: self.is_local() };
+        self.long_call("ensure image volume", |conn| image_volumes::ensure_image(conn, plan, &image, progress))
     }
 
     fn remove_image_volume(&self, plan: &StoragePlan, volume: &str) -> Result<Done, HostError> {
-        self.call("remove image volume", |conn| volumes::remove_image(conn, plan, volume))
+        self.call("remove image volume", |conn| image_volumes::remove_image(conn, plan, volume))
     }
 
     fn remove_empty_image_pool(&self, plan: &StoragePlan) -> Result<Done, HostError> {

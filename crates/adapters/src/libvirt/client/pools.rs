@@ -2,7 +2,7 @@
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load};
 use super::pool_access::{KIND, describe, images, lookup_unchecked, missing, owner_of, when_idle};
-use super::{transfer, volumes};
+use super::{image_volumes, transfer, volumes};
 use crate::libvirt::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume, xml};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{Done, ObservedPool, Owner};
@@ -64,7 +64,7 @@ pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
                 let _ = pool.refresh(0);
                 one.volumes = volumes::observe(&pool)?;
                 if images {
-                    one.volumes = volumes::completed_images(one.volumes);
+                    one.volumes = image_volumes::completed_images(one.volumes);
                 }
                 one.owner = one.owner.map(|owner| full_owner(&pool, owner));
             }
@@ -132,11 +132,11 @@ pub(crate) fn remove_empty_images(conn: &Connect, plan: &StoragePlan) -> Result<
     if active(&pool, name)? || pool.create(0).is_ok() {
         when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", KIND, name, &error))?;
         let all = volumes::observe(&pool)?;
-        if !volumes::completed_images(all.clone()).is_empty() {
+        if !image_volumes::completed_images(all.clone()).is_empty() {
             return Ok(Done::Unchanged);
         }
         // Delete the remains of interrupted uploads. Keep the pool if it contains files of other origin.
-        let (ours, theirs) = volumes::split_images(all);
+        let (ours, theirs) = image_volumes::split_images(all);
         volumes::delete_all(&pool, ours, "")?;
         if !theirs.is_empty() {
             return Ok(Done::Unchanged);

@@ -1,19 +1,14 @@
 //! Creates, uploads and deletes volumes. Disks that may hold data are never recreated.
-//! An image counts as uploaded only when its completion marker exists, so interrupted uploads are detected and repeated.
 
-use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, sleep};
+use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error};
 use super::pool_access;
 use super::transfer::{self, UploadError};
-use crate::libvirt::OnUploadProgress;
 use crate::libvirt::xml::{self, NewVolume};
 use ktcw_model::host::{Done, HostError, ObservedVolume, Owner, VolumeFormat};
-use ktcw_model::host_time;
-use ktcw_model::plan::{StoragePlan, is_image};
-use sha2::{Digest, Sha256};
-use std::fs::{File, TryLockError};
-use std::io::{Read, Write};
+use ktcw_model::plan::StoragePlan;
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 use virt::connect::Connect;
 use virt::error::ErrorNumber;
 use virt::storage_pool::StoragePool;
@@ -22,15 +17,9 @@ use virt::sys;
 
 pub(crate) const KIND: &str = "volume";
 
-/// How long to wait for another process that uploads the same image.
-const OTHER_UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
-/// An incomplete image that has not grown for this long is considered abandoned. An active upload can pause for many seconds
-/// while the disk flushes its cache or the network is interrupted, and taking it over would be worse than waiting after a crash.
-pub(crate) const ABANDONED: Duration = Duration::from_secs(20);
-
 /// Name of the empty volume that is created after an image was uploaded completely. An image without it is left over from an
 /// interrupted upload, whatever its size.
-fn completion_marker(volume: &str) -> String {
+pub(super) fn completion_marker(volume: &str) -> String {
     format!("{volume}.complete")
 }
 
@@ -52,95 +41,9 @@ pub(crate) fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostErr
     Ok(seen)
 }
 
-/// Selects the completely uploaded images from the volumes of the image pool.
-pub(crate) fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> {
-    let names: std::collections::BTreeSet<String> = all.iter().map(|volume| volume.name.clone()).collect();
-    all.into_iter().filter(|volume| names.contains(&completion_marker(&volume.name))).collect()
-}
-
-/// An image to upload.
-pub(crate) struct Image<'a> {
-    pub name: &'a str,
-    pub format: VolumeFormat,
-    /// Local file.
-    pub file: &'a Path,
-    /// `ABANDONED`, except in tests.
-    pub abandoned: Duration,
-    /// `false` for another host, because the fleet locks the file once for all its hosts.
-    pub lock_file: bool,
-}
-
-/// Uploads the file to the image pool unless the image is already there. Processes that upload the same file take turns by
-/// locking it; the kernel releases the lock if the holder dies.
-pub(crate) fn ensure_image(
-    conn: &Connect,
-    plan: &StoragePlan,
-    image: &Image<'_>,
-    progress: &mut OnUploadProgress<'_>,
-) -> Result<Done, HostError> {
-    let Image { name, file, .. } = *image;
-    let file_error = |source| HostError::File { path: file.display().to_string(), source };
-    let source = File::open(file).map_err(file_error)?;
-    let length = source.metadata().map_err(file_error)?.len();
-    let pool = pool_access::images(conn, plan)?;
-    if is_complete(&pool, name, length)? {
-        return Ok(Done::Unchanged);
-    }
-    if image.lock_file {
-        lock_for_upload(&source, name)?;
-    }
-    // The previous holder of the lock may have uploaded it.
-    if is_complete(&pool, name, length)? {
-        return Ok(Done::Unchanged);
-    }
-    delete(&pool, &completion_marker(name))?;
-    if wait_for_other_upload(&pool, name, length, image.abandoned)? {
-        return Ok(Done::Unchanged);
-    }
-    // Upload the file unchanged, as raw data. libvirt detects the actual format at the next refresh of the pool.
-    let raw = NewVolume { name, capacity: length, format: VolumeFormat::Raw, backing: None, public: true };
-    let volume = replace(&pool, &raw)?;
-    let mut source = HashingReader::new(source, length);
-    let failed = |error| delete_partial_upload(&pool, &plan.image_pool, name, error);
-    transfer::upload(&pool, &volume, &mut source, length, progress).map_err(|error| failed(upload_error(name, file, error)))?;
-    let verified = verify_upload(&pool, plan, image, &source);
-    if !ends_with_uploaded_bytes(&pool, name, length, &source.end).map_err(failed)? {
-        // Another process considered our upload abandoned and replaced the volume. Do not touch it: that upload is still running.
-        return Err(HostError::UploadTakenOver { volume: name.to_owned() });
-    }
-    verified.map_err(failed)?;
-    let owner = completion_marker(name);
-    match create(&pool, &NewVolume { name: &owner, capacity: 0, format: VolumeFormat::Raw, backing: None, public: true }) {
-        Ok(_) => Ok(Done::Changed),
-        // The process that took over has finished too.
-        Err(_) if is_complete(&pool, name, length)? => Ok(Done::Changed),
-        Err(error) => Err(failed(error)),
-    }
-}
-
-/// Checks the uploaded data against the digest in the image's name, and the format that libvirt detects.
-fn verify_upload(pool: &StoragePool, plan: &StoragePlan, image: &Image<'_>, sent: &HashingReader) -> Result<(), HostError> {
-    let Image { name, format, file, .. } = *image;
-    if let Some(wanted) = digest_in(name)
-        && !sent.hex().starts_with(wanted)
-    {
-        return Err(HostError::Damaged { path: file.display().to_string(), volume: name.to_owned() });
-    }
-    if format == VolumeFormat::Qcow2 {
-        // libvirt detects the format and the virtual size, which overlays need, when it refreshes the pool.
-        pool_access::refresh(pool, &plan.image_pool)?;
-        let seen = describe(pool, name)?.ok_or_else(|| missing(name))?;
-        if seen.format.as_deref() != Some("qcow2") {
-            let reason = format!("{} is not a qcow2 disk", file.display());
-            return Err(HostError::Libvirt { action: "upload", kind: KIND, name: name.to_owned(), reason });
-        }
-    }
-    Ok(())
-}
-
 /// Deletes the incomplete volume after a failed upload, because it may fill the disk unnoticed. Returns the upload's error, or
 /// `PartialUpload` if the volume could not be deleted.
-fn delete_partial_upload(pool: &StoragePool, pool_name: &str, name: &str, cause: HostError) -> HostError {
+pub(super) fn delete_partial_upload(pool: &StoragePool, pool_name: &str, name: &str, cause: HostError) -> HostError {
     match delete(pool, name) {
         Ok(_) => cause,
         Err(error) => HostError::PartialUpload {
@@ -150,73 +53,6 @@ fn delete_partial_upload(pool: &StoragePool, pool_name: &str, name: &str, cause:
             cleanup_error: error.to_string(),
         },
     }
-}
-
-/// Whether the volume ends with the bytes that were sent last, to detect that another process has replaced it during the upload.
-/// The replacement has the same name and size from the start, but its end is zero until that upload is complete. libvirt reports
-/// nothing else that differs.
-fn ends_with_uploaded_bytes(pool: &StoragePool, name: &str, length: u64, end: &[u8]) -> Result<bool, HostError> {
-    let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(false) };
-    let bytes = end.len() as u64;
-    match transfer::download(pool, &volume, length.saturating_sub(bytes), bytes) {
-        Ok(found) => Ok(found == end),
-        Err(error) if is_not_found(&error) => Ok(false),
-        Err(error) => Err(libvirt_error("read back", KIND, name, &error)),
-    }
-}
-
-/// The digest in an image volume's name (see `StoragePlan`): `base-<16 hex digits>.qcow2`.
-fn digest_in(name: &str) -> Option<&str> {
-    let digest = name.rsplit_once('-')?.1.split('.').next()?;
-    (digest.len() == 16 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(digest)
-}
-
-/// Computes a file's digest while it is uploaded, to detect damage. Keeps the last bytes for `ends_with_uploaded_bytes`.
-struct HashingReader {
-    source: File,
-    sha256: Sha256,
-    /// Bytes left to read.
-    left: u64,
-    end: Vec<u8>,
-}
-
-/// Large enough that the end of every image contains bytes other than zero.
-const TAIL_BYTES: u64 = 256 << 10;
-/// Small enough that the data is still in the CPU's cache when it is hashed.
-const READ_BYTES: usize = 128 << 10;
-
-impl HashingReader {
-    fn new(source: File, length: u64) -> HashingReader {
-        HashingReader { source, sha256: Sha256::new(), left: length, end: Vec::new() }
-    }
-
-    fn hex(&self) -> String {
-        self.sha256.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-}
-
-impl Read for HashingReader {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let piece = buffer.len().min(READ_BYTES);
-        let got = self.source.read(buffer.get_mut(..piece).unwrap_or_default())?;
-        let got_bytes = buffer.get(..got).unwrap_or_default();
-        self.sha256.update(got_bytes);
-        // Copy only the end of the file: this loop takes most of the CPU time of `up`.
-        let before = usize::try_from(self.left.saturating_sub(TAIL_BYTES)).unwrap_or(usize::MAX);
-        self.end.extend_from_slice(got_bytes.get(before..).unwrap_or_default());
-        self.left = self.left.saturating_sub(got as u64);
-        Ok(got)
-    }
-}
-
-/// Deletes an image, its completion marker first, so that an interrupted removal leaves an incomplete image.
-pub(crate) fn remove_image(conn: &Connect, plan: &StoragePlan, name: &str) -> Result<Done, HostError> {
-    let pool = match pool_access::images(conn, plan) {
-        Err(HostError::Missing { .. }) => return Ok(Done::Unchanged),
-        found => found?,
-    };
-    delete(&pool, &completion_marker(name))?;
-    delete(&pool, name)
 }
 
 pub(crate) fn ensure_overlay(
@@ -323,12 +159,6 @@ pub(crate) fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Own
     delete(&pool, name)
 }
 
-/// Splits the volumes of the image pool into images with their completion markers, complete or not, and files of other origin.
-pub(crate) fn split_images(all: Vec<ObservedVolume>) -> (Vec<ObservedVolume>, Vec<ObservedVolume>) {
-    let image = |name: &str| is_image(name.strip_suffix(&completion_marker("")).unwrap_or(name));
-    all.into_iter().partition(|volume| image(&volume.name))
-}
-
 /// Deletes the volumes, the one named `last` at the end.
 pub(crate) fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>, last: &str) -> Result<(), HostError> {
     let mut names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
@@ -366,7 +196,7 @@ fn ensure_disk(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<Done, HostE
 }
 
 /// Creates a volume and deletes an existing one of that name first.
-fn replace(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, HostError> {
+pub(super) fn replace(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, HostError> {
     delete(pool, wanted.name)?;
     create(pool, wanted).or_else(|error| match delete(pool, wanted.name)? {
         Done::Changed => create(pool, wanted),
@@ -374,7 +204,7 @@ fn replace(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, Hos
     })
 }
 
-fn create(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, HostError> {
+pub(super) fn create(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, HostError> {
     let text = xml::volume_xml(wanted)?;
     match StorageVol::create_xml(pool, &text, 0) {
         Ok(volume) => Ok(volume),
@@ -387,7 +217,7 @@ fn create(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, Host
     }
 }
 
-fn delete(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
+pub(super) fn delete(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
     let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(Done::Unchanged) };
     match volume.delete(sys::VIR_STORAGE_VOL_DELETE_NORMAL) {
         Ok(()) => Ok(Done::Changed),
@@ -396,7 +226,7 @@ fn delete(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
     }
 }
 
-fn describe(pool: &StoragePool, name: &str) -> Result<Option<xml::VolumeXml>, HostError> {
+pub(super) fn describe(pool: &StoragePool, name: &str) -> Result<Option<xml::VolumeXml>, HostError> {
     let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(None) };
     match if_exists(volume.xml_desc(0), KIND, name)? {
         Some(text) => xml::volume(&text).map(Some).map_err(|reason| invalid_xml(KIND, name, reason)),
@@ -404,59 +234,7 @@ fn describe(pool: &StoragePool, name: &str) -> Result<Option<xml::VolumeXml>, Ho
     }
 }
 
-/// Whether the image has a completion marker and the length of the local file.
-fn is_complete(pool: &StoragePool, name: &str, length: u64) -> Result<bool, HostError> {
-    let marked = if_exists(pool.lookup_storage_vol_by_name(&completion_marker(name)), KIND, name)?.is_some();
-    let found = describe(pool, name)?;
-    Ok(marked && found.is_some_and(|found| found.physical.is_none_or(|physical| physical == length)))
-}
-
-/// Waits for the lock on the file that is to be uploaded.
-pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(), HostError> {
-    let deadline = host_time::now() + OTHER_UPLOAD_TIMEOUT;
-    loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(()),
-            Err(TryLockError::WouldBlock) if host_time::now() < deadline => sleep(Duration::from_millis(200)),
-            Err(TryLockError::WouldBlock) => return Err(still_uploading(name)),
-            // The file system does not support locks; upload without one.
-            Err(TryLockError::Error(_)) => return Ok(()),
-        }
-    }
-}
-
-/// Waits while another user or computer uploads the image. They have their own copy of the file, so the file lock does not help;
-/// instead this watches whether the volume grows. `true`: the image is complete. `false`: there is no volume, or the upload was
-/// abandoned.
-fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<bool, HostError> {
-    let deadline = host_time::now() + OTHER_UPLOAD_TIMEOUT;
-    let (mut last, mut since) = (None, host_time::now());
-    loop {
-        let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(false) };
-        // Check this before the growth: a complete image does not grow either, and VMs may use it.
-        if is_complete(pool, name, length)? {
-            return Ok(true);
-        }
-        let now = volume.info().ok().map(|info| info.allocation);
-        if now != last {
-            (last, since) = (now, host_time::now());
-        }
-        if since.elapsed() >= abandoned {
-            return Ok(false);
-        }
-        if host_time::now() >= deadline {
-            return Err(still_uploading(name));
-        }
-        sleep(Duration::from_millis(200));
-    }
-}
-
-fn still_uploading(name: &str) -> HostError {
-    let reason = format!("another process has been uploading it for more than {} s", OTHER_UPLOAD_TIMEOUT.as_secs());
-    HostError::Libvirt { action: "upload", kind: KIND, name: name.to_owned(), reason }
-}
-
-fn upload_error(name: &str, file: &Path, error: UploadError) -> HostError {
+pub(super) fn upload_error(name: &str, file: &Path, error: UploadError) -> HostError {
     let short = || std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "the file was truncated during the upload");
     match error {
         UploadError::Libvirt(error) => libvirt_error("upload", KIND, name, &error),
@@ -465,34 +243,6 @@ fn upload_error(name: &str, file: &Path, error: UploadError) -> HostError {
     }
 }
 
-fn missing(name: &str) -> HostError {
+pub(super) fn missing(name: &str) -> HostError {
     HostError::Missing { kind: KIND, name: name.to_owned() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_hashing_reader_computes_the_digest_and_keeps_the_last_bytes() {
-        let end = usize::try_from(TAIL_BYTES).expect("small");
-        for length in [0, 5, end, end + 1, 3 * end + 77] {
-            let bytes: Vec<u8> = (0..=250_u8).cycle().take(length).collect();
-            let mut file = tempfile::NamedTempFile::new().expect("a file");
-            file.write_all(&bytes).expect("written");
-            let mut reader = HashingReader::new(file.reopen().expect("there"), length as u64);
-            let mut buffer = vec![0; 100_000];
-            let mut read = 0;
-            loop {
-                match reader.read(&mut buffer).expect("read") {
-                    0 => break,
-                    got => read += got,
-                }
-            }
-            assert_eq!(read, length);
-            assert!(reader.end == bytes[length.saturating_sub(end)..], "{length}");
-            let hex: String = Sha256::digest(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(reader.hex(), hex);
-        }
-    }
 }
