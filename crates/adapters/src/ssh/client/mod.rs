@@ -4,6 +4,7 @@
 mod command;
 pub mod keys;
 mod link;
+mod node_connection;
 mod stream;
 mod terminal;
 #[cfg(test)]
@@ -12,31 +13,21 @@ mod tests;
 pub use link::ConnectionTimeouts;
 pub use stream::Tunnel;
 
-use super::systemd::{self, Units};
+use super::systemd::Units;
 use super::{Cmd, Guest, GuestError, Output};
-use command::RunError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_model::cluster_time;
-use ktcw_model::cluster_time::{Instant, timeout_at};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
-use link::{Link, SshEndpoint};
-use russh::Channel;
-use russh::client::Msg;
+use link::SshEndpoint;
+use node_connection::NodeConnection;
 use russh::keys::{PrivateKey, PublicKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
-
-/// Maximum number of concurrent commands per node. sshd on the nodes allows 64 (`MaxSessions`).
-const CHANNELS: usize = 16;
-
-/// The loop behind `Guest::shell`. It runs in the shell that sshd starts for every command, so no further process is needed.
-const SHELL: &str = "while IFS= read -r -d '' part; do eval \"$part\"; done";
 
 /// A node's address and host key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,20 +63,7 @@ pub enum KeyError {
 /// reopened when it is lost. Interactive streams, terminals and tunnels get separate connections, because a slow reader (a pager,
 /// a paused terminal) blocks everything else on its connection.
 pub struct SshGuests {
-    slots: BTreeMap<NodeName, Slot>,
-}
-
-struct Slot {
-    endpoint: SshEndpoint,
-    permits: Arc<Semaphore>,
-    current: Mutex<Current>,
-}
-
-#[derive(Default)]
-struct Current {
-    link: Option<Arc<Link>>,
-    /// The last failed attempt to connect. Callers that were waiting for it get the same error.
-    failed: Option<(Instant, GuestError)>,
+    connections: BTreeMap<NodeName, NodeConnection>,
 }
 
 impl SshGuests {
@@ -111,183 +89,22 @@ impl SshGuests {
             |key: String| move |error: russh::keys::ssh_key::Error| KeyError::Unreadable { key, reason: error.to_string() };
         let client_key = PrivateKey::from_openssh(client_key.expose()).map_err(unreadable("our SSH client key".to_owned()))?;
         let client_key = Arc::new(client_key);
-        let mut slots = BTreeMap::new();
+        let mut connections = BTreeMap::new();
         for SshTarget { node, addr, host_key } in targets {
             let host_key = PublicKey::from_openssh(&host_key).map_err(unreadable(format!("the SSH host key of {node}")))?;
             let client_key = Arc::clone(&client_key);
             let endpoint = SshEndpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timeouts };
-            let slot = Slot { endpoint, permits: Arc::new(Semaphore::new(CHANNELS)), current: Mutex::new(Current::default()) };
-            slots.insert(node, slot);
+            connections.insert(node, NodeConnection::new(endpoint));
         }
-        Ok(Self { slots })
+        Ok(Self { connections })
     }
 
-    fn slot(&self, node: &NodeName) -> Result<&Slot, GuestError> {
-        self.slots.get(node).ok_or_else(|| GuestError::Connect {
+    fn connection(&self, node: &NodeName) -> Result<&NodeConnection, GuestError> {
+        self.connections.get(node).ok_or_else(|| GuestError::Connect {
             node: node.clone(),
             addr: "?".to_owned(),
             reason: "the cluster has no such node".to_owned(),
         })
-    }
-}
-
-impl Slot {
-    /// Returns the node's connection, and opens one if necessary. Callers that wait for an ongoing attempt share its result.
-    async fn link(&self, end: Instant) -> Result<Arc<Link>, GuestError> {
-        let started = Instant::now();
-        let Ok(mut current) = timeout_at(end, self.current.lock()).await else {
-            return Err(self.endpoint.unreachable("timed out while another attempt was connecting"));
-        };
-        if let Some(link) = current.link.as_ref().filter(|link| !link.is_closed()) {
-            return Ok(Arc::clone(link));
-        }
-        current.link = None;
-        if let Some((_, error)) = current.failed.as_ref().filter(|(at, _)| *at >= started) {
-            return Err(error.clone());
-        }
-        let within = end.saturating_duration_since(Instant::now());
-        match self.endpoint.connect(within).await {
-            Ok(link) => {
-                let link = Arc::new(link);
-                *current = Current { link: Some(Arc::clone(&link)), failed: None };
-                Ok(link)
-            }
-            Err(error) => {
-                // Do not share the error of an attempt that only failed because of its caller's short deadline.
-                let conclusive = within >= self.endpoint.timeouts.connect || !matches!(error, GuestError::Connect { .. });
-                current.failed = conclusive.then(|| (Instant::now(), error.clone()));
-                Err(error)
-            }
-        }
-    }
-
-    /// Stops using this connection for new commands. Commands that are running on it continue.
-    async fn discard(&self, link: &Arc<Link>) {
-        let mut current = self.current.lock().await;
-        if current.link.as_ref().is_some_and(|now| Arc::ptr_eq(now, link)) {
-            current.link = None;
-        }
-    }
-
-    async fn run(&self, cmd: Cmd) -> Result<Output, GuestError> {
-        let end = Instant::now() + cmd.deadline;
-        let node = self.endpoint.node.clone();
-        let (command, after) = (shorten(&cmd.line), cmd.deadline);
-        let timed_out = || GuestError::Deadline { node: node.clone(), command: command.clone(), after };
-        let lost = |reason| GuestError::Lost { node: node.clone(), command: command.clone(), reason };
-        let permit = match timeout_at(end, Arc::clone(&self.permits).acquire_owned()).await {
-            Ok(Ok(permit)) => permit,
-            Ok(Err(_)) => return Err(self.endpoint.unreachable("shut down")),
-            Err(_) => return Err(timed_out()),
-        };
-        match timeout_at(end, self.attempt(&cmd, end, permit)).await {
-            Ok(Ok(Ok(output))) => Ok(output),
-            Ok(Ok(Err(RunError::Lost(reason) | RunError::NotSent(reason)))) => Err(lost(reason)),
-            Ok(Err(connect)) => Err(connect),
-            Err(_) => Err(timed_out()),
-        }
-    }
-
-    /// Opens a channel on the current connection, and retries once on a new one if that fails. `None`: timed out.
-    async fn open<T, F>(&self, within: Duration, open: impl Fn(Arc<Link>) -> F) -> Result<Option<(T, Arc<Link>)>, GuestError>
-    where
-        F: Future<Output = Result<T, russh::Error>>,
-    {
-        let end = Instant::now() + within;
-        let mut again = true;
-        loop {
-            let link = self.link(end).await?;
-            let error = match timeout_at(end, open(Arc::clone(&link))).await {
-                Ok(Ok(opened)) => return Ok(Some((opened, link))),
-                Ok(Err(error)) => error,
-                Err(_) => return Ok(None),
-            };
-            self.discard(&link).await;
-            if !again {
-                return Err(self.endpoint.unreachable(error.to_string()));
-            }
-            again = false;
-        }
-    }
-
-    /// Opens a channel that the node connects to a port or a Unix socket.
-    async fn open_tunnel<F>(&self, to: &str, within: Duration, channel: impl Fn(Arc<Link>) -> F) -> Result<Tunnel, GuestError>
-    where
-        F: Future<Output = Result<Channel<Msg>, russh::Error>>,
-    {
-        let failed = |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: to.to_owned(), reason };
-        let open = |link: Arc<Link>| {
-            let channel = channel(link);
-            async move {
-                match channel.await {
-                    // The node could not connect to the destination. Retrying with another SSH connection would not help.
-                    Err(russh::Error::ChannelOpenFailure(_)) => Ok(None),
-                    other => other.map(Some),
-                }
-            }
-        };
-        match self.open(within, open).await? {
-            Some((Some(channel), link)) => Ok(stream::tunnel_over(channel, link, None)),
-            Some((None, _)) => Err(failed("connection refused or no route".to_owned())),
-            None => Err(failed(format!("no answer within {:.0} s", within.as_secs_f32()))),
-        }
-    }
-
-    async fn tunnel(&self, to: SocketAddr, within: Duration) -> Result<Tunnel, GuestError> {
-        let (host, port) = (&to.ip().to_string(), to.port());
-        self.open_tunnel(&to.to_string(), within, |link| async move { link.tcpip(host, port).await }).await
-    }
-
-    async fn units(&self, wanted: &[String], within: Duration) -> Result<Units, GuestError> {
-        let no_answer =
-            |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: "systemd".to_owned(), reason };
-        let query = async {
-            let bus = self.open_tunnel(systemd::BUS, within, |link| async move { link.unix_socket(systemd::BUS).await }).await?;
-            systemd::units(bus, wanted).await.map_err(|error| no_answer(error.to_string()))
-        };
-        let timed_out = |_| no_answer(format!("no answer within {:.0} s", within.as_secs_f32()));
-        cluster_time::timeout(within, query).await.map_err(timed_out)?
-    }
-
-    async fn shell(&self, within: Duration) -> Result<Tunnel, GuestError> {
-        let permit = cluster_time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
-        let Ok(Ok(permit)) = permit else { return Err(self.endpoint.unreachable("all SSH sessions of the node are in use")) };
-        let open = |link: Arc<Link>| async move {
-            let channel = link.session().await?;
-            channel.exec(true, SHELL).await.map(|()| channel)
-        };
-        match self.open(within, open).await? {
-            Some((channel, link)) => Ok(stream::tunnel_over(channel, link, Some(permit))),
-            None => Err(self.endpoint.unreachable(format!("no session within {:.0} s", within.as_secs_f32()))),
-        }
-    }
-
-    /// Runs the command on the current connection. If that fails before the command was sent, retries once on a new one.
-    async fn attempt(
-        &self,
-        cmd: &Cmd,
-        end: Instant,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<Result<Output, RunError>, GuestError> {
-        let mut permit = Some(permit);
-        let mut again = true;
-        loop {
-            let link = self.link(end).await?;
-            let reason = match link.session().await {
-                Ok(channel) => match command::run(channel, Arc::clone(&link), permit.take(), cmd.clone()).await {
-                    Err(RunError::NotSent(reason)) => reason,
-                    other => return Ok(other),
-                },
-                // An error on a live connection: the server may refuse a session if hanging processes occupy all of them.
-                Err(error) if link.is_closed() => format!("{} ({error})", link.end_reason()),
-                Err(error) => error.to_string(),
-            };
-            self.discard(&link).await;
-            if !again {
-                return Ok(Err(RunError::NotSent(reason)));
-            }
-            again = false;
-        }
     }
 }
 
@@ -302,7 +119,7 @@ fn shorten(line: &str) -> String {
 
 impl Guest for SshGuests {
     fn run<'a>(&'a self, node: &'a NodeName, cmd: Cmd) -> BoxFuture<'a, Result<Output, GuestError>> {
-        async move { self.slot(node)?.run(cmd).await }.boxed()
+        async move { self.connection(node)?.run(cmd).await }.boxed()
     }
 
     /// Uses a connection of its own, so that other commands are not delayed.
@@ -328,11 +145,11 @@ impl Guest for SshGuests {
     }
 
     fn shell<'a>(&'a self, node: &'a NodeName, within: Duration) -> BoxFuture<'a, Result<Tunnel, GuestError>> {
-        async move { self.slot(node)?.shell(within).await }.boxed()
+        async move { self.connection(node)?.shell(within).await }.boxed()
     }
 
     fn tunnel<'a>(&'a self, node: &'a NodeName, to: SocketAddr, within: Duration) -> BoxFuture<'a, Result<Tunnel, GuestError>> {
-        async move { self.slot(node)?.tunnel(to, within).await }.boxed()
+        async move { self.connection(node)?.tunnel(to, within).await }.boxed()
     }
 
     fn units<'a>(
@@ -341,13 +158,13 @@ impl Guest for SshGuests {
         wanted: &'a [String],
         within: Duration,
     ) -> BoxFuture<'a, Result<Units, GuestError>> {
-        async move { self.slot(node)?.units(wanted, within).await }.boxed()
+        async move { self.connection(node)?.units(wanted, within).await }.boxed()
     }
 
     fn forget<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, ()> {
         async move {
-            if let Some(slot) = self.slots.get(node) {
-                *slot.current.lock().await = Current::default();
+            if let Some(connection) = self.connections.get(node) {
+                connection.forget().await;
             }
         }
         .boxed()

@@ -51,8 +51,8 @@ impl SshGuests {
     /// # Errors
     /// `Connect`, also if the node could not connect to that address.
     pub async fn direct_tcpip(&self, node: &NodeName, host: &str, port: u16) -> Result<Tunnel, GuestError> {
-        let slot = self.slot(node)?;
-        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timeouts.connect).await?);
+        let connection = self.connection(node)?;
+        let link = Arc::new(connection.endpoint.connect(connection.endpoint.timeouts.connect).await?);
         let failed =
             |reason: String| GuestError::Connect { node: node.clone(), addr: format!("{host}:{port} from {node}"), reason };
         let channel = match timeout(CHANNEL_TIMEOUT, link.tcpip(host, port)).await {
@@ -65,12 +65,12 @@ impl SshGuests {
 
     /// Opens a session channel on a new connection.
     pub(super) async fn open_session(&self, node: &NodeName) -> Result<(Open, ChannelReadHalf), GuestError> {
-        let slot = self.slot(node)?;
-        let link = Arc::new(slot.endpoint.connect(slot.endpoint.timeouts.connect).await?);
+        let connection = self.connection(node)?;
+        let link = Arc::new(connection.endpoint.connect(connection.endpoint.timeouts.connect).await?);
         match timeout(CHANNEL_TIMEOUT, link.session()).await {
             Ok(Ok(channel)) => Ok(Open::new(channel, link, None)),
-            Ok(Err(error)) => Err(slot.endpoint.unreachable(format!("could not open a session: {error}"))),
-            Err(_) => Err(slot.endpoint.unreachable(format!("no session within {} s", CHANNEL_TIMEOUT.as_secs()))),
+            Ok(Err(error)) => Err(connection.endpoint.unreachable(format!("could not open a session: {error}"))),
+            Err(_) => Err(connection.endpoint.unreachable(format!("no session within {} s", CHANNEL_TIMEOUT.as_secs()))),
         }
     }
 }

@@ -1,0 +1,203 @@
+//! The connection that all commands of one node share. It is opened on first use, and reopened when it is lost.
+
+use super::command::{self, RunError};
+use super::link::{Link, SshEndpoint};
+use super::shorten;
+use super::stream::{self, Tunnel};
+use crate::ssh::systemd::{self, Units};
+use crate::ssh::{Cmd, GuestError, Output};
+use ktcw_model::cluster_time::{self, Instant, timeout_at};
+use russh::Channel;
+use russh::client::Msg;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+/// Maximum number of concurrent commands per node. sshd on the nodes allows 64 (`MaxSessions`).
+pub(super) const CHANNELS: usize = 16;
+
+/// The loop behind `Guest::shell`. It runs in the shell that sshd starts for every command, so no further process is needed.
+const SHELL: &str = "while IFS= read -r -d '' part; do eval \"$part\"; done";
+
+pub(super) struct NodeConnection {
+    pub endpoint: SshEndpoint,
+    permits: Arc<Semaphore>,
+    current: Mutex<Current>,
+}
+
+#[derive(Default)]
+struct Current {
+    link: Option<Arc<Link>>,
+    /// The last failed attempt to connect. Callers that were waiting for it get the same error.
+    failed: Option<(Instant, GuestError)>,
+}
+
+impl NodeConnection {
+    pub(super) fn new(endpoint: SshEndpoint) -> NodeConnection {
+        NodeConnection { endpoint, permits: Arc::new(Semaphore::new(CHANNELS)), current: Mutex::new(Current::default()) }
+    }
+
+    /// Drops the connection and the last error, so that the next call connects again.
+    pub(super) async fn forget(&self) {
+        *self.current.lock().await = Current::default();
+    }
+
+    /// Returns the node's connection, and opens one if necessary. Callers that wait for an ongoing attempt share its result.
+    async fn link(&self, end: Instant) -> Result<Arc<Link>, GuestError> {
+        let started = Instant::now();
+        let Ok(mut current) = timeout_at(end, self.current.lock()).await else {
+            return Err(self.endpoint.unreachable("timed out while another attempt was connecting"));
+        };
+        if let Some(link) = current.link.as_ref().filter(|link| !link.is_closed()) {
+            return Ok(Arc::clone(link));
+        }
+        current.link = None;
+        if let Some((_, error)) = current.failed.as_ref().filter(|(at, _)| *at >= started) {
+            return Err(error.clone());
+        }
+        let within = end.saturating_duration_since(Instant::now());
+        match self.endpoint.connect(within).await {
+            Ok(link) => {
+                let link = Arc::new(link);
+                *current = Current { link: Some(Arc::clone(&link)), failed: None };
+                Ok(link)
+            }
+            Err(error) => {
+                // Do not share the error of an attempt that only failed because of its caller's short deadline.
+                let conclusive = within >= self.endpoint.timeouts.connect || !matches!(error, GuestError::Connect { .. });
+                current.failed = conclusive.then(|| (Instant::now(), error.clone()));
+                Err(error)
+            }
+        }
+    }
+
+    /// Stops using this connection for new commands. Commands that are running on it continue.
+    async fn discard(&self, link: &Arc<Link>) {
+        let mut current = self.current.lock().await;
+        if current.link.as_ref().is_some_and(|now| Arc::ptr_eq(now, link)) {
+            current.link = None;
+        }
+    }
+
+    pub(super) async fn run(&self, cmd: Cmd) -> Result<Output, GuestError> {
+        let end = Instant::now() + cmd.deadline;
+        let node = self.endpoint.node.clone();
+        let (command, after) = (shorten(&cmd.line), cmd.deadline);
+        let timed_out = || GuestError::Deadline { node: node.clone(), command: command.clone(), after };
+        let lost = |reason| GuestError::Lost { node: node.clone(), command: command.clone(), reason };
+        let permit = match timeout_at(end, Arc::clone(&self.permits).acquire_owned()).await {
+            Ok(Ok(permit)) => permit,
+            Ok(Err(_)) => return Err(self.endpoint.unreachable("shut down")),
+            Err(_) => return Err(timed_out()),
+        };
+        match timeout_at(end, self.attempt(&cmd, end, permit)).await {
+            Ok(Ok(Ok(output))) => Ok(output),
+            Ok(Ok(Err(RunError::Lost(reason) | RunError::NotSent(reason)))) => Err(lost(reason)),
+            Ok(Err(connect)) => Err(connect),
+            Err(_) => Err(timed_out()),
+        }
+    }
+
+    /// Opens a channel on the current connection, and retries once on a new one if that fails. `None`: timed out.
+    async fn open<T, F>(&self, within: Duration, open: impl Fn(Arc<Link>) -> F) -> Result<Option<(T, Arc<Link>)>, GuestError>
+    where
+        F: Future<Output = Result<T, russh::Error>>,
+    {
+        let end = Instant::now() + within;
+        let mut again = true;
+        loop {
+            let link = self.link(end).await?;
+            let error = match timeout_at(end, open(Arc::clone(&link))).await {
+                Ok(Ok(opened)) => return Ok(Some((opened, link))),
+                Ok(Err(error)) => error,
+                Err(_) => return Ok(None),
+            };
+            self.discard(&link).await;
+            if !again {
+                return Err(self.endpoint.unreachable(error.to_string()));
+            }
+            again = false;
+        }
+    }
+
+    /// Opens a channel that the node connects to a port or a Unix socket.
+    async fn open_tunnel<F>(&self, to: &str, within: Duration, channel: impl Fn(Arc<Link>) -> F) -> Result<Tunnel, GuestError>
+    where
+        F: Future<Output = Result<Channel<Msg>, russh::Error>>,
+    {
+        let failed = |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: to.to_owned(), reason };
+        let open = |link: Arc<Link>| {
+            let channel = channel(link);
+            async move {
+                match channel.await {
+                    // The node could not connect to the destination. Retrying with another SSH connection would not help.
+                    Err(russh::Error::ChannelOpenFailure(_)) => Ok(None),
+                    other => other.map(Some),
+                }
+            }
+        };
+        match self.open(within, open).await? {
+            Some((Some(channel), link)) => Ok(stream::tunnel_over(channel, link, None)),
+            Some((None, _)) => Err(failed("connection refused or no route".to_owned())),
+            None => Err(failed(format!("no answer within {:.0} s", within.as_secs_f32()))),
+        }
+    }
+
+    pub(super) async fn tunnel(&self, to: SocketAddr, within: Duration) -> Result<Tunnel, GuestError> {
+        let (host, port) = (&to.ip().to_string(), to.port());
+        self.open_tunnel(&to.to_string(), within, |link| async move { link.tcpip(host, port).await }).await
+    }
+
+    pub(super) async fn units(&self, wanted: &[String], within: Duration) -> Result<Units, GuestError> {
+        let no_answer =
+            |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: "systemd".to_owned(), reason };
+        let query = async {
+            let bus = self.open_tunnel(systemd::BUS, within, |link| async move { link.unix_socket(systemd::BUS).await }).await?;
+            systemd::units(bus, wanted).await.map_err(|error| no_answer(error.to_string()))
+        };
+        let timed_out = |_| no_answer(format!("no answer within {:.0} s", within.as_secs_f32()));
+        cluster_time::timeout(within, query).await.map_err(timed_out)?
+    }
+
+    pub(super) async fn shell(&self, within: Duration) -> Result<Tunnel, GuestError> {
+        let permit = cluster_time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else { return Err(self.endpoint.unreachable("all SSH sessions of the node are in use")) };
+        let open = |link: Arc<Link>| async move {
+            let channel = link.session().await?;
+            channel.exec(true, SHELL).await.map(|()| channel)
+        };
+        match self.open(within, open).await? {
+            Some((channel, link)) => Ok(stream::tunnel_over(channel, link, Some(permit))),
+            None => Err(self.endpoint.unreachable(format!("no session within {:.0} s", within.as_secs_f32()))),
+        }
+    }
+
+    /// Runs the command on the current connection. If that fails before the command was sent, retries once on a new one.
+    async fn attempt(
+        &self,
+        cmd: &Cmd,
+        end: Instant,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Result<Output, RunError>, GuestError> {
+        let mut permit = Some(permit);
+        let mut again = true;
+        loop {
+            let link = self.link(end).await?;
+            let reason = match link.session().await {
+                Ok(channel) => match command::run(channel, Arc::clone(&link), permit.take(), cmd.clone()).await {
+                    Err(RunError::NotSent(reason)) => reason,
+                    other => return Ok(other),
+                },
+                // An error on a live connection: the server may refuse a session if hanging processes occupy all of them.
+                Err(error) if link.is_closed() => format!("{} ({error})", link.end_reason()),
+                Err(error) => error.to_string(),
+            };
+            self.discard(&link).await;
+            if !again {
+                return Ok(Err(RunError::NotSent(reason)));
+            }
+            again = false;
+        }
+    }
+}
