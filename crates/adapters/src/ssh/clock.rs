@@ -13,10 +13,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 /// The local clock, passed in so that tests can replace it.
 pub type Clock<'a> = &'a (dyn Fn() -> Timestamp + Send + Sync);
 
-/// Bash command that prints the time as `<seconds>.<nanoseconds>` since the epoch, without starting a process.
+/// A bash command that prints the time as `<seconds>.<nanoseconds>` since the epoch, without starting a process.
 pub const TIME_COMMAND: &str = "echo ${EPOCHREALTIME}000";
 
-/// Output of `shift_command` on success.
+/// The output of `shift_command` on success.
 const MOVED: &str = "moved";
 
 /// Smaller offsets, in seconds, are not corrected. A dilated clock is up to half a step ahead or behind.
@@ -26,21 +26,28 @@ pub fn tolerance_s() -> f64 {
 /// If half the round trip is shorter than this, in seconds, the measurement is not repeated.
 pub const SHORT_ROUND_TRIP_S: f64 = 0.25;
 
-/// Offset of a node's clock from the local clock.
+/// After a long round trip the first correction is imprecise, so a second one is allowed.
+const MAX_CORRECTIONS: u32 = 2;
+/// How often a clock is read at most, in search of a short round trip.
+const MAX_MEASUREMENTS: u32 = 3;
+/// No more than this is read of a node's answer.
+const MAX_ANSWER_BYTES: usize = 200;
+
+/// The offset of a node's clock from the local clock.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ClockOffset {
-    /// Seconds; positive if the node's clock is ahead.
+    /// The offset in seconds. It is positive if the node's clock is ahead.
     pub ahead_s: f64,
     /// Half the round trip in seconds. The true offset is within `ahead_s ± uncertain_s`.
     pub uncertain_s: f64,
 }
 
-/// Result of a clock correction.
+/// The result of a clock correction.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Corrected {
-    /// Total correction in seconds; positive if the clock was behind.
+    /// The total correction in seconds. It is positive if the clock was behind.
     pub moved_s: f64,
-    /// Offset after the correction.
+    /// The offset after the correction.
     pub seen: ClockOffset,
 }
 
@@ -96,25 +103,26 @@ async fn with_shell<T>(
     }
 }
 
+/// Measures and moves the clock in turns, until the offset is within the tolerance or `MAX_CORRECTIONS` are made.
 async fn correct_from_shell(
     shell: &mut (impl AsyncRead + AsyncWrite + Unpin),
     clock: Clock<'_>,
 ) -> io::Result<Result<Corrected, String>> {
-    let (mut moved_s, mut moves) = (0.0, 0);
+    let mut moved_s = 0.0;
+    let mut corrections = 0;
     loop {
         let seen = match read_from_shell(shell, clock).await? {
             Ok(seen) => seen,
             Err(reason) => return Ok(Err(reason)),
         };
-        // After a long round trip the first correction is imprecise, so a second one is allowed.
-        if moves == 2 || seen.ahead_s.abs() <= seen.uncertain_s + tolerance_s() {
+        if corrections == MAX_CORRECTIONS || seen.ahead_s.abs() <= seen.uncertain_s + tolerance_s() {
             return Ok(Ok(Corrected { moved_s, seen }));
         }
         if let Err(reason) = shift_by(shell, -seen.ahead_s).await? {
             return Ok(Err(reason));
         }
         moved_s -= seen.ahead_s;
-        moves += 1;
+        corrections += 1;
     }
 }
 
@@ -134,7 +142,7 @@ pub async fn read_from_shell(
     clock: Clock<'_>,
 ) -> io::Result<Result<ClockOffset, String>> {
     let mut best: Option<ClockOffset> = None;
-    for _ in 0..3 {
+    for _ in 0..MAX_MEASUREMENTS {
         let before = clock();
         let seen = match request(shell, TIME_COMMAND).await.map(|answer| compare(before, &answer, clock())) {
             Ok(Ok(seen)) => seen,
@@ -155,13 +163,13 @@ pub async fn read_from_shell(
 async fn request(shell: &mut (impl AsyncRead + AsyncWrite + Unpin), command: &str) -> io::Result<String> {
     shell.write_all(format!("{command}\0").as_bytes()).await?;
     let mut answer = Vec::new();
-    while !answer.ends_with(b"\n") && answer.len() < 200 {
+    while !answer.ends_with(b"\n") && answer.len() < MAX_ANSWER_BYTES {
         answer.push(shell.read_u8().await?);
     }
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// Shell command that changes the clock by `by_s` seconds. The change is relative, so network latency does not matter. Prints
+/// Returns a command that changes the clock by `by_s` seconds. The change is relative, so network latency does not matter. It prints
 /// `MOVED`, or the error message.
 pub fn shift_command(by_s: f64) -> String {
     format!("date -us '{by_s:+.6} seconds' 2>&1 >/dev/null && echo {MOVED}")
@@ -177,35 +185,54 @@ pub fn parse_shift_command(line: &str) -> Option<f64> {
 /// # Errors
 /// A message that quotes `answer`, unless it consists of seconds, a dot and exactly nine digits.
 pub fn compare(before: Timestamp, answer: &str, after: Timestamp) -> Result<ClockOffset, String> {
-    let invalid = || format!("invalid time {:?}", answer.trim().chars().take(120).collect::<String>());
-    let (seconds, nanos) = answer.trim().split_once('.').ok_or_else(invalid)?;
-    let digits = |nanos: &&str| nanos.len() == 9 && nanos.bytes().all(|byte| byte.is_ascii_digit());
-    // A node may send any number. Any i64 of seconds, converted to nanoseconds, fits into i128.
-    let seconds: i128 = seconds.parse::<i64>().map_err(|_| invalid())?.into();
-    let nanos: i128 = Some(nanos).filter(digits).and_then(|nanos| nanos.parse().ok()).ok_or_else(invalid)?;
-    let guest = seconds * 1_000_000_000 + nanos;
-    let (before, after) = (before.as_nanosecond(), after.as_nanosecond());
+    let Some(guest) = parse_nanoseconds(answer.trim()) else {
+        return Err(format!("invalid time {:?}", answer.trim().chars().take(120).collect::<String>()));
+    };
+    let before = before.as_nanosecond();
+    let after = after.as_nanosecond();
     #[expect(clippy::cast_precision_loss, reason = "a difference of two clocks, shown with milliseconds")]
     let seconds = |nanos: i128| nanos as f64 / 1e9;
     Ok(ClockOffset { ahead_s: seconds(2 * guest - before - after) / 2.0, uncertain_s: seconds(after - before).max(0.0) / 2.0 })
+}
+
+/// Parses `SECONDS.NANOSECONDS`, with exactly nine digits after the dot.
+fn parse_nanoseconds(text: &str) -> Option<i128> {
+    let (seconds, nanos) = text.split_once('.')?;
+    if nanos.len() != 9 || !nanos.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    // A node may send any number. Any i64 of seconds, converted to nanoseconds, fits into i128.
+    let seconds = i128::from(seconds.parse::<i64>().ok()?);
+    Some(seconds * 1_000_000_000 + nanos.parse::<i128>().ok()?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn at(ms: i64) -> Timestamp {
+        Timestamp::from_millisecond(1_795_386_804_000 + ms).expect("a time")
+    }
+
     #[test]
     fn the_uncertainty_of_an_offset_is_half_the_round_trip() {
-        let at = |ms: i64| Timestamp::from_millisecond(1_795_386_804_000 + ms).expect("a time");
         let seen = compare(at(0), "1795386804.700000000\n", at(400)).expect("a time");
         assert!((seen.ahead_s - 0.5).abs() < 1e-6 && (seen.uncertain_s - 0.2).abs() < 1e-6, "{seen:?}");
         let seen = compare(at(0), "1795386803.000000000", at(0)).expect("a time");
         assert!((seen.ahead_s + 1.0).abs() < 1e-6, "{seen:?}");
+    }
+
+    #[test]
+    fn the_most_distant_times_do_not_overflow() {
         let (least, most) = (format!("{}.000000000", i64::MIN), format!("{}.999999999", i64::MAX));
         for far in [least, most] {
             let seen = compare(at(0), &far, at(400)).expect("a valid time");
             assert!(seen.ahead_s.abs() > 9.2e18, "{seen:?}");
         }
+    }
+
+    #[test]
+    fn a_malformed_time_is_rejected() {
         let beyond = format!("{}.000000000", i128::MAX);
         for bad in [
             "",

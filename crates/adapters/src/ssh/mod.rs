@@ -23,9 +23,9 @@ use systemd::Units;
 /// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// Exited by itself; 0 means success.
+    /// The command exited by itself. Code 0 means success.
     Code(u32),
-    /// Killed by a signal; no exit status was sent.
+    /// A signal killed the command, so no exit status was sent.
     Signal,
     /// The channel was closed without an exit status.
     Lost,
@@ -40,7 +40,7 @@ pub struct Output {
     pub stdout: Vec<u8>,
     /// The start of its error output, up to [`Cmd::limit`] bytes.
     pub stderr: Vec<u8>,
-    /// The output exceeded `Cmd::limit` and was cut off.
+    /// Whether the output exceeded `Cmd::limit` and was cut off.
     pub truncated: bool,
 }
 
@@ -111,7 +111,7 @@ pub enum GuestError {
         node: NodeName,
         /// `IP:PORT`, the path of a Unix socket, or `systemd`.
         to: String,
-        /// Such as `connection refused or no route`.
+        /// The cause, such as `connection refused or no route`.
         reason: String,
     },
     /// A command run with `run_ok` did not exit with code 0.
@@ -121,7 +121,7 @@ pub enum GuestError {
         node: NodeName,
         /// The command line, without its standard input.
         command: String,
-        /// Anything but code 0.
+        /// How the command ended, which is anything but code 0.
         exit: Exit,
         /// The last three lines of its error output, or of its standard output if there is none, joined into one.
         stderr: String,
@@ -164,27 +164,29 @@ impl GuestError {
     }
 }
 
+const DEFAULT_OUTPUT_LIMIT: usize = 4 << 20;
+
 /// A shell command. The caller quotes its arguments with `quote`.
 #[derive(Debug, Clone)]
 pub struct Cmd {
-    /// Run by the node's shell. It appears in error messages and in the process list, so secrets belong in `stdin`.
+    /// The line that the node's shell runs. It appears in error messages and in the process list, so secrets belong in `stdin`.
     pub line: String,
-    /// The command's whole input. `None`: it gets no input.
+    /// The command's whole input, if it gets any.
     pub stdin: Option<Vec<u8>>,
     /// How long the call may take, including the time to connect, in cluster time.
     pub deadline: Duration,
-    /// Maximum number of bytes kept of stdout and of stderr. The rest is dropped, and `Output::truncated` is set.
+    /// The maximum number of bytes kept of stdout and of stderr. The rest is dropped, and `Output::truncated` is set.
     pub limit: usize,
 }
 
 impl Cmd {
     /// A command with a deadline and a 4 MiB output limit.
     pub fn new(line: impl Into<String>, deadline: Duration) -> Self {
-        Self { line: line.into(), stdin: None, deadline, limit: 4 << 20 }
+        Self { line: line.into(), stdin: None, deadline, limit: DEFAULT_OUTPUT_LIMIT }
     }
     /// A script for `bash -s`. It is sent on standard input, so that secrets do not appear in the node's process list.
     pub fn script(text: impl Into<Vec<u8>>, deadline: Duration) -> Self {
-        Self { line: "bash -s".to_owned(), stdin: Some(text.into()), deadline, limit: 4 << 20 }
+        Self { line: "bash -s".to_owned(), stdin: Some(text.into()), deadline, limit: DEFAULT_OUTPUT_LIMIT }
     }
 }
 
@@ -210,7 +212,7 @@ pub trait Guest: Send + Sync {
     /// new process for each. The shell ends when the tunnel is dropped, but processes that it has started do not.
     fn shell<'a>(&'a self, node: &'a NodeName, within: Duration) -> BoxFuture<'a, Result<Tunnel, GuestError>>;
     /// Opens a TCP connection from the node to `to`. It shares the node's SSH connection with commands, so the caller must read
-    /// without delay. `TunnelFailed` if the node could not connect.
+    /// without delay. Fails with `TunnelFailed` if the node could not connect.
     fn tunnel<'a>(&'a self, node: &'a NodeName, to: SocketAddr, within: Duration) -> BoxFuture<'a, Result<Tunnel, GuestError>>;
     /// The state of these systemd units, and of all failed units. Does not start a process on the node.
     fn units<'a>(

@@ -7,7 +7,7 @@ use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
 /// Writes `bytes` to the absolute path `path`, with these mode bits. Writes to a private temporary file first, syncs it, and
-/// renames it when it is complete. Idempotent.
+/// renames it when it is complete. The call is idempotent.
 ///
 /// # Errors
 /// Those of `Guest::run`; `Failed` if the directory cannot be created or the disk is full.
@@ -28,7 +28,7 @@ pub async fn put(
 pub const KEEP_EDITS: &str = "python3 -IS /usr/lib/ktcw/cloud-init/edited_files.py";
 
 /// Prepares the replacement of files, each a path and its new content: copies those that were edited, and records the new versions as ours.
-/// Returns the path and the copy of each edit, also of those that a boot has kept. Idempotent.
+/// Returns the path and the copy of each edit, also of those that a boot has kept. The call is idempotent.
 ///
 /// # Errors
 /// Those of `Guest::run`; `Failed` if a copy cannot be written. The files must not be replaced then.
@@ -45,10 +45,12 @@ pub async fn keep_edits(
     Ok(text.lines().filter_map(|line| line.split_once('\t')).map(|(file, copy)| (file.to_owned(), copy.to_owned())).collect())
 }
 
-/// Checks the length, because `cat` cannot tell a lost connection from the end of the input.
+/// Returns the command line of [`put`], which error messages quote.
+/// It checks the length, because `cat` cannot tell a lost connection from the end of the input.
 fn script(path: &str, length: usize, mode: u32) -> String {
     let directory = quote(path.rsplit_once('/').map_or(".", |(directory, _)| directory));
-    let (path, template) = (quote(path), quote(&format!("{path}.XXXXXX")));
+    let template = quote(&format!("{path}.XXXXXX"));
+    let path = quote(path);
     format!(
         "umask 077; t=$(mktemp -- {template} 2>/dev/null || {{ mkdir -p -- {directory} && mktemp -- {template}; }}) || exit 1; \
          if cat >\"$t\" && [ \"$(wc -c <\"$t\")\" -eq {length} ] && chmod {mode:04o} \"$t\" && sync \"$t\" && mv -fT -- \"$t\" {path}; \

@@ -8,11 +8,11 @@ use ktcw_model::spec::NodeName;
 use rand::TryRngCore as _;
 use std::time::Duration;
 
-/// File on the node with the time of the last reseed, for `Reseeded::parse`. It is in memory, so restoring a snapshot also
+/// The file on the node with the time of the last reseed, for `Reseeded::parse`. It is in memory, so restoring a snapshot also
 /// restores it.
 pub const RECORD: &str = "/run/ktcw/reseeded";
 
-/// Bash command that prints `yes` if the kernel reseeds by itself when the VM generation ID changes, else `no`.
+/// A bash command that prints `yes` if the kernel reseeds by itself when the VM generation ID changes, else `no`.
 pub const HAS_GENERATION_ID: &str = "if compgen -G '/sys/bus/*/drivers/vmgenid/*:*' >/dev/null; then echo yes; else echo no; fi";
 
 /// Adds 32 random bytes from this host to the node's entropy pool and reseeds its generator (ioctl RNDRESEEDCRNG in
@@ -27,31 +27,21 @@ pub async fn reseed(guest: &dyn Guest, node: &NodeName, deadline: Duration) -> R
         return Ok(Err(format!("could not generate random bytes on this computer: {error}")));
     }
     let output = guest.run(node, Cmd::script(script(&hex(&bytes)), deadline)).await?;
-    let failed = || format!("could not reseed its random number generator: {}", one_line(&output.stderr_text()));
-    Ok(if output.ok() { Ok(()) } else { Err(failed()) })
+    if !output.ok() {
+        return Ok(Err(format!("could not reseed its random number generator: {}", one_line(&output.stderr_text()))));
+    }
+    Ok(Ok(()))
 }
 
-/// `bytes` in hexadecimal. `printf` is a shell builtin, so they do not appear in the process list.
+/// Returns the script that reseeds with `bytes`, which are written in hexadecimal.
 fn script(bytes: &str) -> String {
-    format!(
-        r#"set -eu -o pipefail
-printf %s {bytes} | perl -e 'open my $random, "+<", "/dev/urandom" or die "/dev/urandom: $!\n";
-  syswrite $random, pack "H*", <STDIN>;
-  ioctl $random, 0x5207, 0 or die "RNDRESEEDCRNG: $!\n"'
-read -r uptime _ </proc/uptime
-mkdir -p /run/ktcw
-read -r _ _ before 2>/dev/null <{RECORD} || before=-
-last=$(dmesg | sed -n 's/^\[ *\([0-9.]*\)\].*crng reseeded due to virtual machine fork.*/\1/p' | tail -n 1)
-if [ -n "$last" ] && [ "$last" != "$before" ]; then by=kernel; else by=command; fi
-echo "$uptime $by ${{last:--}}" >{RECORD}
-"#
-    )
+    format!("bytes={bytes} record={RECORD}\n{}", include_str!("reseed.sh"))
 }
 
 /// The content of a node's `RECORD` file.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Reseeded {
-    /// Time of the last reseed, in seconds since boot.
+    /// The time of the last reseed, in seconds since boot.
     pub at_s: f64,
     /// Whether the kernel had already reseeded by itself after the VM generation ID changed.
     pub by_kernel: bool,

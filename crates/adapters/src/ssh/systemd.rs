@@ -12,7 +12,7 @@ use zbus::connection::{Builder, Connection, socket};
 use zbus::export::async_trait::async_trait;
 use zbus::{OwnedObjectPath, OwnedVariant};
 
-/// Socket of the system bus on a node.
+/// The socket of the system bus on a node.
 pub(crate) const BUS: &str = "/run/dbus/system_bus_socket";
 
 /// Properties of a unit, as described in `org.freedesktop.systemd1(5)`.
@@ -24,9 +24,9 @@ pub struct Unit {
     pub active: String,
     /// `SubState`: `running`, `exited`, `dead`, …
     pub sub: String,
-    /// `ActiveEnterTimestampMonotonic`: when it last became active, in µs since boot. 0: never.
+    /// `ActiveEnterTimestampMonotonic`: when it last became active, in µs since boot, or 0 if it never did.
     pub since_us: u64,
-    /// Set for services only.
+    /// The further properties of a service. Other kinds of units have none.
     pub service: Option<Service>,
 }
 
@@ -56,7 +56,8 @@ pub(super) async fn units(bus: impl Transport, wanted: &[String]) -> zbus::Resul
     Ok(units.into_iter().collect())
 }
 
-/// Name, description, load state, active state, sub state, followed unit, path, and the queued job with its ID, type and path.
+/// A unit as systemd lists it: name, description, load state, active state, sub state, followed unit, path, and the queued job with its
+/// ID, type and path.
 type Listed = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
 /// Sanitizes text from the node, because it is printed.
@@ -64,38 +65,43 @@ fn sanitize(text: String) -> String {
     one_line(&text)
 }
 
+/// A connection to systemd's manager on the system bus.
 struct Manager(Connection);
 
 impl Manager {
     const NAME: &'static str = "org.freedesktop.systemd1";
 
-    async fn list(&self, method: &str, of: &[String]) -> zbus::Result<Vec<Listed>> {
+    async fn list(&self, method: &str, filter: &[String]) -> zbus::Result<Vec<Listed>> {
         let interface = "org.freedesktop.systemd1.Manager";
-        let answer = self.0.call_method(Some(Self::NAME), "/org/freedesktop/systemd1", Some(interface), method, &(of,)).await?;
+        let answer =
+            self.0.call_method(Some(Self::NAME), "/org/freedesktop/systemd1", Some(interface), method, &(filter,)).await?;
         answer.body().deserialize()
     }
 
+    /// Reads the properties that the list lacks.
     async fn unit(&self, name: String, listed: Listed) -> zbus::Result<(String, Unit)> {
         let (_, _, load, active, sub, _, path, ..) = listed;
-        let service = async {
-            if !name.ends_with(".service") {
-                return Ok(None);
-            }
-            let get = |property| self.get(&path, "org.freedesktop.systemd1.Service", property);
-            let kind = sanitize(get("Type").await?.try_into()?);
-            let result = sanitize(get("Result").await?.try_into()?);
-            let restarts = get("NRestarts").await?.try_into()?;
-            Ok::<_, zbus::Error>(Some(Service { kind, result, restarts }))
-        };
         let since = self.get(&path, "org.freedesktop.systemd1.Unit", "ActiveEnterTimestampMonotonic");
-        let (since, service) = try_join(since, service).await?;
+        let (since, service) = try_join(since, self.service(&name, &path)).await?;
         let [load, active, sub] = [load, active, sub].map(sanitize);
         Ok((name, Unit { load, active, sub, since_us: since.try_into()?, service }))
     }
 
-    async fn get(&self, of: &OwnedObjectPath, interface: &str, property: &str) -> zbus::Result<OwnedVariant> {
+    /// Reads the properties of a service. Returns `None` for other kinds of units.
+    async fn service(&self, name: &str, path: &OwnedObjectPath) -> zbus::Result<Option<Service>> {
+        if !name.ends_with(".service") {
+            return Ok(None);
+        }
+        let get = |property| self.get(path, "org.freedesktop.systemd1.Service", property);
+        let kind = sanitize(get("Type").await?.try_into()?);
+        let result = sanitize(get("Result").await?.try_into()?);
+        let restarts = get("NRestarts").await?.try_into()?;
+        Ok(Some(Service { kind, result, restarts }))
+    }
+
+    async fn get(&self, unit: &OwnedObjectPath, interface: &str, property: &str) -> zbus::Result<OwnedVariant> {
         let properties = "org.freedesktop.DBus.Properties";
-        let answer = self.0.call_method(Some(Self::NAME), of, Some(properties), "Get", &(interface, property)).await?;
+        let answer = self.0.call_method(Some(Self::NAME), unit, Some(properties), "Get", &(interface, property)).await?;
         answer.body().deserialize()
     }
 }

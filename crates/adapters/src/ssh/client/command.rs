@@ -10,9 +10,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Number of bytes dropped beyond `Cmd::limit` after which the command is aborted.
+/// A command is aborted after this many bytes beyond `Cmd::limit` were dropped.
 const MAX_DROPPED: usize = 64 << 20;
 
+/// Why a command has no result. Each variant has the reason as text for the user.
 #[derive(Debug)]
 pub(super) enum RunError {
     /// The server did not receive the command. It is safe to send it again.
@@ -22,19 +23,24 @@ pub(super) enum RunError {
 }
 
 /// An open channel. Closes the channel when it is dropped, unless the server has closed it already.
-pub(super) struct Open {
+pub(super) struct OpenChannel {
     write: Option<ChannelWriteHalf<Msg>>,
+    /// The connection and the permit must outlive the channel.
     held: Option<(Arc<Link>, Option<OwnedSemaphorePermit>)>,
     closed: bool,
 }
 
-impl Open {
-    pub(crate) fn new(channel: Channel<Msg>, link: Arc<Link>, permit: Option<OwnedSemaphorePermit>) -> (Open, ChannelReadHalf) {
+impl OpenChannel {
+    pub(crate) fn new(
+        channel: Channel<Msg>,
+        link: Arc<Link>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> (OpenChannel, ChannelReadHalf) {
         let (read, write) = channel.split();
-        (Open { write: Some(write), held: Some((link, permit)), closed: false }, read)
+        (OpenChannel { write: Some(write), held: Some((link, permit)), closed: false }, read)
     }
 
-    /// `None` only during `drop`.
+    /// Returns the writing half, which is missing only during `drop`.
     pub(crate) fn write(&self) -> Option<&ChannelWriteHalf<Msg>> {
         self.write.as_ref()
     }
@@ -49,9 +55,12 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenChannel {
     fn drop(&mut self) {
-        if let (false, Some(write), Ok(runtime)) = (self.closed, self.write.take(), tokio::runtime::Handle::try_current()) {
+        let Some(write) = self.write.take() else { return };
+        if !self.closed
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             let held = self.held.take();
             runtime.spawn(async move {
                 let _ = write.close().await;
@@ -61,41 +70,42 @@ impl Drop for Open {
     }
 }
 
-/// Runs the command to its end. Dropping the future aborts it; the caller does that after the deadline.
+/// Runs the command to its end, and sends its input while it collects the output.
+/// Dropping the future aborts it; the caller does that after the deadline.
 pub(super) async fn run(
     channel: Channel<Msg>,
     link: Arc<Link>,
     permit: Option<OwnedSemaphorePermit>,
     cmd: Cmd,
 ) -> Result<Output, RunError> {
-    let (mut open, mut read) = Open::new(channel, link, permit);
-    let mut got = Collected::new(cmd.limit);
+    let (mut open, mut read) = OpenChannel::new(channel, link, permit);
+    let mut collected = Collected::new(cmd.limit);
     {
         let Some(write) = open.write() else { return Err(RunError::NotSent("no channel".to_owned())) };
         write.exec(true, with_timeout(&cmd)).await.map_err(|_| RunError::NotSent(open.end_reason()))?;
         let mut sending = pin!(send_stdin(write, cmd.stdin.map(Bytes::from)));
         let mut sent = false;
-        while got.end.is_none() {
+        while collected.end.is_none() {
             tokio::select! {
                 () = &mut sending, if !sent => sent = true,
-                message = read.wait() => got.take(message),
+                message = read.wait() => collected.take(message),
             }
         }
     }
-    match got.end {
+    match collected.end {
         Some(End::Closed) => open.mark_closed(),
         // Do not mark it as closed: dropping `open` closes the channel and stops the command.
         Some(End::Flood) | None => {}
         Some(End::Refused) => return Err(RunError::Lost("the SSH server refused to run the command".to_owned())),
         // The output and the exit status are complete; only the channel's close message is missing.
-        Some(End::Link) if got.eof && got.exit.is_some() => open.mark_closed(),
-        Some(End::Link) => {
+        Some(End::ConnectionLost) if collected.eof && collected.exit.is_some() => open.mark_closed(),
+        Some(End::ConnectionLost) => {
             open.mark_closed();
             return Err(RunError::Lost(open.end_reason()));
         }
     }
-    let exit = got.exit.unwrap_or(Exit::Lost);
-    Ok(Output { exit, stdout: got.stdout, stderr: got.stderr, truncated: got.truncated })
+    let exit = collected.exit.unwrap_or(Exit::Lost);
+    Ok(Output { exit, stdout: collected.stdout, stderr: collected.stderr, truncated: collected.truncated })
 }
 
 /// Wraps the command in `timeout`, so that it also ends on the node. Closing the channel does not stop the process, and sshd does
@@ -115,12 +125,20 @@ async fn send_stdin(write: &ChannelWriteHalf<Msg>, stdin: Option<Bytes>) {
     let _ = write.eof().await;
 }
 
+/// One of a command's two output streams.
+enum Stream {
+    Stdout,
+    Stderr,
+}
+
+/// Why no further messages are read from a channel.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     /// The server closed the channel.
     Closed,
     /// The connection was lost.
-    Link,
+    ConnectionLost,
+    /// The server refused to run the command.
     Refused,
     /// More than `MAX_DROPPED` bytes were dropped.
     Flood,
@@ -144,9 +162,10 @@ impl Collected {
         Self { limit, stdout: Vec::new(), stderr: Vec::new(), truncated: false, dropped: 0, eof: false, exit: None, end: None }
     }
 
+    /// Records the next message of the channel. `None` means that the connection was lost.
     fn take(&mut self, message: Option<ChannelMsg>) {
         match message {
-            None => self.end = Some(End::Link),
+            None => self.end = Some(End::ConnectionLost),
             Some(ChannelMsg::Close) => self.end = Some(End::Closed),
             Some(ChannelMsg::Failure) => self.end = Some(End::Refused),
             Some(ChannelMsg::Eof) => self.eof = true,
@@ -156,14 +175,18 @@ impl Collected {
             Some(ChannelMsg::ExitSignal { .. }) => {
                 self.exit.get_or_insert(Exit::Signal);
             }
-            Some(ChannelMsg::Data { data }) => self.keep(&data, false),
-            Some(ChannelMsg::ExtendedData { data, ext: 1 }) => self.keep(&data, true),
+            Some(ChannelMsg::Data { data }) => self.keep(&data, Stream::Stdout),
+            Some(ChannelMsg::ExtendedData { data, ext: 1 }) => self.keep(&data, Stream::Stderr),
             Some(_) => {}
         }
     }
 
-    fn keep(&mut self, data: &[u8], error: bool) {
-        let kept = if error { &mut self.stderr } else { &mut self.stdout };
+    /// Appends as much of `data` as the limit allows, and counts the rest as dropped.
+    fn keep(&mut self, data: &[u8], stream: Stream) {
+        let kept = match stream {
+            Stream::Stdout => &mut self.stdout,
+            Stream::Stderr => &mut self.stderr,
+        };
         let room = self.limit.saturating_sub(kept.len()).min(data.len());
         let (keep, rest) = data.split_at(room);
         kept.extend_from_slice(keep);
@@ -183,19 +206,19 @@ mod tests {
 
     #[test]
     fn output_beyond_the_limit_is_dropped_and_reported_as_truncated() {
-        let mut got = Collected::new(4);
+        let mut collected = Collected::new(4);
         let data = |text: &'static str| Some(ChannelMsg::Data { data: Bytes::from_static(text.as_bytes()) });
-        got.take(data("abc"));
-        got.take(Some(ChannelMsg::ExtendedData { data: Bytes::from_static(b"xyz"), ext: 1 }));
-        assert!(!got.truncated);
-        got.take(data("def"));
-        assert_eq!((&got.stdout[..], &got.stderr[..], got.truncated), (&b"abcd"[..], &b"xyz"[..], true));
-        got.take(Some(ChannelMsg::Eof));
-        got.take(Some(ChannelMsg::ExitStatus { exit_status: 3 }));
-        got.take(Some(ChannelMsg::ExtendedData { data: Bytes::from_static(b"!"), ext: 1 }));
-        assert_eq!((&got.stderr[..], got.exit, &got.end), (&b"xyz!"[..], Some(Exit::Code(3)), &None));
-        got.take(Some(ChannelMsg::Close));
-        assert_eq!(got.end, Some(End::Closed));
+        collected.take(data("abc"));
+        collected.take(Some(ChannelMsg::ExtendedData { data: Bytes::from_static(b"xyz"), ext: 1 }));
+        assert!(!collected.truncated);
+        collected.take(data("def"));
+        assert_eq!((&collected.stdout[..], &collected.stderr[..], collected.truncated), (&b"abcd"[..], &b"xyz"[..], true));
+        collected.take(Some(ChannelMsg::Eof));
+        collected.take(Some(ChannelMsg::ExitStatus { exit_status: 3 }));
+        collected.take(Some(ChannelMsg::ExtendedData { data: Bytes::from_static(b"!"), ext: 1 }));
+        assert_eq!((&collected.stderr[..], collected.exit, &collected.end), (&b"xyz!"[..], Some(Exit::Code(3)), &None));
+        collected.take(Some(ChannelMsg::Close));
+        assert_eq!(collected.end, Some(End::Closed));
     }
 
     proptest::proptest! {
@@ -205,12 +228,12 @@ mod tests {
             limit in 0_usize..40,
             parts in proptest::collection::vec((0_u8..6, proptest::collection::vec(proptest::prelude::any::<u8>(), 0..12)), 0..30),
         ) {
-            let mut got = Collected::new(limit);
+            let mut collected = Collected::new(limit);
             let (mut out, mut err, mut exit) = (Vec::new(), Vec::new(), None);
             for (kind, bytes) in parts {
                 let status = bytes.len() as u32;
                 let data = Bytes::from(bytes.clone());
-                got.take(Some(match kind {
+                collected.take(Some(match kind {
                     0 | 1 => { out.extend(bytes); ChannelMsg::Data { data } }
                     2 => { err.extend(bytes); ChannelMsg::ExtendedData { data, ext: 1 } }
                     3 => ChannelMsg::ExtendedData { data, ext: 2 },
@@ -218,21 +241,21 @@ mod tests {
                     _ => ChannelMsg::Eof,
                 }));
             }
-            proptest::prop_assert_eq!(got.truncated, out.len() > limit || err.len() > limit);
+            proptest::prop_assert_eq!(collected.truncated, out.len() > limit || err.len() > limit);
             out.truncate(limit);
             err.truncate(limit);
-            proptest::prop_assert_eq!((got.stdout, got.stderr, got.exit, got.end), (out, err, exit, None));
+            proptest::prop_assert_eq!((collected.stdout, collected.stderr, collected.exit, collected.end), (out, err, exit, None));
         }
     }
 
     #[test]
     fn a_command_with_excessive_output_is_aborted() {
-        let mut got = Collected::new(10);
+        let mut collected = Collected::new(10);
         let chunk = Bytes::from(vec![0; 1 << 20]);
         for _ in 0..=64 {
-            assert_eq!(got.end, None);
-            got.take(Some(ChannelMsg::Data { data: chunk.clone() }));
+            assert_eq!(collected.end, None);
+            collected.take(Some(ChannelMsg::Data { data: chunk.clone() }));
         }
-        assert_eq!((got.end, got.stdout.len()), (Some(End::Flood), 10));
+        assert_eq!((collected.end, collected.stdout.len()), (Some(End::Flood), 10));
     }
 }

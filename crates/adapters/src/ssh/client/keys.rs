@@ -1,7 +1,6 @@
 //! Generates Ed25519 key pairs in OpenSSH's text formats and computes fingerprints.
 
-use super::KeyError;
-use super::link::fingerprint as of_key;
+use super::{KeyError, link};
 use ktcw_model::secret::Secret;
 use russh::keys::ssh_key::LineEnding;
 use russh::keys::{Algorithm, PrivateKey, PublicKey};
@@ -24,10 +23,8 @@ pub fn generate(comment: &str) -> Result<(Secret, String), KeyError> {
 /// # Errors
 /// [`KeyError::Unreadable`] if `public` does not have the form `TYPE BASE64 [COMMENT]` with a valid key.
 pub fn fingerprint(public: &str) -> Result<String, KeyError> {
-    match PublicKey::from_openssh(public) {
-        Ok(key) => Ok(of_key(&key)),
-        Err(error) => Err(KeyError::Unreadable { key: "the SSH public key".to_owned(), reason: error.to_string() }),
-    }
+    let key = PublicKey::from_openssh(public).map_err(|error| KeyError::unreadable("the SSH public key", &error))?;
+    Ok(link::fingerprint(&key))
 }
 
 #[cfg(test)]
@@ -59,9 +56,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_random_and_an_invalid_key_is_an_error() {
+    fn keys_are_random() {
         let (first, second) = (generate("a").expect("made"), generate("a").expect("made"));
         assert!(first.0 != second.0 && first.1 != second.1);
+    }
+
+    #[test]
+    fn an_invalid_key_has_no_fingerprint() {
         let error = fingerprint("ssh-ed25519 AAAA").expect_err("broken");
         assert!(matches!(error, KeyError::Unreadable { .. }), "{error}");
     }

@@ -16,18 +16,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Timeout for the TCP connection, as part of `ConnectionTimeouts::connect`. A running node answers immediately. A longer timeout would delay
+/// The timeout for the TCP connection, as part of `ConnectionTimeouts::connect`. A running node answers immediately. A longer timeout would delay
 /// the detection of a node that starts meanwhile, because the kernel waits longer before each retry.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeouts of a connection, in cluster time.
+/// The timeouts of a connection, in cluster time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionTimeouts {
-    /// Total time for connecting, the handshake and the login. The port may accept connections before sshd responds.
+    /// The total time for connecting, the handshake and the login. The port may accept connections before sshd responds.
     pub connect: Duration,
-    /// Idle time after which a keepalive is sent.
+    /// The idle time after which a keepalive is sent.
     pub keepalive: Duration,
-    /// Number of unanswered keepalives after which the connection is considered lost.
+    /// The number of unanswered keepalives after which the connection is considered lost.
     pub keepalive_max: usize,
 }
 
@@ -83,46 +83,47 @@ struct PinnedKey {
     ended: Arc<OnceLock<String>>,
 }
 
-enum Refusal {
+/// Why the handshake failed or the connection ended.
+enum ConnectionError {
     /// The fingerprint that the server presented instead of the pinned one.
     HostKey(String),
     Ssh(russh::Error),
 }
 
-impl std::fmt::Debug for Refusal {
+impl std::fmt::Debug for ConnectionError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Refusal::HostKey(seen) => write!(f, "host key {seen}"),
-            Refusal::Ssh(error) => write!(f, "{error}"),
+            ConnectionError::HostKey(seen) => write!(f, "host key {seen}"),
+            ConnectionError::Ssh(error) => write!(f, "{error}"),
         }
     }
 }
 
-impl From<russh::Error> for Refusal {
+impl From<russh::Error> for ConnectionError {
     fn from(error: russh::Error) -> Self {
-        Refusal::Ssh(error)
+        ConnectionError::Ssh(error)
     }
 }
 
 impl client::Handler for PinnedKey {
-    type Error = Refusal;
+    type Error = ConnectionError;
 
     /// Compares the key data without the comment. Rejects certificates, because they would shift trust to their issuer.
-    async fn check_server_key(&mut self, shown: &PublicKeyOrCertificate) -> Result<bool, Refusal> {
+    async fn check_server_key(&mut self, shown: &PublicKeyOrCertificate) -> Result<bool, ConnectionError> {
         match shown {
             PublicKeyOrCertificate::PublicKey { key, .. } if key.key_data() == self.key.key_data() => Ok(true),
-            PublicKeyOrCertificate::PublicKey { key, .. } => Err(Refusal::HostKey(fingerprint(key))),
+            PublicKeyOrCertificate::PublicKey { key, .. } => Err(ConnectionError::HostKey(fingerprint(key))),
             PublicKeyOrCertificate::Certificate(certificate) => {
                 let key = PublicKey::from(certificate.public_key().clone());
-                Err(Refusal::HostKey(format!("a certificate for {}", fingerprint(&key))))
+                Err(ConnectionError::HostKey(format!("a certificate for {}", fingerprint(&key))))
             }
         }
     }
 
-    async fn disconnected(&mut self, reason: DisconnectReason<Refusal>) -> Result<(), Refusal> {
+    async fn disconnected(&mut self, reason: DisconnectReason<ConnectionError>) -> Result<(), ConnectionError> {
         let why = match reason {
             DisconnectReason::ReceivedDisconnect(info) => format!("the server closed the connection: {}", info.message),
-            DisconnectReason::Error(Refusal::Ssh(russh::Error::IO(io))) if io.kind() == ErrorKind::UnexpectedEof => {
+            DisconnectReason::Error(ConnectionError::Ssh(russh::Error::IO(io))) if io.kind() == ErrorKind::UnexpectedEof => {
                 "the server closed the connection".to_owned()
             }
             DisconnectReason::Error(error) => format!("{error:?}"),
@@ -164,6 +165,8 @@ impl SshEndpoint {
         GuestError::Connect { node: self.node.clone(), addr: self.addr.to_string(), reason: reason.into() }
     }
 
+    /// Opens the TCP connection, makes the handshake, and logs in. `waiting_for` always names the current step, so that the caller can
+    /// tell what has timed out.
     async fn attempt(&self, waiting_for: &mut &'static str) -> Result<Link, GuestError> {
         let io = |error: std::io::Error| self.unreachable(error.to_string());
         let Ok(socket) = host_time::timeout(TCP_TIMEOUT, TcpStream::connect(self.addr)).await else {
@@ -175,28 +178,36 @@ impl SshEndpoint {
         *waiting_for = "response from the SSH server (the port accepted the connection)";
         let ended = Arc::new(OnceLock::new());
         let pinned = PinnedKey { key: self.host_key.clone(), ended: Arc::clone(&ended) };
-        let mut handle =
-            client::connect_stream(Arc::new(self.config()), socket, pinned).await.map_err(|refusal| match refusal {
-                Refusal::HostKey(seen) => GuestError::HostKey {
-                    node: self.node.clone(),
-                    addr: self.addr.to_string(),
-                    seen,
-                    pinned: fingerprint(&self.host_key),
-                },
-                Refusal::Ssh(error) => self.unreachable(error.to_string()),
-            })?;
+        let handshake = client::connect_stream(Arc::new(self.config()), socket, pinned).await;
+        let mut handle = handshake.map_err(|error| self.handshake_error(error))?;
         *waiting_for = "response to the login";
-        let key = PrivateKeyWithHashAlg::new(Arc::clone(&self.client_key), None);
-        match handle.authenticate_publickey(self.user.as_str(), key).await {
-            Ok(AuthResult::Success) => {}
-            Ok(AuthResult::Failure { .. }) => {
-                let ours = fingerprint(self.client_key.public_key());
-                return Err(self.unreachable(format!("the server rejected our key {ours} for user {}", self.user)));
-            }
-            Err(error) => return Err(self.unreachable(format!("login failed: {error}"))),
-        }
+        self.log_in(&mut handle).await?;
         close_on_drop.0 = None;
         Ok(Link { handle, ended })
+    }
+
+    fn handshake_error(&self, error: ConnectionError) -> GuestError {
+        match error {
+            ConnectionError::HostKey(seen) => GuestError::HostKey {
+                node: self.node.clone(),
+                addr: self.addr.to_string(),
+                seen,
+                pinned: fingerprint(&self.host_key),
+            },
+            ConnectionError::Ssh(error) => self.unreachable(error.to_string()),
+        }
+    }
+
+    async fn log_in(&self, handle: &mut client::Handle<PinnedKey>) -> Result<(), GuestError> {
+        let key = PrivateKeyWithHashAlg::new(Arc::clone(&self.client_key), None);
+        match handle.authenticate_publickey(self.user.as_str(), key).await {
+            Ok(AuthResult::Success) => Ok(()),
+            Ok(AuthResult::Failure { .. }) => {
+                let ours = fingerprint(self.client_key.public_key());
+                Err(self.unreachable(format!("the server rejected our key {ours} for user {}", self.user)))
+            }
+            Err(error) => Err(self.unreachable(format!("login failed: {error}"))),
+        }
     }
 
     fn config(&self) -> client::Config {
@@ -204,7 +215,7 @@ impl SshEndpoint {
         client::Config {
             keepalive_interval: Some(keepalive),
             keepalive_max: self.timeouts.keepalive_max,
-            // Only a fallback: answers to keepalives reset this timer.
+            // This is only a fallback: answers to keepalives reset this timer.
             inactivity_timeout: Some(keepalive * (self.timeouts.keepalive_max as u32 + 4)),
             nodelay: true,
             preferred: Preferred {
@@ -246,7 +257,7 @@ mod tests {
         assert!(matches!(pinned.check_server_key(&same.into()).await, Ok(true)));
         let shown = fingerprint(other.public_key());
         let refused = pinned.check_server_key(&other.public_key().clone().into()).await;
-        assert!(matches!(&refused, Err(Refusal::HostKey(seen)) if *seen == shown), "{refused:?}");
+        assert!(matches!(&refused, Err(ConnectionError::HostKey(seen)) if *seen == shown), "{refused:?}");
 
         // A certificate is rejected even if it is for the pinned key, because its issuer is unknown.
         let mut builder = Builder::new(vec![7; 16], ours.public_key().key_data().clone(), 0, u64::MAX - 1).expect("builder");
@@ -254,7 +265,7 @@ mod tests {
         builder.all_principals_valid().expect("principals");
         let certificate = builder.sign(&authority).expect("signed");
         let refused = pinned.check_server_key(&certificate.into()).await;
-        let Err(Refusal::HostKey(seen)) = &refused else { panic!("{refused:?}") };
+        let Err(ConnectionError::HostKey(seen)) = &refused else { panic!("{refused:?}") };
         assert!(seen.contains("SHA256:") && *seen != fingerprint(ours.public_key()), "{seen}");
     }
 }

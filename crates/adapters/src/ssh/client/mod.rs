@@ -46,7 +46,7 @@ pub enum KeyError {
     /// The text is not a key in OpenSSH format.
     #[error("{key} is invalid: {reason}")]
     Unreadable {
-        /// Which key, such as `the SSH host key of worker-0`. Never the key itself.
+        /// Which key, such as `the SSH host key of worker-0`. This is never the key itself.
         key: String,
         /// The parser's message.
         reason: String,
@@ -57,6 +57,12 @@ pub enum KeyError {
         /// The SSH library's message.
         reason: String,
     },
+}
+
+impl KeyError {
+    fn unreadable(key: &str, error: &russh::keys::ssh_key::Error) -> KeyError {
+        KeyError::Unreadable { key: key.to_owned(), reason: error.to_string() }
+    }
 }
 
 /// SSH connections to the nodes of a cluster. All commands of a node share one connection, which is opened on first use and
@@ -85,13 +91,13 @@ impl SshGuests {
         client_key: &Secret,
         timeouts: ConnectionTimeouts,
     ) -> Result<Self, KeyError> {
-        let unreadable =
-            |key: String| move |error: russh::keys::ssh_key::Error| KeyError::Unreadable { key, reason: error.to_string() };
-        let client_key = PrivateKey::from_openssh(client_key.expose()).map_err(unreadable("our SSH client key".to_owned()))?;
+        let client_key =
+            PrivateKey::from_openssh(client_key.expose()).map_err(|error| KeyError::unreadable("our SSH client key", &error))?;
         let client_key = Arc::new(client_key);
         let mut connections = BTreeMap::new();
         for SshTarget { node, addr, host_key } in targets {
-            let host_key = PublicKey::from_openssh(&host_key).map_err(unreadable(format!("the SSH host key of {node}")))?;
+            let host_key = PublicKey::from_openssh(&host_key)
+                .map_err(|error| KeyError::unreadable(&format!("the SSH host key of {node}"), &error))?;
             let client_key = Arc::clone(&client_key);
             let endpoint = SshEndpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timeouts };
             connections.insert(node, NodeConnection::new(endpoint));
@@ -132,14 +138,13 @@ impl Guest for SshGuests {
     ) -> BoxFuture<'a, Result<Output, GuestError>> {
         async move {
             let stdin = tokio::fs::File::open(file).await.map_err(|error| super::unreadable(node, file, &error))?;
-            let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+            let mut stdout = Vec::new();
+            let mut stderr = Vec::new();
             let sent = self.exec_stream(node, line, stdin, &mut stdout, &mut stderr);
-            let exit = cluster_time::timeout(deadline, sent).await.map_err(|_| GuestError::Deadline {
-                node: node.clone(),
-                command: shorten(line),
-                after: deadline,
-            })??;
-            Ok(Output { exit, stdout, stderr, truncated: false })
+            let Ok(ended) = cluster_time::timeout(deadline, sent).await else {
+                return Err(GuestError::Deadline { node: node.clone(), command: shorten(line), after: deadline });
+            };
+            Ok(Output { exit: ended?, stdout, stderr, truncated: false })
         }
         .boxed()
     }
@@ -170,6 +175,3 @@ impl Guest for SshGuests {
         .boxed()
     }
 }
-
-/// Timeout for opening a channel on a new connection.
-const CHANNEL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,21 +14,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-/// Maximum number of concurrent commands per node. sshd on the nodes allows 64 (`MaxSessions`).
+/// The maximum number of concurrent commands per node. sshd on the nodes allows 64 (`MaxSessions`).
 pub(super) const CHANNELS: usize = 16;
 
 /// The loop behind `Guest::shell`. It runs in the shell that sshd starts for every command, so no further process is needed.
 const SHELL: &str = "while IFS= read -r -d '' part; do eval \"$part\"; done";
 
+/// The shared connection to one node.
 pub(super) struct NodeConnection {
     pub endpoint: SshEndpoint,
+    /// Each running command or shell holds one of `CHANNELS` permits.
     permits: Arc<Semaphore>,
-    current: Mutex<Current>,
+    pub current: Mutex<Current>,
 }
 
+/// The result of the last attempt to connect.
 #[derive(Default)]
-struct Current {
-    link: Option<Arc<Link>>,
+pub(super) struct Current {
+    pub link: Option<Arc<Link>>,
     /// The last failed attempt to connect. Callers that were waiting for it get the same error.
     failed: Option<(Instant, GuestError)>,
 }
@@ -80,32 +83,48 @@ impl NodeConnection {
         }
     }
 
+    /// Runs a command. Its deadline includes the time to wait for a free channel and to connect.
     pub(super) async fn run(&self, cmd: Cmd) -> Result<Output, GuestError> {
         let end = Instant::now() + cmd.deadline;
-        let node = self.endpoint.node.clone();
-        let (command, after) = (shorten(&cmd.line), cmd.deadline);
-        let timed_out = || GuestError::Deadline { node: node.clone(), command: command.clone(), after };
-        let lost = |reason| GuestError::Lost { node: node.clone(), command: command.clone(), reason };
-        let permit = match timeout_at(end, Arc::clone(&self.permits).acquire_owned()).await {
-            Ok(Ok(permit)) => permit,
-            Ok(Err(_)) => return Err(self.endpoint.unreachable("shut down")),
-            Err(_) => return Err(timed_out()),
-        };
-        match timeout_at(end, self.attempt(&cmd, end, permit)).await {
-            Ok(Ok(Ok(output))) => Ok(output),
-            Ok(Ok(Err(RunError::Lost(reason) | RunError::NotSent(reason)))) => Err(lost(reason)),
-            Ok(Err(connect)) => Err(connect),
-            Err(_) => Err(timed_out()),
+        let timed_out =
+            |_| GuestError::Deadline { node: self.endpoint.node.clone(), command: shorten(&cmd.line), after: cmd.deadline };
+        let permit = timeout_at(end, Arc::clone(&self.permits).acquire_owned()).await.map_err(timed_out)?;
+        let permit = permit.map_err(|_| self.endpoint.unreachable("shut down"))?;
+        timeout_at(end, self.run_at_most_once(&cmd, end, permit)).await.map_err(timed_out)?
+    }
+
+    /// Runs the command on the current connection. If that fails before the command was sent, retries once on a new one.
+    async fn run_at_most_once(&self, cmd: &Cmd, end: Instant, permit: OwnedSemaphorePermit) -> Result<Output, GuestError> {
+        let lost = |reason| GuestError::Lost { node: self.endpoint.node.clone(), command: shorten(&cmd.line), reason };
+        let mut permit = Some(permit);
+        let mut may_retry = true;
+        loop {
+            let link = self.link(end).await?;
+            let why_not_sent = match link.session().await {
+                Ok(channel) => match command::run(channel, Arc::clone(&link), permit.take(), cmd.clone()).await {
+                    Ok(output) => return Ok(output),
+                    Err(RunError::Lost(reason)) => return Err(lost(reason)),
+                    Err(RunError::NotSent(reason)) => reason,
+                },
+                Err(error) if link.is_closed() => format!("{} ({error})", link.end_reason()),
+                // The connection is alive, but the server may refuse a session if hanging processes occupy all of them.
+                Err(error) => error.to_string(),
+            };
+            self.discard(&link).await;
+            if !may_retry {
+                return Err(lost(why_not_sent));
+            }
+            may_retry = false;
         }
     }
 
-    /// Opens a channel on the current connection, and retries once on a new one if that fails. `None`: timed out.
+    /// Opens a channel on the current connection, and retries once on a new one if that fails. Returns `None` after `within`.
     async fn open<T, F>(&self, within: Duration, open: impl Fn(Arc<Link>) -> F) -> Result<Option<(T, Arc<Link>)>, GuestError>
     where
         F: Future<Output = Result<T, russh::Error>>,
     {
         let end = Instant::now() + within;
-        let mut again = true;
+        let mut may_retry = true;
         loop {
             let link = self.link(end).await?;
             let error = match timeout_at(end, open(Arc::clone(&link))).await {
@@ -114,10 +133,10 @@ impl NodeConnection {
                 Err(_) => return Ok(None),
             };
             self.discard(&link).await;
-            if !again {
+            if !may_retry {
                 return Err(self.endpoint.unreachable(error.to_string()));
             }
-            again = false;
+            may_retry = false;
         }
     }
 
@@ -144,11 +163,13 @@ impl NodeConnection {
         }
     }
 
+    /// Opens a TCP connection from the node to `to`.
     pub(super) async fn tunnel(&self, to: SocketAddr, within: Duration) -> Result<Tunnel, GuestError> {
-        let (host, port) = (&to.ip().to_string(), to.port());
-        self.open_tunnel(&to.to_string(), within, |link| async move { link.tcpip(host, port).await }).await
+        let host = &to.ip().to_string();
+        self.open_tunnel(&to.to_string(), within, |link| async move { link.tcpip(host, to.port()).await }).await
     }
 
+    /// Asks the node's systemd about units, through a tunnel to its system bus.
     pub(super) async fn units(&self, wanted: &[String], within: Duration) -> Result<Units, GuestError> {
         let no_answer =
             |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: "systemd".to_owned(), reason };
@@ -160,6 +181,7 @@ impl NodeConnection {
         cluster_time::timeout(within, query).await.map_err(timed_out)?
     }
 
+    /// Starts the loop `SHELL` on the node, and returns a tunnel to its input and output.
     pub(super) async fn shell(&self, within: Duration) -> Result<Tunnel, GuestError> {
         let permit = cluster_time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(self.endpoint.unreachable("all SSH sessions of the node are in use")) };
@@ -170,34 +192,6 @@ impl NodeConnection {
         match self.open(within, open).await? {
             Some((channel, link)) => Ok(stream::tunnel_over(channel, link, Some(permit))),
             None => Err(self.endpoint.unreachable(format!("no session within {:.0} s", within.as_secs_f32()))),
-        }
-    }
-
-    /// Runs the command on the current connection. If that fails before the command was sent, retries once on a new one.
-    async fn attempt(
-        &self,
-        cmd: &Cmd,
-        end: Instant,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<Result<Output, RunError>, GuestError> {
-        let mut permit = Some(permit);
-        let mut again = true;
-        loop {
-            let link = self.link(end).await?;
-            let reason = match link.session().await {
-                Ok(channel) => match command::run(channel, Arc::clone(&link), permit.take(), cmd.clone()).await {
-                    Err(RunError::NotSent(reason)) => reason,
-                    other => return Ok(other),
-                },
-                // An error on a live connection: the server may refuse a session if hanging processes occupy all of them.
-                Err(error) if link.is_closed() => format!("{} ({error})", link.end_reason()),
-                Err(error) => error.to_string(),
-            };
-            self.discard(&link).await;
-            if !again {
-                return Ok(Err(RunError::NotSent(reason)));
-            }
-            again = false;
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Streams a command's output while it runs, and tunnels TCP connections through a node.
 //! The public methods use a separate connection for each stream, so that a slow reader does not delay others.
 
-use super::command::Open;
+use super::command::OpenChannel;
 use super::link::Link;
-use super::{CHANNEL_TIMEOUT, SshGuests, shorten};
+use super::{SshGuests, shorten};
 use crate::ssh::{Exit, GuestError};
 use bytes::BytesMut;
 use futures::FutureExt;
@@ -18,6 +18,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+/// How long opening a channel on a new connection may take.
+const CHANNEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long data written to a tunnel is still sent after the tunnel was dropped.
 const LINGER: Duration = Duration::from_secs(5);
@@ -51,8 +54,8 @@ impl SshGuests {
     /// # Errors
     /// `Connect`, also if the node could not connect to that address.
     pub async fn direct_tcpip(&self, node: &NodeName, host: &str, port: u16) -> Result<Tunnel, GuestError> {
-        let connection = self.connection(node)?;
-        let link = Arc::new(connection.endpoint.connect(connection.endpoint.timeouts.connect).await?);
+        let endpoint = &self.connection(node)?.endpoint;
+        let link = Arc::new(endpoint.connect(endpoint.timeouts.connect).await?);
         let failed =
             |reason: String| GuestError::Connect { node: node.clone(), addr: format!("{host}:{port} from {node}"), reason };
         let channel = match timeout(CHANNEL_TIMEOUT, link.tcpip(host, port)).await {
@@ -64,21 +67,24 @@ impl SshGuests {
     }
 
     /// Opens a session channel on a new connection.
-    pub(super) async fn open_session(&self, node: &NodeName) -> Result<(Open, ChannelReadHalf), GuestError> {
-        let connection = self.connection(node)?;
-        let link = Arc::new(connection.endpoint.connect(connection.endpoint.timeouts.connect).await?);
+    pub(super) async fn open_session(&self, node: &NodeName) -> Result<(OpenChannel, ChannelReadHalf), GuestError> {
+        let endpoint = &self.connection(node)?.endpoint;
+        let link = Arc::new(endpoint.connect(endpoint.timeouts.connect).await?);
         match timeout(CHANNEL_TIMEOUT, link.session()).await {
-            Ok(Ok(channel)) => Ok(Open::new(channel, link, None)),
-            Ok(Err(error)) => Err(connection.endpoint.unreachable(format!("could not open a session: {error}"))),
-            Err(_) => Err(connection.endpoint.unreachable(format!("no session within {} s", CHANNEL_TIMEOUT.as_secs()))),
+            Ok(Ok(channel)) => Ok(OpenChannel::new(channel, link, None)),
+            Ok(Err(error)) => Err(endpoint.unreachable(format!("could not open a session: {error}"))),
+            Err(_) => Err(endpoint.unreachable(format!("no session within {} s", CHANNEL_TIMEOUT.as_secs()))),
         }
     }
 }
 
 /// Why a stream ended without an exit status.
 pub(super) enum StreamError {
+    /// The connection ended, for this reason.
     Lost(String),
+    /// The server refused to run the command.
     Refused,
+    /// A stream on this computer failed.
     Local(std::io::Error),
 }
 
@@ -96,7 +102,7 @@ pub(super) fn guest_error(node: &NodeName, line: &str, error: StreamError) -> Gu
 
 /// Copies data in both directions until the server closes the channel. `resize` receives new window sizes (columns, rows).
 pub(super) async fn copy_streams(
-    open: &mut Open,
+    open: &mut OpenChannel,
     read: &mut ChannelReadHalf,
     stdin: impl AsyncRead + Send,
     stdout: impl AsyncWrite + Send,
@@ -106,7 +112,8 @@ pub(super) async fn copy_streams(
     let end = {
         let Some(write) = open.write() else { return Err(StreamError::Refused) };
         // Separate futures, so that input is still sent while the reader of the output is blocked.
-        let (mut sending, mut reading) = (pin!(send_stdin(write, stdin)), pin!(copy_output(read, stdout, stderr)));
+        let mut sending = pin!(send_stdin(write, stdin));
+        let mut reading = pin!(copy_output(read, stdout, stderr));
         let mut sent = false;
         loop {
             tokio::select! {
@@ -128,18 +135,22 @@ pub(super) async fn copy_streams(
     }
 }
 
+/// How the output of a channel ended.
 enum ReadEnd {
+    /// The output is complete. The server may not have sent an exit status.
     Closed(Option<Exit>),
     ConnectionLost,
 }
 
-/// Writes the command's output to `stdout` and `stderr` until the server closes the channel.
+/// Writes the command's output to `stdout` and `stderr` until the server closes the channel. If the connection ends after both the
+/// end of the output and the exit status, nothing is missing, so that counts as closed too.
 async fn copy_output(
     read: &mut ChannelReadHalf,
     stdout: impl AsyncWrite + Send,
     stderr: impl AsyncWrite + Send,
 ) -> Result<ReadEnd, StreamError> {
-    let (mut stdout, mut stderr) = (pin!(stdout), pin!(stderr));
+    let mut stdout = pin!(stdout);
+    let mut stderr = pin!(stderr);
     let mut exit = None;
     let mut eof = false;
     let end = loop {
@@ -193,15 +204,15 @@ async fn send_stdin(write: &ChannelWriteHalf<Msg>, stdin: impl AsyncRead + Send)
 /// already written is still sent, for a few seconds at most.
 pub struct Tunnel {
     io: DuplexStream,
-    /// Starts with the first read or write, so that `splice` can do without it.
+    /// The pump starts with the first read or write, so that `splice` can do without it.
     pump: Option<Box<Pump>>,
-    /// Tells the pump that the tunnel was dropped and not only half-closed.
+    /// Dropping this sender tells the pump that the tunnel was dropped and not only half-closed.
     _dropped: oneshot::Sender<()>,
 }
 
 /// Copies between a channel and the other end of a tunnel's `io`.
 struct Pump {
-    open: Open,
+    open: OpenChannel,
     read: ChannelReadHalf,
     local: DuplexStream,
     dropped: oneshot::Receiver<()>,
@@ -209,7 +220,7 @@ struct Pump {
 
 /// Wraps a connected channel in a `Tunnel`.
 pub(super) fn tunnel_over(channel: Channel<Msg>, link: Arc<Link>, permit: Option<OwnedSemaphorePermit>) -> Tunnel {
-    let (open, read) = Open::new(channel, link, permit);
+    let (open, read) = OpenChannel::new(channel, link, permit);
     let (ours, theirs) = tokio::io::duplex(64 << 10);
     let (on_drop, dropped) = oneshot::channel();
     Tunnel { io: ours, pump: Some(Box::new(Pump { open, read, local: theirs, dropped })), _dropped: on_drop }
@@ -225,10 +236,12 @@ impl Tunnel {
     /// buffer less than `copy_bidirectional`, which counts when each message is small.
     pub async fn splice(mut self, mut socket: impl AsyncRead + AsyncWrite + Send + Unpin) {
         let Some(mut pump) = self.pump.take() else { return drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) };
-        let ((reader, writer), (_, no_resize)) = (tokio::io::split(socket), mpsc::channel(1));
+        let (reader, writer) = tokio::io::split(socket);
+        let (_, no_resize) = mpsc::channel(1);
         let _ = copy_streams(&mut pump.open, &mut pump.read, reader, writer, tokio::io::sink(), no_resize).await;
     }
 
+    /// Starts the pump unless it is running, and returns our end of the stream.
     fn started(&mut self) -> Pin<&mut DuplexStream> {
         if let Some(pump) = self.pump.take() {
             tokio::spawn(run_pump(*pump));
@@ -243,6 +256,7 @@ impl std::fmt::Debug for Tunnel {
     }
 }
 
+/// Copies until the channel closes, or until `LINGER` after the tunnel was dropped.
 async fn run_pump(Pump { mut open, mut read, local, dropped }: Pump) {
     let (reader, writer) = tokio::io::split(local);
     let (_, no_resize) = mpsc::channel(1);

@@ -1,6 +1,7 @@
 //! Runs an interactive shell or command on a node in the user's terminal. Always restores the terminal's settings.
 
 use super::SshGuests;
+use super::command::OpenChannel;
 use super::stream::{StreamError, copy_streams, guest_error};
 use crate::ssh::{Cmd, Exit, Guest, GuestError, quote};
 use ktcw_model::spec::NodeName;
@@ -16,6 +17,7 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
+/// How long the node may take to look up the user's terminal type.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl SshGuests {
@@ -31,34 +33,24 @@ impl SshGuests {
     pub async fn interactive(&self, node: &NodeName, command: Option<&str>) -> Result<Exit, GuestError> {
         let line = command.unwrap_or("a login shell");
         let local = |error: io::Error| guest_error(node, line, StreamError::Local(error));
-        let terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-        let term = if terminal { Some(self.terminal_type(node).await) } else { None };
+        let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        let terminal_type = if is_terminal { Some(self.terminal_type(node).await) } else { None };
         let (mut open, mut read) = self.open_session(node).await?;
-        let lost = |open: &super::command::Open| guest_error(node, line, StreamError::Lost(open.end_reason()));
-        let Some(write) = open.write() else { return Err(lost(&open)) };
-        if let Some(term) = term {
-            let (columns, rows) = window_size();
-            let requested = write.request_pty(false, &term, u32::from(columns), u32::from(rows), 0, 0, &[]).await;
-            requested.map_err(|_| lost(&open))?;
-        }
-        let started = match command {
-            Some(command) => write.exec(true, command).await,
-            None => write.request_shell(true).await,
-        };
-        started.map_err(|_| lost(&open))?;
+        start(&open, terminal_type.as_deref(), command).await.map_err(|error| guest_error(node, line, error))?;
 
         let mut signals = TerminationSignals::new().map_err(local)?;
         let (resized, resize) = mpsc::channel(1);
-        let mut winch = signal(SignalKind::window_change()).map_err(local)?;
+        let mut window_changes = signal(SignalKind::window_change()).map_err(local)?;
         let (stdin, _reader) = read_stdin().map_err(local)?;
-        let _raw = if terminal { Some(RawMode::enter().map_err(local)?) } else { None };
-        let (stdout, stderr) = (async_writer(io::stdout()).map_err(local)?, async_writer(io::stderr()).map_err(local)?);
+        let _raw = if is_terminal { Some(RawMode::enter().map_err(local)?) } else { None };
+        let stdout = async_writer(io::stdout()).map_err(local)?;
+        let stderr = async_writer(io::stderr()).map_err(local)?;
         let session = copy_streams(&mut open, &mut read, stdin, stdout, stderr, resize);
         let mut session = std::pin::pin!(session);
         loop {
             tokio::select! {
                 end = &mut session => return end.map_err(|error| guest_error(node, line, error)),
-                Some(()) = winch.recv(), if terminal => {
+                Some(()) = window_changes.recv(), if is_terminal => {
                     let _ = resized.try_send(window_size());
                 }
                 name = signals.next() => return Err(local(io::Error::new(io::ErrorKind::Interrupted, format!("interrupted by {name}")))),
@@ -74,12 +66,27 @@ impl SshGuests {
     }
 }
 
+/// Starts `command`, or a login shell, on the channel. With a `terminal_type`, it gets a PTY of the size of the user's terminal.
+async fn start(open: &OpenChannel, terminal_type: Option<&str>, command: Option<&str>) -> Result<(), StreamError> {
+    let lost = || StreamError::Lost(open.end_reason());
+    let write = open.write().ok_or_else(lost)?;
+    if let Some(terminal_type) = terminal_type {
+        let (columns, rows) = window_size();
+        write.request_pty(false, terminal_type, u32::from(columns), u32::from(rows), 0, 0, &[]).await.map_err(|_| lost())?;
+    }
+    let started = match command {
+        Some(command) => write.exec(true, command).await,
+        None => write.request_shell(true).await,
+    };
+    started.map_err(|_| lost())
+}
+
 /// An async writer for one of this process's standard streams.
 fn async_writer(stream: impl AsFd) -> io::Result<tokio::fs::File> {
     Ok(tokio::fs::File::from_std(File::from(stream.as_fd().try_clone_to_owned()?)))
 }
 
-/// Columns and rows of the terminal on standard output; 80×24 if unknown.
+/// Returns the columns and rows of the terminal on standard output, or 80×24 if they are unknown.
 fn window_size() -> (u16, u16) {
     terminal_size_of(io::stdout()).map_or((80, 24), |(Width(columns), Height(rows))| (columns, rows))
 }
@@ -139,10 +146,12 @@ fn read_stdin() -> io::Result<(UnixStream, InputGuard)> {
     Ok((UnixStream::from_std(ours)?, InputGuard { _stop: stop }))
 }
 
+/// Dropping this guard ends the thread that reads standard input.
 struct InputGuard {
     _stop: Pair,
 }
 
+/// Copies until `from` ends, or until the other end of `stopped` is closed. It never reads after that.
 fn copy_until(mut from: File, mut to: Pair, stopped: &Pair) -> io::Result<()> {
     let mut buffer = [0; 8 << 10];
     loop {

@@ -3,6 +3,7 @@
 mod many;
 mod server;
 
+use super::node_connection::CHANNELS;
 use super::*;
 use crate::ssh::{Exit, run_ok};
 use server::Server;
@@ -156,7 +157,7 @@ async fn a_connection_lost_between_commands_is_reopened() {
         server.reset();
         if round == 2 {
             // Make sure that the client notices the loss before the next command. In the other rounds it may not have.
-            let link = guests.slots[&node()].current.lock().await.link.clone().expect("connected");
+            let link = guests.connections[&node()].current.lock().await.link.clone().expect("connected");
             wait_for("the client to notice the loss", Duration::from_secs(60), || link.is_closed()).await;
         }
     }
