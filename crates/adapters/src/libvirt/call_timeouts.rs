@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// The limit for one call, in real time.
 /// Most calls take milliseconds. Starting a VM on a busy host takes half a minute, waiting for a busy pool up to two minutes.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// For uploads, disk copies, snapshots with memory, and the removal of a pool, which may be busy several times.
+/// The limit for uploads, disk copies, snapshots with memory, and the removal of a pool, which may be busy several times.
 pub(crate) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often `blocking` checks whether the current call has timed out.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,6 +25,7 @@ struct Call {
     timeout: Duration,
 }
 
+/// The call that a thread is making, if any.
 type Slot = Arc<Mutex<Option<Call>>>;
 
 thread_local! {
@@ -64,6 +65,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, HostEr
                 let reason = error.to_string();
                 return Err(HostError::Libvirt { action: "finish", kind: "call", name: "to libvirt".to_owned(), reason });
             }
+            // The work is still running.
             Err(_) => {
                 let call = slot.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if let Some(Call { name, uri, timeout, .. }) = call.filter(|call| call.began.elapsed() > call.timeout) {

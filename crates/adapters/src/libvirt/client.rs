@@ -37,10 +37,10 @@ use std::time::Duration;
 use uuid::Uuid;
 use virt::connect::Connect;
 
-/// A client for libvirt. Blocking and thread-safe; reconnects if the connection was lost between calls.
+/// A client for libvirt. It is blocking and thread-safe, and reconnects if the connection was lost between calls.
 pub struct LibvirtHost {
     connections: Connections,
-    /// Parent directory of new pools. `None`: libvirt's default directory for images.
+    /// The parent directory of new pools. Without one, they are in libvirt's default directory for images.
     pool_root: Option<PathBuf>,
     /// An upload by another process without progress for this long is considered abandoned.
     abandoned: Duration,
@@ -67,7 +67,6 @@ impl LibvirtHost {
         let from_env = std::env::var("LIBVIRT_DEFAULT_URI").ok().filter(|uri| !uri.is_empty());
         let uri = uri.or(from_env.as_deref()).unwrap_or(DEFAULT_URI);
         check_address(uri)?;
-        let uri = Some(uri);
         Ok(LibvirtHost {
             connections: Connections::open(uri)?,
             pool_root: configured_pool_root(),
@@ -82,7 +81,7 @@ impl LibvirtHost {
         self
     }
 
-    /// For tests: how long an image upload by another process may make no progress before it is considered abandoned.
+    /// Lets tests set how long an image upload by another process may make no progress before it is considered abandoned.
     pub fn with_abandoned_after(mut self, abandoned: Duration) -> LibvirtHost {
         self.abandoned = abandoned;
         self
@@ -102,7 +101,7 @@ impl LibvirtHost {
         self.pool_root.clone().unwrap_or_else(|| pools::default_root(self.uri()))
     }
 
-    /// After every call that may have started a QEMU process.
+    /// Saves CPU time in a local VM with dilated time. Call this after everything that may have started a QEMU process.
     fn tune_qemu(&self, domain: &DomainPlan) {
         if self.is_local() && !domain.dilation.is_none() {
             let _ = faketime::reduce_wakeups(domain);
@@ -250,7 +249,8 @@ impl Volumes for LibvirtHost {
 impl Domains for LibvirtHost {
     fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.call("ensure domain", |conn| {
-            let (pool_dir, image_dir) = pool_access::directories(conn, storage)?;
+            let pool_dir = pool_access::directory(conn, &storage.pool, storage.pool_uuid)?;
+            let image_dir = pool_access::directory(conn, &storage.image_pool, storage.image_pool_uuid)?;
             let layout = Layout { direct_io: !self.is_local() || pools::takes_direct_io(&pool_dir), pool_dir, image_dir };
             let text = xml::domain_xml(plan, storage, &layout, node, owner)?;
             domains::ensure(conn, plan, &text, owner)

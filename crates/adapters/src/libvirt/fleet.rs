@@ -33,13 +33,16 @@ pub struct MemberFacts {
     pub libvirt: HostFacts,
     /// What a script on the host has found.
     pub system: SystemFacts,
-    /// For measuring the network between the hosts.
+    /// The host's shell and address, for measuring the network between the hosts.
     pub endpoint: HostEndpoint,
 }
 
-enum Link {
+/// The state of the connection to a host's libvirt.
+enum Connection {
+    /// The next call connects.
     Closed,
     Open(Arc<dyn Host>),
+    /// The host was found unreachable at this time.
     Failed(Outage, Instant),
 }
 
@@ -47,17 +50,17 @@ enum Link {
 pub struct Member {
     /// What `host add` has recorded.
     pub entry: HostEntry,
-    /// Runs scripts on the host, also while its libvirt is down.
+    /// The shell runs scripts on the host, also while its libvirt is down.
     pub shell: Shell,
     connector: Connector,
-    link: Mutex<Link>,
+    connection: Mutex<Connection>,
     system: OnceLock<SystemFacts>,
 }
 
 impl Member {
-    /// Does not connect yet. `connector` is called on first use, and again after an outage.
+    /// Creates a member without connecting to it. `connector` is called on first use, and again after an outage.
     pub fn new(entry: HostEntry, shell: Shell, connector: Connector) -> Member {
-        Member { entry, shell, connector, link: Mutex::new(Link::Closed), system: OnceLock::new() }
+        Member { entry, shell, connector, connection: Mutex::new(Connection::Closed), system: OnceLock::new() }
     }
 
     /// The name by which plans and messages refer to the host.
@@ -76,13 +79,13 @@ impl Member {
     /// [`HostError::HostUnreachable`] if the connection fails. For the next 5 s of real time, calls return that error without trying
     /// again.
     pub fn libvirt(&self) -> Result<Arc<dyn Host>, HostError> {
-        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*link {
-            Link::Open(host) => Ok(host.clone()),
-            Link::Failed(outage, since) if since.elapsed() < RETRY_AFTER => Err(outage.error(self.name())),
-            Link::Closed | Link::Failed(..) => {
+        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*connection {
+            Connection::Open(host) => Ok(host.clone()),
+            Connection::Failed(outage, since) if since.elapsed() < RETRY_AFTER => Err(outage.error(self.name())),
+            Connection::Closed | Connection::Failed(..) => {
                 let opened = (self.connector)().map_err(|error| error.on_host(self.name()));
-                *link = opened.as_ref().map_or_else(failed_link, |host| Link::Open(host.clone()));
+                *connection = opened.as_ref().map_or_else(connection_after, |host| Connection::Open(host.clone()));
                 opened
             }
         }
@@ -95,14 +98,14 @@ impl Member {
     pub fn call<T>(&self, work: impl FnOnce(&dyn Host) -> Result<T, HostError>) -> Result<T, HostError> {
         let result = work(&*self.libvirt()?).map_err(|error| error.on_host(self.name()));
         if let Err(error @ HostError::HostUnreachable { .. }) = &result {
-            *self.link.lock().unwrap_or_else(PoisonError::into_inner) = failed_link(error);
+            *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = connection_after(error);
         }
         result
     }
 
     /// Forgets the connection, which would notice only after a timeout that the host has lost power.
     pub fn disconnect(&self) {
-        *self.link.lock().unwrap_or_else(PoisonError::into_inner) = Link::Closed;
+        *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = Connection::Closed;
     }
 
     /// Asks libvirt on every call, but reads the system facts only once.
@@ -123,8 +126,9 @@ impl Member {
     }
 }
 
-fn failed_link(error: &HostError) -> Link {
-    error.outage().map_or(Link::Closed, |outage| Link::Failed(outage, host_time::now()))
+/// Returns the state of a connection after an error. Only an outage is remembered.
+fn connection_after(error: &HostError) -> Connection {
+    error.outage().map_or(Connection::Closed, |outage| Connection::Failed(outage, host_time::now()))
 }
 
 /// The results of the hosts that answered, and the outages of the others.
@@ -137,24 +141,24 @@ pub struct Fleet {
     /// Hosts that were declared lost. They are never contacted.
     lost: Vec<HostName>,
     skips_unreachable: bool,
-    /// Stands in for the URI of a libvirt.
+    /// This label stands in for the URI of a libvirt.
     label: String,
 }
 
 impl Fleet {
-    /// A fleet that requires all `members` to be reachable. `lost`: hosts that were declared lost, which are never contacted.
+    /// A fleet that requires all `members` to be reachable. The `lost` hosts were declared lost, and are never contacted.
     pub fn new(members: Vec<Member>, lost: Vec<HostName>) -> Fleet {
         let names: Vec<&str> = members.iter().map(|member| member.name().as_str()).collect();
         let label = format!("hosts {}", names.join(", "));
         Fleet { members: members.into_iter().map(Arc::new).collect(), lost, skips_unreachable: false, label }
     }
 
-    /// The same connections, but calls to all hosts skip the unreachable ones, and `observe` lists them.
+    /// Returns a fleet with the same connections, whose calls to all hosts skip the unreachable ones. `observe` lists those.
     pub fn reachable(&self) -> Fleet {
         Fleet { skips_unreachable: true, ..self.clone() }
     }
 
-    /// The opposite of `reachable`: a call fails if one of its hosts is unreachable.
+    /// Undoes `reachable`, so that a call fails if one of its hosts is unreachable.
     pub fn complete(&self) -> Fleet {
         Fleet { skips_unreachable: false, ..self.clone() }
     }
@@ -169,10 +173,11 @@ impl Fleet {
     /// # Errors
     /// [`HostError::HostUnreachable`] if it was declared lost, [`HostError::Missing`] if it is not part of the fleet.
     pub fn member(&self, name: &HostName) -> Result<&Arc<Member>, HostError> {
-        self.members.iter().find(|member| member.name() == name).ok_or_else(|| match self.lost.contains(name) {
-            true => Outage::lost().error(name),
-            false => HostError::Missing { kind: "host", name: name.to_string() },
-        })
+        match self.members.iter().find(|member| member.name() == name) {
+            Some(member) => Ok(member),
+            None if self.lost.contains(name) => Err(Outage::lost().error(name)),
+            None => Err(HostError::Missing { kind: "host", name: name.to_string() }),
+        }
     }
 
     /// Connects to all hosts. Connections that are already open are not tested.
@@ -190,18 +195,24 @@ impl Fleet {
     /// The first error of `work`, in the order of the hosts; the work on the others is not undone. After [`Fleet::reachable`],
     /// [`HostError::HostUnreachable`] counts as an outage instead.
     pub fn on_all<T: Send>(&self, work: impl Fn(&Member) -> Result<T, HostError> + Sync) -> Result<Answers<T>, HostError> {
-        let (mut answers, mut outages) = Answers::default();
+        let mut answers = BTreeMap::new();
+        let mut outages = BTreeMap::new();
         for (name, result) in in_parallel(&self.members, |member| (member.name().clone(), work(member))) {
             match result {
-                Ok(answer) => drop(answers.insert(name, answer)),
-                Err(error) => drop(outages.insert(name, error.outage().filter(|_| self.skips_unreachable).ok_or(error)?)),
+                Ok(answer) => {
+                    answers.insert(name, answer);
+                }
+                Err(error) => {
+                    let outage = if self.skips_unreachable { error.outage() } else { None };
+                    outages.insert(name, outage.ok_or(error)?);
+                }
             }
         }
         outages.extend(self.lost.iter().map(|name| (name.clone(), Outage::lost())));
         Ok((answers, outages))
     }
 
-    /// This computer as a part of the cluster's network. `None`: it is one of the hosts.
+    /// Returns this computer as a part of the cluster's network, or `None` if it is one of the hosts.
     ///
     /// # Errors
     /// [`HostError::Script`] if this computer has no route to any host.
@@ -211,7 +222,7 @@ impl Fleet {
     }
 }
 
-/// For callers that can work while hosts are unreachable: see `Fleet::reachable`. Returns a single host unchanged.
+/// Applies `Fleet::reachable`, for callers that can work while hosts are unreachable. Returns a single host unchanged.
 pub fn reachable(host: &Arc<dyn Host>) -> Arc<dyn Host> {
     match host.fleet() {
         Some(fleet) => Arc::new(fleet.reachable()),
@@ -224,7 +235,7 @@ pub fn version_numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|number| number.parse().ok()).collect()
 }
 
-/// Sums of the resources, and the oldest versions. Checks of capacity must use the facts of each member.
+/// Adds up the hosts' resources, and takes their oldest versions. Checks of capacity must use the facts of each member.
 fn merge_facts(label: &str, members: BTreeMap<HostName, MemberFacts>) -> HostFacts {
     let all = || members.values().map(|member| &member.libvirt);
     let oldest = |version: fn(&HostFacts) -> &String| all().map(version).min_by_key(|version| version_numbers(version)).cloned();
@@ -243,6 +254,8 @@ fn merge_facts(label: &str, members: BTreeMap<HostName, MemberFacts>) -> HostFac
     }
 }
 
+/// Combines what the hosts have into one observation.
+///
 /// A network or pool is active only if it is active on every host. The image pool has the images that every host has; other pools have
 /// the volumes of all hosts.
 fn merge_observations((members, unreachable): Answers<ObservedHost>) -> ObservedHost {

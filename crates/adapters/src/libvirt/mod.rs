@@ -31,17 +31,17 @@ use uuid::Uuid;
 /// Facts about the host that runs libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFacts {
-    /// Such as `qemu:///system`. For a fleet, a label such as `hosts nuc1, nuc2`.
+    /// The URI, such as `qemu:///system`. A fleet has a label such as `hosts nuc1, nuc2`.
     pub uri: String,
-    /// Such as `10.0.0`. For a fleet, the oldest.
+    /// The version of libvirt, such as `10.0.0`. A fleet reports its oldest.
     pub libvirt_version: String,
-    /// Such as `8.2.2`. For a fleet, the oldest.
+    /// The version of QEMU, such as `8.2.2`. A fleet reports its oldest.
     pub qemu_version: String,
-    /// Path of the emulator that libvirt runs for x86_64 q35. Empty: there is none.
+    /// The path of the emulator that libvirt runs for x86_64 q35. It is empty if there is none.
     pub emulator: String,
-    /// libvirt lists KVM for x86_64. That does not prove that KVM works.
+    /// Whether libvirt lists KVM for x86_64. That does not prove that KVM works.
     pub kvm_listed: bool,
-    /// libfaketime works, which time dilation needs.
+    /// Whether libfaketime works, which time dilation needs.
     pub faketime: bool,
     /// Whether libvirt may create bridges. An unprivileged session libvirt may not.
     pub bridges: bool,
@@ -51,7 +51,7 @@ pub struct HostFacts {
     pub free_memory_mib: u64,
     /// The number of active logical CPUs.
     pub cpus: u32,
-    /// Only for a fleet: the facts of each reachable host. The fields above combine them.
+    /// The facts of each reachable host of a fleet, which the fields above combine. A single host has none.
     #[serde(skip)]
     pub members: BTreeMap<HostName, MemberFacts>,
 }
@@ -72,7 +72,7 @@ pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
     fn is_local(&self) -> bool {
         client::is_local(self.uri())
     }
-    /// `Some` if this stands for several physical hosts.
+    /// Returns the fleet, if this stands for several physical hosts.
     fn fleet(&self) -> Option<&Fleet> {
         None
     }
@@ -87,7 +87,7 @@ pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
     /// The [common errors](Host#errors). A resource that disappears during the call is left out.
     fn observe(&self) -> Result<ObservedHost, HostError>;
 
-    /// libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
+    /// Returns libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
     ///
     /// # Errors
     /// The [common errors](Host#errors). Resources of other owners are left out.
@@ -96,7 +96,7 @@ pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
 
 /// The networks of a host.
 pub trait Networks {
-    /// Only the networks. Cheaper than `observe`, which may have to list many volumes.
+    /// Lists only the networks. This is cheaper than `observe`, which may have to list many volumes.
     fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError>;
     /// Defines and starts the network. It is not autostarted, so that a reboot of the host does not start half a cluster.
     ///
@@ -105,7 +105,7 @@ pub trait Networks {
     /// hosts cannot be set up, and `LinkBlocked` or `PacketsTooLarge` if test packets do not get through. Also the
     /// [common errors](Host#errors).
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Stops and undefines the network. `Unchanged` if it does not exist.
+    /// Stops and undefines the network. Returns `Unchanged` if it does not exist.
     ///
     /// # Errors
     /// The [common errors](Host#errors). On a fleet, also `Script` if the devices that connect the hosts cannot be deleted.
@@ -114,7 +114,7 @@ pub trait Networks {
 
 /// The storage pools of a host, with their images and disks.
 pub trait Volumes {
-    /// Free MiB in the directory where pools are created; works before any pool exists. `None`: libvirt is remote.
+    /// Returns the free space in the directory where pools are created, also before any pool exists, or `None` if libvirt is remote.
     fn free_disk_mib(&self) -> Option<u64>;
     /// Creates and starts the cluster's pool, which carries the mark, and the shared image pool.
     ///
@@ -171,7 +171,7 @@ pub trait Volumes {
     /// # Errors
     /// `Differs` if it exists with another size or as an overlay, `Missing` without the pool. Also the [common errors](Host#errors).
     fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError>;
-    /// Enlarges a disk of a VM that is off. `Unchanged` if it has this size or is larger.
+    /// Enlarges a disk of a VM that is off. Returns `Unchanged` if it has this size or is larger.
     ///
     /// # Errors
     /// `Missing` if the pool or the disk does not exist. Also the [common errors](Host#errors).
@@ -182,7 +182,7 @@ pub trait Volumes {
     /// `Missing` without the pool. After a failed upload the old content is lost and the volume is deleted; `PartialUpload` if that
     /// deletion fails too. Also the [common errors](Host#errors).
     fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError>;
-    /// Creates or replaces a disk with a local qcow2 file. Not atomic.
+    /// Creates or replaces a disk with a local qcow2 file. This is not atomic.
     ///
     /// # Errors
     /// `File` if `file` cannot be read, `Missing` without the pool. Also the [common errors](Host#errors). A failed transfer leaves an
@@ -194,7 +194,7 @@ pub trait Volumes {
     /// `Missing` if the pool or the disk does not exist, `Libvirt` if the transfer or a write to `to` fails. Also the
     /// [common errors](Host#errors). `to` may have received a part of the file.
     fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError>;
-    /// Deletes a volume from the cluster's pool. `Unchanged` if it is not there.
+    /// Deletes a volume from the cluster's pool. Returns `Unchanged` if it is not there.
     ///
     /// # Errors
     /// `Missing` if the pool does not exist. Also the [common errors](Host#errors).
@@ -214,7 +214,7 @@ pub trait Domains {
     /// `Missing` if the VM is not defined, `Libvirt` if it cannot start, for example without its network, a disk or enough memory. Also
     /// the [common errors](Host#errors).
     fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Powers the VM off immediately, without a shutdown. `Unchanged` if it is off.
+    /// Powers the VM off immediately, without a shutdown. Returns `Unchanged` if it is off.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined. Also the [common errors](Host#errors).
@@ -225,12 +225,12 @@ pub trait Domains {
     /// `Missing` if the VM is not defined. Also the [common errors](Host#errors). A VM that is off or ignores the request causes no
     /// error.
     fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Pauses the VM's CPUs; its memory stays allocated. `Unchanged` if it is paused.
+    /// Pauses the VM's CPUs; its memory stays allocated. Returns `Unchanged` if it is paused.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined, `Libvirt` if it is off. Also the [common errors](Host#errors).
     fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Lets a paused VM continue. `Unchanged` if it is running.
+    /// Lets a paused VM continue. Returns `Unchanged` if it is running.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined, `Libvirt` if it is off. Also the [common errors](Host#errors).
@@ -242,12 +242,12 @@ pub trait Domains {
     /// `Differs` if the domain has another UUID; it is left alone then. Also the [common errors](Host#errors). A missing VM is not an
     /// error.
     fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError>;
-    /// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
+    /// Returns the resident memory of the VM's QEMU process in bytes, or 0 if the VM is off.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined. Also the [common errors](Host#errors).
     fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError>;
-    /// The last lines of the serial console log; empty if the VM never ran. Also works with a remote libvirt.
+    /// Returns the last lines of the serial console log, which is empty if the VM never ran. This also works with a remote libvirt.
     ///
     /// # Errors
     /// `Missing` without the cluster's pool, which holds the log. Also the [common errors](Host#errors).
@@ -263,7 +263,7 @@ pub trait Domains {
 /// The snapshots of single VMs.
 pub trait Snapshots {
     /// Copies a disk of another cluster, which may be running, in its state at `snapshot`. The copy has that snapshot and no other.
-    /// Not atomic. This and the next two calls open the files, so they require root and a local libvirt.
+    /// The copy is not atomic. This and the next two calls open the files, so they require root and a local libvirt.
     ///
     /// # Errors
     /// Those of [`Snapshots::snapshot_size`]. `NotOurs` if the pool `to` has another owner. `File` if writing the copy or `qemu-img`
@@ -287,12 +287,12 @@ pub trait Snapshots {
     /// # Errors
     /// Those of [`Snapshots::snapshot_size`], and `File` if the file cannot be changed. A part of the memory may already be gone.
     fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError>;
-    /// Names of the VM's snapshots that ktcw-vm created.
+    /// Returns the names of the VM's snapshots that ktcw-vm created.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined. Also the [common errors](Host#errors).
     fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError>;
-    /// Saves memory and all writable disks of a paused VM. It stays paused. `Unchanged` if a snapshot of that name exists.
+    /// Saves memory and all writable disks of a paused VM. It stays paused. Returns `Unchanged` if a snapshot of that name exists.
     ///
     /// # Errors
     /// `Missing` if the VM is not defined, `Libvirt` if it is not paused or the host's disk is full. Also the
@@ -309,16 +309,16 @@ pub trait Snapshots {
     /// `Missing` if the VM or the snapshot does not exist; nothing changes then. After one of the [common errors](Host#errors), the VM
     /// may be off and its current memory lost.
     fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
-    /// Deletes one snapshot; later ones are kept. `Unchanged` if the snapshot or the VM does not exist.
+    /// Deletes one snapshot; later ones are kept. Returns `Unchanged` if the snapshot or the VM does not exist.
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
 }
 
-/// Upload progress callback: bytes sent, total bytes.
+/// A callback for the progress of an upload. It gets the bytes that were sent, and the total.
 pub type OnUploadProgress<'a> = dyn FnMut(u64, u64) + 'a;
 
 /// An open serial console. Calls block; one thread may read while another writes.
 pub trait Console: Send + Sync {
-    /// Returns the number of bytes read; 0 when the VM was powered off or the console was closed.
+    /// Returns the number of bytes read, which is 0 when the VM was powered off or the console was closed.
     ///
     /// # Errors
     /// [`HostError::Libvirt`] if the stream breaks, for example because the connection to libvirt is lost.
@@ -356,7 +356,7 @@ pub fn ensure_disks(
 ) -> Result<Done, HostError> {
     let mut done = Done::Unchanged;
     for disk in domain.disks.iter().filter(|disk| disk.kind == DiskKind::Seed).chain(domain.writable_disks()) {
-        let one = match disk.kind {
+        let result = match disk.kind {
             DiskKind::Root { size_gib } => {
                 host.ensure_overlay(storage, &disk.volume, &storage.base_volume, u64::from(size_gib) << 30, owner)
             }
@@ -365,7 +365,7 @@ pub fn ensure_disks(
             }
             DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, owner),
         };
-        if one? == Done::Changed {
+        if result? == Done::Changed {
             done = Done::Changed;
         }
     }

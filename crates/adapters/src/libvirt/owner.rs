@@ -6,20 +6,22 @@ use ktcw_model::host::Owner;
 use ktcw_model::plan::is_disk;
 use ktcw_model::spec::NodeName;
 
-/// Volume that holds the ownership mark as JSON. It is informational: ownership follows from the pool's path.
+/// The volume that holds the ownership mark as JSON. It is informational: ownership follows from the pool's path.
 pub(crate) const MARK_VOLUME: &str = "ktcw-mark.json";
 
 /// Whether a volume in the cluster's pool was created for the cluster, judged by its name: the mark, a node's disk, an unfinished
 /// copy of one, or a console log (also rotated by virtlogd). Users may have put other files into the pool.
 pub fn is_cluster_volume(volume: &str, owner: &Owner) -> bool {
-    let being_copied = || volume.strip_prefix('.').and_then(|rest| rest.strip_suffix(".part"));
-    let console = || {
-        let (domain, suffix) = volume.split_once(".console.log")?;
-        let node = domain.strip_prefix(owner.cluster.as_str())?.strip_prefix('-')?;
-        let rotated = suffix.strip_prefix('.').is_some_and(|number| number.parse::<u8>().is_ok());
-        Some(NodeName::parse(node).is_ok() && (suffix.is_empty() || rotated))
-    };
-    volume == MARK_VOLUME || is_disk(volume) || being_copied().is_some_and(is_disk) || console().unwrap_or(false)
+    let being_copied = volume.strip_prefix('.').and_then(|rest| rest.strip_suffix(".part"));
+    volume == MARK_VOLUME || is_disk(volume) || being_copied.is_some_and(is_disk) || is_console_log(volume, owner)
+}
+
+/// Whether the name is `CLUSTER-NODE.console.log`, optionally followed by the number of a rotation.
+fn is_console_log(volume: &str, owner: &Owner) -> bool {
+    let Some((domain, suffix)) = volume.split_once(".console.log") else { return false };
+    let Some(node) = domain.strip_prefix(&format!("{}-", owner.cluster)) else { return false };
+    let is_rotated = suffix.strip_prefix('.').is_some_and(|number| number.parse::<u8>().is_ok());
+    NodeName::parse(node).is_ok() && (suffix.is_empty() || is_rotated)
 }
 
 /// Describes the owner of a resource for error messages.

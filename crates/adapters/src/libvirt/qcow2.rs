@@ -10,12 +10,13 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-/// QEMU's default, with which libvirt creates our disks.
+/// The size of a cluster, qcow2's unit of allocation. This is QEMU's default, with which libvirt creates our disks.
 const CLUSTER: u64 = 1 << 16;
 /// The part of a disk that one L2 table maps.
 const L2_SPAN: u64 = CLUSTER / 8 * CLUSTER;
-/// Bits of an L1 or L2 entry.
+/// The bits of an L1 or L2 entry that hold a file offset.
 const ENTRY_OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
+/// The bit of an entry that marks a compressed cluster.
 const ENTRY_COMPRESSED: u64 = 1 << 62;
 /// QEMU's limit for an L1 table, the largest structure that is read.
 const MAX_TABLE: u64 = 32 << 20;
@@ -44,13 +45,15 @@ pub(crate) struct Snapshot {
     file: File,
     header: Vec<u8>,
     entry: Vec<u8>,
-    /// File offsets of the clusters with tables and disk data.
+    /// The file offsets of the clusters with tables and disk data.
     disk: Vec<u64>,
-    /// File offsets of the clusters with the VM's memory, which qcow2 maps behind the end of the disk.
+    /// The file offsets of the clusters with the VM's memory, which qcow2 maps behind the end of the disk.
     memory: Vec<u64>,
 }
 
 impl Snapshot {
+    /// Finds the clusters of a snapshot. Its L1 table points to L2 tables, which point to the clusters with data.
+    ///
     /// # Errors
     /// The file is damaged, has no such snapshot, or is compressed.
     pub(crate) fn find(file: File, name: &str) -> io::Result<Snapshot> {
@@ -59,7 +62,8 @@ impl Snapshot {
             return Err(io::Error::other("not a qcow2 file with clusters of 64 KiB"));
         }
         let entry = find_entry(&file, &header, name)?;
-        let (l1_offset, l1_size) = (number(&entry[entry::L1_TABLE]), number(&entry[entry::L1_ENTRIES]) * 8);
+        let l1_offset = number(&entry[entry::L1_TABLE]);
+        let l1_size = number(&entry[entry::L1_ENTRIES]) * 8;
         let l1_table = read_table(&file, l1_offset, l1_size)?;
         let mut disk: Vec<u64> = (0..l1_size.div_ceil(CLUSTER)).map(|index| l1_offset + index * CLUSTER).collect();
         let mut memory = Vec::new();
@@ -109,6 +113,7 @@ impl Snapshot {
     }
 }
 
+/// Returns the whole entry of the snapshot table that has this name.
 fn find_entry(file: &File, header: &[u8], name: &str) -> io::Result<Vec<u8>> {
     let mut offset = number(&header[header::SNAPSHOT_TABLE]);
     for _ in 0..number(&header[header::SNAPSHOT_COUNT]) {
@@ -125,13 +130,16 @@ fn find_entry(file: &File, header: &[u8], name: &str) -> io::Result<Vec<u8>> {
     Err(io::Error::other(format!("it has no snapshot {name}")))
 }
 
-/// The file offsets in an L1 or L2 table; 0: not allocated.
+/// Returns the file offsets in an L1 or L2 table. An offset of 0 means that the cluster is not allocated.
 fn read_table(file: &File, offset: u64, size: u64) -> io::Result<Vec<u64>> {
-    let offset_in = |entry: u64| match entry & ENTRY_COMPRESSED {
-        0 => Ok(entry & ENTRY_OFFSET),
-        _ => Err(io::Error::other("compressed disks are not supported")),
-    };
-    read(file, offset, size)?.chunks(8).map(number).map(offset_in).collect()
+    read(file, offset, size)?.chunks(8).map(number).map(offset_in_entry).collect()
+}
+
+fn offset_in_entry(entry: u64) -> io::Result<u64> {
+    if entry & ENTRY_COMPRESSED != 0 {
+        return Err(io::Error::other("compressed disks are not supported"));
+    }
+    Ok(entry & ENTRY_OFFSET)
 }
 
 fn read(file: &File, offset: u64, size: u64) -> io::Result<Vec<u8>> {
@@ -141,11 +149,12 @@ fn read(file: &File, offset: u64, size: u64) -> io::Result<Vec<u8>> {
     file.read_exact_at(&mut bytes, offset).map(|()| bytes)
 }
 
+/// Reads a big-endian number.
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Joins adjacent clusters.
+/// Joins adjacent clusters into ranges of bytes.
 fn runs(mut clusters: Vec<u64>) -> Vec<Range<u64>> {
     clusters.sort_unstable();
     clusters.chunk_by(|a, b| a + CLUSTER == *b).map(|run| run[0]..run[0] + run.len() as u64 * CLUSTER).collect()

@@ -2,10 +2,13 @@
 
 mod parse;
 
-pub use parse::{DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, domain, emulator, kvm_listed, network, pool, volume};
+pub use parse::{
+    DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, XmlError, domain, emulator, kvm_listed, network, pool, volume,
+};
 
 use crate::faketime;
 use askama::Template;
+use ktcw_model::digest::hex;
 use ktcw_model::host::HostError;
 use ktcw_model::host::{Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DomainPlan, NetworkPlan, StoragePlan};
@@ -14,41 +17,44 @@ use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
 use uuid::Uuid;
 
-/// Namespace of our element in libvirt's `<metadata>`.
+/// The namespace of our element in libvirt's `<metadata>`.
 pub(crate) const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 
-/// CPU model under TCG, a feature to remove from it, and one to add. It is the first with x86-64-v3, which MongoDB and images
+/// The CPU model under TCG, a feature to remove from it, and one to add.
+///
+/// The model is the first with x86-64-v3, which MongoDB and images
 /// based on RHEL 10 need. QEMU also calls it Haswell-v4, but older versions of libvirt do not. With `erms`, glibc would copy memory
 /// with instructions that QEMU emulates byte by byte. With `sha-ni` (QEMU 8.2), containerd needs less CPU time to verify an image.
 pub const TCG_CPU: (&str, &str, &str) = ("Haswell-noTSX-IBRS", "erms", "sha-ni");
 
-/// Selects version 3 of qcow2. The default of libvirt is version 2, which cannot grow while it has a snapshot.
+/// This value selects version 3 of qcow2. The default of libvirt is version 2, which cannot grow while it has a snapshot.
 pub const QCOW2_COMPAT: &str = "1.1";
 
 /// Storage paths on libvirt's host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
-    /// Directory of the cluster's pool.
+    /// The directory of the cluster's pool.
     pub pool_dir: String,
-    /// Directory of the image pool.
+    /// The directory of the image pool.
     pub image_dir: String,
     /// Whether the pool's file system supports direct I/O.
     pub direct_io: bool,
 }
 
 impl Layout {
-    /// Path of the serial console log. It is in the cluster's pool, so that it can be read from a remote libvirt and is deleted
+    /// The path of the serial console log. It is in the cluster's pool, so that it can be read from a remote libvirt and is deleted
     /// with the pool.
     pub(crate) fn console_log(&self, domain: &str) -> String {
         format!("{}/{}", self.pool_dir, console_volume(domain))
     }
 }
 
-/// Name of the serial console log, as a volume in the cluster's pool.
+/// The name of the serial console log, as a volume in the cluster's pool.
 pub fn console_volume(domain: &str) -> String {
     format!("{domain}.console.log")
 }
 
+/// The CPU that a guest sees: the host's, perhaps without one feature, or a named model, perhaps with other features.
 enum Cpu {
     Host,
     HostWithout(&'static str),
@@ -62,13 +68,13 @@ struct Disk<'a> {
     format: &'static str,
     serial: &'static str,
     readonly: bool,
-    /// `None`: QEMU's default, which is write-back with flushes.
+    /// The cache mode. QEMU's default is write-back with flushes.
     cache: Option<&'static str>,
     io: Option<&'static str>,
     slot: String,
 }
 
-/// PCI slot of the first disk. All devices are on bus 0: hotplug is not needed, and root ports would slow down the boot.
+/// The PCI slot of the first disk. All devices are on bus 0: hotplug is not needed, and root ports would slow down the boot.
 const FIRST_DISK_SLOT: usize = 8;
 
 #[derive(Template)]
@@ -113,13 +119,20 @@ struct PoolTemplate<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewVolume<'a> {
     pub name: &'a str,
-    /// Bytes.
+    /// The size that the guest sees, in bytes.
     pub capacity: u64,
     pub format: VolumeFormat,
-    /// Path of the qcow2 backing file.
+    /// The path of the qcow2 backing file.
     pub backing: Option<&'a str>,
-    /// Whether all users may read it. `true` for images, `false` for disks and seeds, which contain keys.
+    /// Whether all users may read it. Images are public. Disks and seeds are not, because they contain keys.
     pub public: bool,
+}
+
+impl NewVolume<'_> {
+    /// Describes a private volume in raw format.
+    pub(crate) fn raw(name: &str, capacity: u64) -> NewVolume<'_> {
+        NewVolume { name, capacity, format: VolumeFormat::Raw, backing: None, public: false }
+    }
 }
 
 #[derive(Template)]
@@ -132,6 +145,7 @@ struct VolumeTemplate<'a> {
 
 struct SnapshotDisk<'a> {
     target: &'a str,
+    /// The value of the attribute `snapshot`: `internal` or `no`.
     how: &'static str,
 }
 
@@ -188,23 +202,23 @@ pub fn domain_xml(
 
 impl<'a> Disk<'a> {
     fn new(index: usize, plan: &'a ktcw_model::plan::DiskPlan, layout: &Layout) -> Disk<'a> {
+        let (serial, format) = match plan.kind {
+            DiskKind::Root { .. } => ("root", "qcow2"),
+            DiskKind::Volumes { .. } => ("volumes", "qcow2"),
+            DiskKind::Etcd { .. } => ("etcd", "qcow2"),
+            DiskKind::Seed => ("seed", "raw"),
+        };
         // The host caches root disks, because all VMs share the base image. etcd's disk bypasses the cache for faster flushes.
         // Never use `unsafe`, which ignores flushes.
-        let (format, serial, readonly, cache, io) = match plan.kind {
-            DiskKind::Root { .. } => ("qcow2", "root", false, None, None),
-            DiskKind::Volumes { .. } => ("qcow2", "volumes", false, None, None),
-            DiskKind::Seed => ("raw", "seed", true, None, None),
-            DiskKind::Etcd { .. } if layout.direct_io => ("qcow2", "etcd", false, Some("none"), Some("native")),
-            DiskKind::Etcd { .. } => ("qcow2", "etcd", false, None, None),
-        };
+        let bypasses_cache = layout.direct_io && matches!(plan.kind, DiskKind::Etcd { .. });
         Disk {
             target: &plan.target,
             path: format!("{}/{}", layout.pool_dir, plan.volume),
             format,
             serial,
-            readonly,
-            cache,
-            io,
+            readonly: plan.kind == DiskKind::Seed,
+            cache: bypasses_cache.then_some("none"),
+            io: bypasses_cache.then_some("native"),
             slot: format!("{:#04x}", FIRST_DISK_SLOT + index),
         }
     }
@@ -218,7 +232,7 @@ pub(crate) fn network_xml(plan: &NetworkPlan, owner: &Owner) -> Result<String, H
     })
 }
 
-/// Renders a directory pool. Pools have no metadata; see `client::pools` for how their owner is determined.
+/// Renders a directory pool. Pools have no metadata; see `client::pool_access` for how their owner is determined.
 pub(crate) fn pool_xml(name: &str, uuid: Uuid, path: &str) -> Result<String, HostError> {
     PoolTemplate { name, uuid, path }.render().map_err(|error| render_error(name, &error))
 }
@@ -248,11 +262,7 @@ pub(crate) fn volume_xml(volume: &NewVolume<'_>) -> Result<String, HostError> {
 /// Renders twice: once without the digest to compute it, and once with it.
 fn with_digest(name: &str, render: impl Fn(&str) -> askama::Result<String>) -> Result<String, HostError> {
     let bare = render("").map_err(|error| render_error(name, &error))?;
-    let digest = Sha256::digest(bare.as_bytes()).iter().take(8).fold(String::new(), |mut hex, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    });
+    let digest = hex(&Sha256::digest(bare.as_bytes())[..8]);
     render(&digest).map_err(|error| render_error(name, &error))
 }
 
@@ -262,21 +272,26 @@ fn render_error(name: &str, error: &askama::Error) -> HostError {
 
 /// Percent-encodes characters that XML cannot represent, or that parsers normalise to spaces.
 fn encode_attribute(text: &str) -> String {
-    text.chars().fold(String::with_capacity(text.len()), |mut out, c| {
-        if c == '%' || c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') {
+    let mut encoded = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c == '%' || is_unsafe_in_xml(c) {
             for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-                let _ = write!(out, "%{byte:02X}");
+                let _ = write!(encoded, "%{byte:02X}");
             }
         } else {
-            out.push(c);
+            encoded.push(c);
         }
-        out
-    })
+    }
+    encoded
+}
+
+fn is_unsafe_in_xml(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
 /// Replaces control characters by spaces, for the kernel command line.
 fn one_line(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') { ' ' } else { c }).collect()
+    text.chars().map(|c| if is_unsafe_in_xml(c) { ' ' } else { c }).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use ktcw_model::host::HostError;
 
-/// Valid URI schemes: `uriSchemes` in the sources of libvirt 11.
+/// The valid URI schemes, from `uriSchemes` in the sources of libvirt 11.
 const DRIVERS: [&str; 24] = [
     "bhyve",
     "ch",
@@ -30,44 +30,49 @@ const DRIVERS: [&str; 24] = [
     "vz",
     "xen",
 ];
-/// Valid transports (libvirt.org/uri.html).
+/// The valid transports (libvirt.org/uri.html).
 const TRANSPORTS: [&str; 7] = ["tls", "unix", "ssh", "ext", "tcp", "libssh2", "libssh"];
-/// Paths that libvirt's QEMU driver accepts.
+/// The paths that libvirt's QEMU driver accepts.
 const QEMU_PATHS: [&str; 3] = ["/system", "/session", "/embed"];
 
-/// Checks the driver, the transport and, for QEMU, the path.
-///
-/// # Errors
-/// `Address`, with the reason.
+/// Checks the driver, the transport and, for QEMU, the path of a URI of the form `DRIVER[+TRANSPORT]://[HOST]/PATH`.
 pub fn check(uri: &str) -> Result<(), HostError> {
-    let invalid = |reason: String| Err(HostError::Address { uri: uri.to_owned(), reason });
+    match find_mistake(uri) {
+        None => Ok(()),
+        Some(reason) => Err(HostError::Address { uri: uri.to_owned(), reason }),
+    }
+}
+
+/// Describes the first mistake in the URI, if it has one.
+fn find_mistake(uri: &str) -> Option<String> {
     // A name without a colon may be an alias in the user's libvirt.conf, which only libvirt can resolve.
-    let Some((scheme, rest)) = uri.split_once(':') else { return Ok(()) };
+    let (scheme, rest) = uri.split_once(':')?;
     let scheme = scheme.to_lowercase();
-    let (driver, transport) =
-        scheme.split_once('+').map_or((scheme.as_str(), None), |(driver, transport)| (driver, Some(transport)));
+    let (driver, transport) = match scheme.split_once('+') {
+        Some((driver, transport)) => (driver, Some(transport)),
+        None => (scheme.as_str(), None),
+    };
     if !DRIVERS.contains(&driver) {
-        return invalid(format!("libvirt has no driver {driver:?}"));
+        return Some(format!("libvirt has no driver {driver:?}"));
     }
     if let Some(transport) = transport.filter(|transport| !TRANSPORTS.contains(transport)) {
-        return invalid(format!("libvirt has no transport {transport:?}; use one of {}", TRANSPORTS.join(", ")));
+        return Some(format!("libvirt has no transport {transport:?}; use one of {}", TRANSPORTS.join(", ")));
     }
-    if driver != "qemu" {
-        return Ok(());
+    match path_of(rest) {
+        path if driver != "qemu" || QEMU_PATHS.contains(&path) => None,
+        "" => Some("the text after // is a remote host name, and the path after it (such as /system) is missing".to_owned()),
+        path => Some(format!("libvirt's QEMU driver has no path {path}; use /system or /session")),
     }
-    let rest = rest.split(['?', '#']).next().unwrap_or_default();
+}
+
+/// Returns the path in the part of a URI that follows its scheme.
+fn path_of(after_scheme: &str) -> &str {
+    let without_query = after_scheme.split(['?', '#']).next().unwrap_or_default();
     // The path follows the host name, which is empty for the local host.
-    let path = match rest.strip_prefix("//") {
-        Some(rest) => rest.find('/').map_or("", |at| &rest[at..]),
-        None => rest,
-    };
-    if QEMU_PATHS.contains(&path) {
-        return Ok(());
+    match without_query.strip_prefix("//") {
+        Some(host_and_path) => host_and_path.find('/').map_or("", |start| &host_and_path[start..]),
+        None => without_query,
     }
-    invalid(match path {
-        "" => "the text after // is a remote host name, and the path after it (such as /system) is missing".to_owned(),
-        path => format!("libvirt's QEMU driver has no path {path}; use /system or /session"),
-    })
 }
 
 #[cfg(test)]

@@ -36,24 +36,24 @@ const REMOTE_IDLE_WAIT: Duration = Duration::from_millis(100);
 /// Connections to one libvirt. Each call has a connection to itself, because libvirtd stops reading from a connection with five
 /// calls in progress (`max_client_requests`). It then misses the answers to its keepalives and closes the connection after 30 s.
 pub(crate) struct Connections {
-    /// As given by the user.
-    wanted: Option<String>,
-    /// As resolved by libvirt.
+    /// The URI as the user gave it.
+    wanted: String,
+    /// The URI as libvirt has resolved it.
     uri: String,
     idle: Mutex<Vec<Connect>>,
     became_idle: Condvar,
-    /// Held while a connection is opened, because sshd rejects logins when more than ten are in progress (`MaxStartups`).
+    /// This lock is held while a connection is opened, because sshd rejects logins when more than ten are in progress (`MaxStartups`).
     opening: Mutex<()>,
 }
 
 impl Connections {
     /// Opens the first connection.
-    pub(crate) fn open(wanted: Option<&str>) -> Result<Connections, HostError> {
+    pub(crate) fn open(wanted: &str) -> Result<Connections, HostError> {
         // Otherwise libvirt also prints every error to stderr.
         virt::error::clear_error_callback();
         let conn = connect(wanted)?;
         Ok(Connections {
-            wanted: wanted.map(str::to_owned),
+            wanted: wanted.to_owned(),
             uri: conn.uri().map_err(|error| unreachable(wanted, &error))?,
             idle: Mutex::new(vec![conn]),
             became_idle: Condvar::new(),
@@ -81,7 +81,7 @@ impl Connections {
         result
     }
 
-    /// An idle connection, or a new one.
+    /// Takes an idle connection, or opens a new one.
     fn take(&self) -> Result<Connect, HostError> {
         let wait = if is_local(&self.uri) { Duration::ZERO } else { REMOTE_IDLE_WAIT };
         if let Some(conn) = self.take_idle(wait) {
@@ -102,14 +102,14 @@ impl Connections {
     /// Opens a connection. Waits for a local daemon that is restarting.
     fn open_another(&self) -> Result<Connect, HostError> {
         for delay in RECONNECT_DELAYS {
-            match connect(self.wanted.as_deref()) {
+            match connect(&self.wanted) {
                 Ok(conn) => return Ok(conn),
                 // A hanging daemon or a dead host has already used up the connect timeout.
                 Err(error) if matches!(error, HostError::TimedOut { .. }) || !is_local(&self.uri) => return Err(error),
                 Err(_) => sleep(delay),
             }
         }
-        connect(self.wanted.as_deref())
+        connect(&self.wanted)
     }
 }
 
@@ -146,25 +146,21 @@ fn alive(conn: &Connect) -> bool {
 }
 
 /// Opens a connection with a timeout, which libvirt's own call does not have.
-fn connect(uri: Option<&str>) -> Result<Connect, HostError> {
+fn connect(uri: &str) -> Result<Connect, HostError> {
     start_event_loop();
-    let timeout =
-        if uri.is_none_or(|uri| is_local(uri) || uri.contains("no_tty=1")) { CONNECT_TIMEOUT } else { REMOTE_CONNECT_TIMEOUT };
-    let wanted = uri.map(str::to_owned);
-    let opened = run_with_timeout(timeout, move || Connect::open(wanted.as_deref()));
-    let conn = opened
-        .ok_or_else(|| HostError::TimedOut {
-            uri: uri.unwrap_or("the default URI").to_owned(),
-            call: "connecting",
-            seconds: timeout.as_secs(),
-        })?
-        .map_err(|error| unreachable(uri, &error))?;
+    let may_ask_for_passphrase = !is_local(uri) && !uri.contains("no_tty=1");
+    let timeout = if may_ask_for_passphrase { REMOTE_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+    let owned_uri = uri.to_owned();
+    let Some(opened) = run_with_timeout(timeout, move || Connect::open(Some(&owned_uri))) else {
+        return Err(HostError::TimedOut { uri: uri.to_owned(), call: "connecting", seconds: timeout.as_secs() });
+    };
+    let conn = opened.map_err(|error| unreachable(uri, &error))?;
     // Drivers that run in this process do not support keepalives and do not need them.
     let _ = conn.set_keep_alive(KEEPALIVE_S, KEEPALIVES);
     Ok(conn)
 }
 
-/// Runs `work` in a new thread. `None`: it took longer than `timeout`; the thread keeps running.
+/// Runs `work` in a new thread. Returns `None` if it takes longer than `timeout`; the thread then keeps running.
 fn run_with_timeout<T: Send + 'static>(timeout: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || sender.send(work()));
@@ -181,12 +177,12 @@ fn start_event_loop() {
     });
 }
 
-fn unreachable(uri: Option<&str>, error: &Error) -> HostError {
+fn unreachable(uri: &str, error: &Error) -> HostError {
     // `address::check` accepts any name without a colon, because it may be an alias. libvirt has now found that it is not.
-    if let Some(uri) = uri.filter(|uri| !uri.contains(':') && error.code().is(ErrorNumber::NoConnect)) {
+    if !uri.contains(':') && error.code().is(ErrorNumber::NoConnect) {
         return HostError::Address { uri: uri.to_owned(), reason: "it is neither a URI nor an alias in libvirt.conf".to_owned() };
     }
-    HostError::Unreachable { uri: uri.unwrap_or("the default URI").to_owned(), reason: error.message().to_owned() }
+    HostError::Unreachable { uri: uri.to_owned(), reason: error.message().to_owned() }
 }
 
 /// Whether the URI has no host name, as in `qemu:///system`, `qemu+unix:///session` and `test:///default`.
@@ -195,13 +191,14 @@ pub fn is_local(uri: &str) -> bool {
     host.is_empty()
 }
 
+/// Returns the error for an `action` on a resource that libvirt has refused or failed.
 pub(crate) fn libvirt_error(action: &'static str, kind: &'static str, name: &str, error: &Error) -> HostError {
     HostError::Libvirt { action, kind, name: name.to_owned(), reason: error.message().to_owned() }
 }
 
-/// For XML from libvirt that could not be parsed.
-pub(crate) fn invalid_xml(kind: &'static str, name: &str, reason: String) -> HostError {
-    HostError::Libvirt { action: "describe", kind, name: name.to_owned(), reason }
+/// Returns the error for XML from libvirt that could not be parsed.
+pub(crate) fn invalid_xml(kind: &'static str, name: &str, reason: impl ToString) -> HostError {
+    HostError::Libvirt { action: "describe", kind, name: name.to_owned(), reason: reason.to_string() }
 }
 
 /// Whether the error means that the resource does not exist.
@@ -243,7 +240,7 @@ mod tests {
     #[test]
     fn concurrent_calls_get_a_connection_each_and_later_calls_reuse_them() {
         const CALLS: usize = 6;
-        let connections = Connections::open(Some("test:///default")).expect("libvirt's test driver");
+        let connections = Connections::open("test:///default").expect("libvirt's test driver");
         for _round in 0..2 {
             let all_in_progress = std::sync::Barrier::new(CALLS);
             let call = || connections.run(|_| Ok(all_in_progress.wait())).expect("a call");
@@ -261,8 +258,7 @@ mod tests {
 
     #[test]
     fn a_missing_socket_is_reported_with_a_hint() {
-        let error =
-            Connections::open(Some("qemu+unix:///system?socket=/nonexistent/libvirt-sock")).err().expect("no such socket");
+        let error = Connections::open("qemu+unix:///system?socket=/nonexistent/libvirt-sock").err().expect("no such socket");
         assert!(matches!(&error, HostError::Unreachable { reason, .. } if reason.contains("No such file")), "{error}");
         assert!(error.hint().is_some_and(|hint| hint.contains("systemctl start")), "{error}");
     }

@@ -13,7 +13,7 @@ use virt::storage_pool::StoragePool;
 use virt::stream::Stream;
 use virt::sys;
 
-/// Maximum number of bytes read from the end of each log file. virtlogd rotates them at 2 MiB.
+/// The maximum number of bytes read from the end of each log file. virtlogd rotates them at 2 MiB.
 const TAIL_BYTES: u64 = 256 * 1024;
 
 /// The last `lines` lines of the log. It is a file in the cluster's pool, so libvirt can download it as a volume.
@@ -33,6 +33,7 @@ pub(crate) fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usiz
     Ok(all.get(all.len().saturating_sub(lines)..).unwrap_or_default().join("\n"))
 }
 
+/// Reads the last `TAIL_BYTES` of a log file. A missing file counts as empty.
 fn read_end(pool: &StoragePool, name: &str) -> Result<Vec<u8>, HostError> {
     let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), volumes::KIND, name)? else { return Ok(Vec::new()) };
     let length = volume.info().map_err(|error| libvirt_error("measure", volumes::KIND, name, &error))?.capacity;

@@ -15,14 +15,16 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use virt::connect::Connect;
 
-/// Timeout for each `qemu-img`. Both together must be shorter than `LONG_CALL_TIMEOUT`.
+/// The timeout for each `qemu-img`. Both together must be shorter than `LONG_CALL_TIMEOUT`.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Measures the disk data and the memory of a snapshot in one volume.
 pub(crate) fn size(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
     let found = open(conn, plan, volume, snapshot)?;
     Ok(SnapshotSize { disk: found.disk_bytes(), memory: found.memory_bytes() })
 }
 
+/// Copies one snapshot of a volume to a volume of the same name in the pool `to`, which must belong to `owner`.
 pub(crate) fn copy(
     conn: &Connect,
     from: &StoragePlan,
@@ -36,6 +38,7 @@ pub(crate) fn copy(
     with_path(conn, to, volume, |path| write_copy(&source, snapshot, path).map(|()| Done::Changed))
 }
 
+/// Frees the disk space of a snapshot's saved memory.
 pub(crate) fn discard_memory(
     conn: &Connect,
     plan: &StoragePlan,
@@ -53,16 +56,20 @@ fn open(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Res
     with_path(conn, plan, volume, |path| Snapshot::find(File::open(path)?, snapshot))
 }
 
+/// Runs `work` with the path of a volume's file, and adds that path to its error.
 fn with_path<T>(
     conn: &Connect,
     plan: &StoragePlan,
     volume: &str,
     work: impl FnOnce(&str) -> io::Result<T>,
 ) -> Result<T, HostError> {
-    let path = format!("{}/{volume}", pool_access::directories(conn, plan)?.0);
+    let path = format!("{}/{volume}", pool_access::directory(conn, &plan.pool, plan.pool_uuid)?);
+    // A cluster's disks are useless without the image pool, so a missing one is an error too.
+    pool_access::directory(conn, &plan.image_pool, plan.image_pool_uuid)?;
     work(&path).map_err(|source| HostError::File { path, source })
 }
 
+/// Writes the snapshot to a new file, rebuilds that file's reference counts, and makes the snapshot its current state.
 fn write_copy(source: &Snapshot, snapshot: &str, path: &str) -> io::Result<()> {
     // Disks and memory contain keys.
     source.copy_to(&File::options().create(true).write(true).truncate(true).mode(0o600).open(path)?)?;
@@ -74,20 +81,19 @@ fn write_copy(source: &Snapshot, snapshot: &str, path: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs a program and kills it after `timeout`. `Err` holds its error output. The program must print less than a pipe holds (64
-/// KiB), because the output is read after it has exited.
-fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), String> {
+/// Runs a program and kills it after `timeout`. If it fails, the error has its error output. The program must print less than a pipe
+/// holds (64 KiB), because the output is read after it has exited.
+fn run_with_timeout(command: &mut Command, timeout: Duration) -> io::Result<()> {
     // In its own process group, Ctrl-C in the terminal does not turn into a failure of the program.
-    let mut child =
-        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(|error| error.to_string())?;
+    let mut child = command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
     let begin = host_time::now();
     let status = loop {
-        match child.try_wait().map_err(|error| error.to_string())? {
+        match child.try_wait()? {
             Some(status) => break status,
             None if begin.elapsed() > timeout => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("timed out after {} s", timeout.as_secs()));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {} s", timeout.as_secs())));
             }
             None => sleep(Duration::from_millis(10)),
         }
@@ -98,8 +104,8 @@ fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), Stri
     }
     match message.trim() {
         _ if status.success() => Ok(()),
-        "" => Err(status.to_string()),
-        message => Err(message.to_owned()),
+        "" => Err(io::Error::other(status.to_string())),
+        message => Err(io::Error::other(message)),
     }
 }
 
@@ -137,7 +143,10 @@ mod tests {
 
     #[test]
     fn a_hanging_program_is_killed_and_a_failing_one_returns_its_error_output() {
-        let shell = |line: &str, timeout| run_with_timeout(Command::new("sh").args(["-c", line]).stderr(Stdio::piped()), timeout);
+        let shell = |line: &str, timeout| {
+            run_with_timeout(Command::new("sh").args(["-c", line]).stderr(Stdio::piped()), timeout)
+                .map_err(|error| error.to_string())
+        };
         assert_eq!(shell("exit 0", COPY_TIMEOUT), Ok(()));
         assert_eq!(shell("echo broken >&2; exit 1", COPY_TIMEOUT), Err("broken".to_owned()));
         let begin = host_time::now();

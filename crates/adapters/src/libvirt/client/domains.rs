@@ -100,7 +100,7 @@ pub(crate) fn shutdown(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Resu
     }
     match domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN) {
         Ok(()) => Ok(Done::Changed),
-        Err(error) if not_running(&error) => Ok(Done::Unchanged),
+        Err(error) if is_not_running(&error) => Ok(Done::Unchanged),
         Err(error) => Err(libvirt_error("shut down", KIND, &plan.name, &error)),
     }
 }
@@ -142,7 +142,7 @@ pub(crate) fn remove(conn: &Connect, name: &str, uuid: Uuid, owner: &Owner) -> R
     }
 }
 
-/// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
+/// Returns the resident memory of the VM's QEMU process in bytes, or 0 if the VM is off.
 pub(crate) fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, HostError> {
     let Some(domain) = if_exists(conn.lookup_domain_by_name(&plan.name), KIND, &plan.name)? else {
         return Err(HostError::Missing { kind: KIND, name: plan.name.clone() });
@@ -152,12 +152,12 @@ pub(crate) fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, H
             let kib = stats.iter().find(|stat| stat.tag == sys::VIR_DOMAIN_MEMORY_STAT_RSS).map_or(0, |stat| stat.val);
             Ok(kib.saturating_mul(1024))
         }
-        Err(error) if not_running(&error) => Ok(0),
+        Err(error) if is_not_running(&error) => Ok(0),
         Err(error) => Err(libvirt_error("measure", KIND, &plan.name, &error)),
     }
 }
 
-/// The cluster's domain; `Missing` if it does not exist.
+/// Returns the cluster's domain. Fails with `Missing` if it does not exist.
 pub(crate) fn required(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Domain, HostError> {
     match ours(conn, &plan.name, owner)? {
         Some((domain, _)) => Ok(domain),
@@ -165,7 +165,7 @@ pub(crate) fn required(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Resu
     }
 }
 
-/// The cluster's domain, if it exists; `NotOurs` if the domain of that name belongs to another owner.
+/// Returns the cluster's domain, if it exists. Fails with `NotOurs` if the domain of that name belongs to another owner.
 fn ours(conn: &Connect, name: &str, owner: &Owner) -> Result<Option<(Domain, xml::DomainXml)>, HostError> {
     let Some(domain) = if_exists(conn.lookup_domain_by_name(name), KIND, name)? else { return Ok(None) };
     let Some(found) = describe(&domain)? else { return Ok(None) };
@@ -182,7 +182,7 @@ fn check_uuid_owner(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<
     }
 }
 
-/// The persistent definition. `None`: the domain no longer exists.
+/// Returns the persistent definition, or `None` if the domain no longer exists.
 fn describe(domain: &Domain) -> Result<Option<xml::DomainXml>, HostError> {
     let name = domain.name().unwrap_or_default();
     match if_exists(domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE), KIND, &name)? {
@@ -191,7 +191,8 @@ fn describe(domain: &Domain) -> Result<Option<xml::DomainXml>, HostError> {
     }
 }
 
-/// `None`: the domain no longer exists. The `virt` crate reports that as an unknown state, not as an error.
+/// Returns the VM's state, or `None` if the domain no longer exists.
+/// The `virt` crate reports that as an unknown state, not as an error.
 fn state(domain: &Domain) -> Result<Option<DomainState>, HostError> {
     let name = domain.name().unwrap_or_default();
     let (state, reason) = domain.state().map_err(|error| libvirt_error("query", KIND, &name, &error))?;
@@ -219,26 +220,27 @@ fn is_off(domain: &Domain, name: &str) -> Result<bool, HostError> {
 fn wait_while_shutting_down(domain: &Domain, plan: &DomainPlan) -> Result<DomainState, HostError> {
     let deadline = host_time::now() + SHUTDOWN_TIMEOUT;
     loop {
-        let now = required_state(domain, &plan.name)?;
-        if now != DomainState::ShuttingDown || host_time::now() >= deadline {
-            return Ok(now);
+        let state = required_state(domain, &plan.name)?;
+        if state != DomainState::ShuttingDown || host_time::now() >= deadline {
+            return Ok(state);
         }
         sleep(Duration::from_millis(100));
     }
 }
 
+/// Powers the VM off, unless it is off or gone already.
 fn destroy(domain: &Domain, name: &str) -> Result<Done, HostError> {
     match state(domain)? {
         None | Some(DomainState::ShutOff | DomainState::Crashed) => Ok(Done::Unchanged),
         Some(_) => match domain.destroy() {
             Ok(()) => Ok(Done::Changed),
-            Err(error) if not_running(&error) || is_not_found(&error) => Ok(Done::Unchanged),
+            Err(error) if is_not_running(&error) || is_not_found(&error) => Ok(Done::Unchanged),
             Err(error) => Err(libvirt_error("power off", KIND, name, &error)),
         },
     }
 }
 
-/// libvirt uses this code for all invalid states. For the calls in this file it means that the VM is off.
-fn not_running(error: &Error) -> bool {
+/// Whether a call failed because the VM is off. libvirt uses this code for all invalid states, but for our calls it means that.
+fn is_not_running(error: &Error) -> bool {
     error.code().is(ErrorNumber::OperationInvalid)
 }

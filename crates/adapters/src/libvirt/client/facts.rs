@@ -10,6 +10,7 @@ use virt::connect::Connect;
 use virt::error::Error;
 use virt::sys;
 
+/// Asks libvirt about its host.
 pub(crate) fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
     let failed = |error: Error| libvirt_error("describe", "the host of", uri, &error);
     let node = conn.node_info().map_err(failed)?;
@@ -22,11 +23,7 @@ pub(crate) fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
         emulator: emulator(conn).map_err(failed)?,
         kvm_listed: xml::kvm_listed(&capabilities).map_err(|reason| invalid_xml("the capabilities of", uri, reason))?,
         // `Member::facts` tests other hosts.
-        faketime: !is_local(uri)
-            || std::process::Command::new("/bin/sh")
-                .args(["-c", &faketime::test_command()])
-                .output()
-                .is_ok_and(|test| test.status.success()),
+        faketime: !is_local(uri) || faketime_works_here(),
         bridges: nix::unistd::geteuid().is_root() || !is_session(uri),
         memory_mib,
         free_memory_mib: available_kib(conn, uri).map_err(failed)?.map_or(memory_mib, |kib| kib >> 10),
@@ -35,17 +32,22 @@ pub(crate) fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
     })
 }
 
+fn faketime_works_here() -> bool {
+    let test = std::process::Command::new("/bin/sh").args(["-c", &faketime::test_command()]).output();
+    test.is_ok_and(|test| test.status.success())
+}
+
 /// Whether the URI is for an unprivileged user session, as in `qemu+unix:///session?socket=…`.
 fn is_session(uri: &str) -> bool {
     uri.split('?').next().is_some_and(|uri| uri.ends_with("/session"))
 }
 
-/// libvirt packs versions as major × 1 000 000 + minor × 1 000 + release.
+/// Formats a version, which libvirt packs as major × 1 000 000 + minor × 1 000 + release.
 fn version(packed: u32) -> String {
     format!("{}.{}.{}", packed / 1_000_000, packed / 1_000 % 1_000, packed % 1_000)
 }
 
-/// Path of the emulator for x86_64 q35. Empty: the driver has none, as libvirt's `test:`.
+/// Returns the path of the emulator for x86_64 q35. It is empty if the driver has none, like libvirt's `test:`.
 fn emulator(conn: &Connect) -> Result<String, Error> {
     // Hosts without KVM support only `qemu`. The path is the same for both.
     let capabilities = |domain_type| conn.domain_capabilities(None, Some("x86_64"), Some("q35"), Some(domain_type), 0);
@@ -56,7 +58,7 @@ fn emulator(conn: &Connect) -> Result<String, Error> {
     }
 }
 
-/// Available memory in KiB: the kernel's estimate on a local host, else the sum of free memory, buffers and page cache.
+/// Returns the available memory in KiB: the kernel's estimate on a local host, else the sum of free memory, buffers and page cache.
 fn available_kib(conn: &Connect, uri: &str) -> Result<Option<u64>, Error> {
     if is_local(uri)
         && let Some(kib) = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| meminfo_available(&text))

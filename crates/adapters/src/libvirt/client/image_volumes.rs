@@ -22,6 +22,8 @@ const OTHER_UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 /// An incomplete image that has not grown for this long is considered abandoned. An active upload can pause for many seconds
 /// while the disk flushes its cache or the network is interrupted, and taking it over would be worse than waiting after a crash.
 pub(crate) const ABANDONED: Duration = Duration::from_secs(20);
+/// How often a process that waits for another upload checks on it.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Selects the completely uploaded images from the volumes of the image pool.
 pub(crate) fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> {
@@ -33,11 +35,11 @@ pub(crate) fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> 
 pub(crate) struct Image<'a> {
     pub name: &'a str,
     pub format: VolumeFormat,
-    /// Local file.
+    /// The file on this computer.
     pub file: &'a Path,
-    /// `ABANDONED`, except in tests.
+    /// When another upload counts as abandoned. This is `ABANDONED`, except in tests.
     pub abandoned: Duration,
-    /// `false` for another host, because the fleet locks the file once for all its hosts.
+    /// Whether to lock the file. It is false for another host, because the fleet locks the file once for all its hosts.
     pub lock_file: bool,
 }
 
@@ -65,26 +67,38 @@ pub(crate) fn ensure_image(
         return Ok(Done::Unchanged);
     }
     delete(&pool, &completion_marker(name))?;
-    if wait_for_other_upload(&pool, name, length, image.abandoned)? {
-        return Ok(Done::Unchanged);
+    match wait_for_other_upload(&pool, name, length, image.abandoned)? {
+        OtherUpload::Complete => Ok(Done::Unchanged),
+        OtherUpload::NoneOrAbandoned => upload(&pool, plan, image, HashingReader::new(source, length), progress),
     }
+}
+
+/// Replaces the image's volume with the file, verifies it, and then creates the completion marker. After a failure, the volume is deleted,
+/// unless another process has taken it over.
+fn upload(
+    pool: &StoragePool,
+    plan: &StoragePlan,
+    image: &Image<'_>,
+    mut source: HashingReader,
+    progress: &mut OnUploadProgress<'_>,
+) -> Result<Done, HostError> {
+    let Image { name, file, .. } = *image;
+    let length = source.left;
     // Upload the file unchanged, as raw data. libvirt detects the actual format at the next refresh of the pool.
-    let raw = NewVolume { name, capacity: length, format: VolumeFormat::Raw, backing: None, public: true };
-    let volume = replace(&pool, &raw)?;
-    let mut source = HashingReader::new(source, length);
-    let failed = |error| delete_partial_upload(&pool, &plan.image_pool, name, error);
-    transfer::upload(&pool, &volume, &mut source, length, progress).map_err(|error| failed(upload_error(name, file, error)))?;
-    let verified = verify_upload(&pool, plan, image, &source);
-    if !ends_with_uploaded_bytes(&pool, name, length, &source.end).map_err(failed)? {
+    let volume = replace(pool, &NewVolume { public: true, ..NewVolume::raw(name, length) })?;
+    let failed = |error| delete_partial_upload(pool, &plan.image_pool, name, error);
+    transfer::upload(pool, &volume, &mut source, length, progress).map_err(|error| failed(upload_error(name, file, error)))?;
+    let verified = verify_upload(pool, plan, image, &source);
+    if !ends_with_uploaded_bytes(pool, name, length, &source.end).map_err(failed)? {
         // Another process considered our upload abandoned and replaced the volume. Do not touch it: that upload is still running.
         return Err(HostError::UploadTakenOver { volume: name.to_owned() });
     }
     verified.map_err(failed)?;
-    let owner = completion_marker(name);
-    match create(&pool, &NewVolume { name: &owner, capacity: 0, format: VolumeFormat::Raw, backing: None, public: true }) {
+    let marker = completion_marker(name);
+    match create(pool, &NewVolume { public: true, ..NewVolume::raw(&marker, 0) }) {
         Ok(_) => Ok(Done::Changed),
         // The process that took over has finished too.
-        Err(_) if is_complete(&pool, name, length)? => Ok(Done::Changed),
+        Err(_) if is_complete(pool, name, length)? => Ok(Done::Changed),
         Err(error) => Err(failed(error)),
     }
 }
@@ -132,14 +146,15 @@ fn digest_in(name: &str) -> Option<&str> {
 struct HashingReader {
     source: File,
     sha256: Sha256,
-    /// Bytes left to read.
+    /// The number of bytes left to read.
     left: u64,
+    /// What has been read of the last `TAIL_BYTES`.
     end: Vec<u8>,
 }
 
-/// Large enough that the end of every image contains bytes other than zero.
+/// This much of a file's end is read back. It is large enough that the end of every image contains bytes other than zero.
 const TAIL_BYTES: u64 = 256 << 10;
-/// Small enough that the data is still in the CPU's cache when it is hashed.
+/// The size of one read. It is small enough that the data is still in the CPU's cache when it is hashed.
 const READ_BYTES: usize = 128 << 10;
 
 impl HashingReader {
@@ -148,7 +163,7 @@ impl HashingReader {
     }
 
     fn hex(&self) -> String {
-        self.sha256.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+        ktcw_model::digest::hex(&self.sha256.clone().finalize())
     }
 }
 
@@ -195,7 +210,7 @@ pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(),
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(()),
-            Err(TryLockError::WouldBlock) if host_time::now() < deadline => sleep(Duration::from_millis(200)),
+            Err(TryLockError::WouldBlock) if host_time::now() < deadline => sleep(POLL_INTERVAL),
             Err(TryLockError::WouldBlock) => return Err(still_uploading(name)),
             // The file system does not support locks; upload without one.
             Err(TryLockError::Error(_)) => return Ok(()),
@@ -203,29 +218,40 @@ pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(),
     }
 }
 
+/// What became of an upload by another user or computer.
+enum OtherUpload {
+    /// The image is complete.
+    Complete,
+    /// There is no volume, or it has stopped growing. The caller may upload the image itself.
+    NoneOrAbandoned,
+}
+
 /// Waits while another user or computer uploads the image. They have their own copy of the file, so the file lock does not help;
-/// instead this watches whether the volume grows. `true`: the image is complete. `false`: there is no volume, or the upload was
-/// abandoned.
-fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<bool, HostError> {
+/// instead this watches whether the volume grows.
+fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<OtherUpload, HostError> {
     let deadline = host_time::now() + OTHER_UPLOAD_TIMEOUT;
-    let (mut last, mut since) = (None, host_time::now());
+    let mut last_allocation = None;
+    let mut last_growth = host_time::now();
     loop {
-        let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(false) };
+        let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else {
+            return Ok(OtherUpload::NoneOrAbandoned);
+        };
         // Check this before the growth: a complete image does not grow either, and VMs may use it.
         if is_complete(pool, name, length)? {
-            return Ok(true);
+            return Ok(OtherUpload::Complete);
         }
-        let now = volume.info().ok().map(|info| info.allocation);
-        if now != last {
-            (last, since) = (now, host_time::now());
+        let allocation = volume.info().ok().map(|info| info.allocation);
+        if allocation != last_allocation {
+            last_allocation = allocation;
+            last_growth = host_time::now();
         }
-        if since.elapsed() >= abandoned {
-            return Ok(false);
+        if last_growth.elapsed() >= abandoned {
+            return Ok(OtherUpload::NoneOrAbandoned);
         }
         if host_time::now() >= deadline {
             return Err(still_uploading(name));
         }
-        sleep(Duration::from_millis(200));
+        sleep(POLL_INTERVAL);
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError>
     for network in all {
         let name = network.name().unwrap_or_default();
         if let (Some(found), Some(active)) = (describe(&network)?, if_exists(network.is_active(), KIND, &name)?) {
-            let (name, uuid, bridge, subnets, owner) = (found.name, found.uuid, found.bridge, found.subnets, found.owner);
+            let xml::NetworkXml { name, uuid, bridge, subnets, owner, .. } = found;
             seen.push(ObservedNetwork { name, uuid, active, bridge, subnets, owner });
         }
     }
@@ -46,23 +46,18 @@ pub(crate) fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, 
 /// Defines and starts the network. Fails with `Differs` if it is active with another subnet or bridge: a new definition would not
 /// take effect without a restart.
 pub(crate) fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
-    if let Some(other) = if_exists(conn.lookup_network_by_uuid(plan.uuid), KIND, &plan.name)?
-        && let Some(found) = describe(&other)?
-        && found.name != plan.name
-    {
-        check_owner(KIND, &found.name, found.owner.as_ref(), owner)?;
-    }
+    check_uuid_owner(conn, plan, owner)?;
     let text = xml::network_xml(plan, owner)?;
     let wanted = xml::network(&text).map_err(|reason| invalid_xml(KIND, &plan.name, reason))?;
     let network = match ours(conn, &plan.name, owner)? {
         Some((network, found)) if found.digest == wanted.digest && found.uuid == plan.uuid => {
-            if active(&network, &plan.name)? {
+            if is_active(&network, &plan.name)? {
                 return Ok(Done::Unchanged);
             }
             network
         }
         Some((network, found)) => {
-            if active(&network, &plan.name)? && (found.subnets != wanted.subnets || found.bridge != wanted.bridge) {
+            if is_active(&network, &plan.name)? && (found.subnets != wanted.subnets || found.bridge != wanted.bridge) {
                 let what =
                     format!("it is active with {} on {}", ranges(&found.subnets), found.bridge.as_deref().unwrap_or("no bridge"));
                 return Err(HostError::Differs { kind: KIND, name: plan.name.clone(), what });
@@ -71,23 +66,39 @@ pub(crate) fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Resul
         }
         None => define(conn, &text, plan)?,
     };
-    if !active(&network, &plan.name)? {
-        match network.create() {
-            Ok(()) => {}
-            // Another process started it first.
-            Err(_) if active(&network, &plan.name)? => {}
-            Err(error) => return Err(libvirt_error("start", KIND, &plan.name, &error)),
-        }
-    }
+    start(&network, &plan.name)?;
     Ok(Done::Changed)
 }
 
+/// Fails with `NotOurs` if a network with another name and another owner already uses the planned UUID.
+fn check_uuid_owner(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<(), HostError> {
+    let Some(network) = if_exists(conn.lookup_network_by_uuid(plan.uuid), KIND, &plan.name)? else { return Ok(()) };
+    match describe(&network)? {
+        Some(found) if found.name != plan.name => check_owner(KIND, &found.name, found.owner.as_ref(), owner),
+        _ => Ok(()),
+    }
+}
+
+/// Starts the network, unless it is active.
+fn start(network: &Network, name: &str) -> Result<(), HostError> {
+    if is_active(network, name)? {
+        return Ok(());
+    }
+    match network.create() {
+        Ok(()) => Ok(()),
+        // Another process started it first.
+        Err(_) if is_active(network, name)? => Ok(()),
+        Err(error) => Err(libvirt_error("start", KIND, name, &error)),
+    }
+}
+
+/// Stops and undefines the network, if it exists.
 pub(crate) fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let Some((network, _)) = ours(conn, name, owner)? else { return Ok(Done::Unchanged) };
-    if active(&network, name)? {
+    if is_active(&network, name)? {
         match network.destroy() {
             Ok(()) => {}
-            Err(error) if is_not_found(&error) || !active(&network, name)? => {}
+            Err(error) if is_not_found(&error) || !is_active(&network, name)? => {}
             Err(error) => return Err(libvirt_error("stop", KIND, name, &error)),
         }
     }
@@ -117,6 +128,7 @@ fn define_validated(conn: &Connect, text: &str) -> Result<Network, virt::error::
     }
 }
 
+/// Returns the cluster's network, if it exists. Fails with `NotOurs` if the network of that name belongs to another owner.
 fn ours(conn: &Connect, name: &str, owner: &Owner) -> Result<Option<(Network, xml::NetworkXml)>, HostError> {
     let Some(network) = if_exists(conn.lookup_network_by_name(name), KIND, name)? else { return Ok(None) };
     let Some(found) = describe(&network)? else { return Ok(None) };
@@ -124,7 +136,7 @@ fn ours(conn: &Connect, name: &str, owner: &Owner) -> Result<Option<(Network, xm
     Ok(Some((network, found)))
 }
 
-/// The persistent definition, or the live one if the driver has no other. `None`: the network no longer exists.
+/// Returns the persistent definition, or the live one if the driver has no other. Returns `None` if the network no longer exists.
 fn describe(network: &Network) -> Result<Option<xml::NetworkXml>, HostError> {
     let name = network.name().unwrap_or_default();
     let persistent = network
@@ -136,6 +148,6 @@ fn describe(network: &Network) -> Result<Option<xml::NetworkXml>, HostError> {
     }
 }
 
-fn active(network: &Network, name: &str) -> Result<bool, HostError> {
+fn is_active(network: &Network, name: &str) -> Result<bool, HostError> {
     Ok(if_exists(network.is_active(), KIND, name)?.unwrap_or(false))
 }

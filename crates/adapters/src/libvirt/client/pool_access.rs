@@ -19,13 +19,10 @@ pub(super) const KIND: &str = "storage pool";
 /// How long to wait for a busy pool: libvirt cannot refresh or stop a pool while it creates volumes in it.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Directories of the cluster's pool and of the image pool.
-pub(super) fn directories(conn: &Connect, plan: &StoragePlan) -> Result<(String, String), HostError> {
-    let path = |name: &str, uuid| {
-        let found = describe(&lookup_unchecked(conn, name, uuid)?)?.ok_or_else(|| missing(name))?;
-        found.path.ok_or_else(|| invalid_xml(KIND, name, "the pool has no directory".to_owned()))
-    };
-    Ok((path(&plan.pool, plan.pool_uuid)?, path(&plan.image_pool, plan.image_pool_uuid)?))
+/// Returns the directory of a pool on libvirt's host. There is no ownership check.
+pub(super) fn directory(conn: &Connect, name: &str, uuid: Uuid) -> Result<String, HostError> {
+    let found = describe(&lookup_unchecked(conn, name, uuid)?)?.ok_or_else(|| missing(name))?;
+    found.path.ok_or_else(|| invalid_xml(KIND, name, "the pool has no directory"))
 }
 
 /// The cluster's pool, after an ownership check.
@@ -71,7 +68,7 @@ pub(super) fn when_idle(effect: impl Fn() -> Result<(), Error>) -> Result<(), Er
     }
 }
 
-/// The pool's owner, from its path and name. Works for inactive pools too.
+/// The pool's owner, from its path and name. This works for inactive pools too.
 pub(super) fn owner_of(found: &xml::PoolXml) -> Option<Owner> {
     let (cluster, instance) = Path::new(found.path.as_deref()?).file_name()?.to_str()?.split_once('.')?;
     let cluster = ClusterName::parse(cluster).ok()?;
@@ -79,6 +76,7 @@ pub(super) fn owner_of(found: &xml::PoolXml) -> Option<Owner> {
     (found.name == format!("{POOL_PREFIX}{cluster}")).then_some(Owner { cluster, instance, state_dir: String::new() })
 }
 
+/// Returns the pool's definition, or `None` if the pool no longer exists.
 pub(super) fn describe(pool: &StoragePool) -> Result<Option<xml::PoolXml>, HostError> {
     let name = pool.name().unwrap_or_default();
     match if_exists(pool.xml_desc(0), KIND, &name)? {

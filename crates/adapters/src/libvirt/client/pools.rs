@@ -1,7 +1,7 @@
 //! Storage pools: one per cluster, and one for images that all clusters share.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load};
-use super::pool_access::{KIND, describe, images, lookup_unchecked, missing, owner_of, when_idle};
+use super::pool_access::{KIND, describe, images, lookup_unchecked, missing, owner_of, refresh, when_idle};
 use super::{image_volumes, transfer, volumes};
 use crate::libvirt::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume, xml};
 use ktcw_model::host::HostError;
@@ -21,14 +21,17 @@ pub(crate) fn remove_root(root: &Path) {
 
 /// The default parent directory of the pools. It is in libvirt's directory for images, as its security drivers require.
 pub(crate) fn default_root(uri: &str) -> PathBuf {
-    let session = uri.split(['?', '#']).next().is_some_and(|uri| uri.ends_with("/session"));
-    let data = || std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share"));
-    let base = if session { data().or_else(home) } else { None };
+    let is_session = uri.split(['?', '#']).next().is_some_and(|uri| uri.ends_with("/session"));
+    let base = if is_session { user_data_directory() } else { None };
     base.unwrap_or_else(|| PathBuf::from("/var/lib")).join("libvirt/images/ktcw")
 }
 
-/// Free MiB on the file system of `path`, or of its nearest existing parent.
+fn user_data_directory() -> Option<PathBuf> {
+    let configured = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    configured.or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share")))
+}
+
+/// Returns the free MiB on the file system of `path`, or of its nearest existing parent.
 pub(crate) fn free_mib_at(path: &Path) -> Option<u64> {
     let stat = path.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
     Some(stat.blocks_available().saturating_mul(stat.fragment_size()) >> 20)
@@ -41,39 +44,41 @@ pub(crate) fn takes_direct_io(dir: &str) -> bool {
         .map_or(true, |stat| stat.filesystem_type() != statfs::TMPFS_MAGIC && stat.filesystem_type() != RAMFS_MAGIC)
 }
 
-/// Lists all pools. Volumes are listed only for pools of ktcw-vm.
+/// Lists all pools, including those that ktcw-vm did not create.
 pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
     let all = conn.list_all_storage_pools(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for pool in all {
-        let Some(found) = describe(&pool)? else { continue };
-        let active = if_exists(pool.is_active(), KIND, &found.name)?.unwrap_or(false);
-        let images = found.name == IMAGE_POOL;
-        let of_ours = images || found.name.starts_with(POOL_PREFIX);
-        let mut one = ObservedPool {
-            name: found.name.clone(),
-            uuid: found.uuid,
-            active,
-            volumes: Vec::new(),
-            available: None,
-            owner: owner_of(&found),
-        };
-        if active {
-            if of_ours {
-                // A busy pool cannot be refreshed; the sizes from its last refresh are used.
-                let _ = pool.refresh(0);
-                one.volumes = volumes::observe(&pool)?;
-                if images {
-                    one.volumes = image_volumes::completed_images(one.volumes);
-                }
-                one.owner = one.owner.map(|owner| full_owner(&pool, owner));
-            }
-            one.available = if_exists(pool.info(), KIND, &found.name)?.map(|info| info.available);
-        }
-        seen.push(one);
+        seen.extend(observe_one(&pool)?);
     }
     seen.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(seen)
+}
+
+/// Describes a pool, or returns `None` if it no longer exists. Volumes are listed only for active pools of ktcw-vm.
+fn observe_one(pool: &StoragePool) -> Result<Option<ObservedPool>, HostError> {
+    let Some(found) = describe(pool)? else { return Ok(None) };
+    let mut seen = ObservedPool {
+        name: found.name.clone(),
+        uuid: found.uuid,
+        active: is_active(pool, &found.name)?,
+        volumes: Vec::new(),
+        available: None,
+        owner: owner_of(&found),
+    };
+    if !seen.active {
+        return Ok(Some(seen));
+    }
+    let is_image_pool = found.name == IMAGE_POOL;
+    if is_image_pool || found.name.starts_with(POOL_PREFIX) {
+        // A busy pool cannot be refreshed; the sizes from its last refresh are used.
+        let _ = pool.refresh(0);
+        let all = volumes::observe(pool)?;
+        seen.volumes = if is_image_pool { image_volumes::completed_images(all) } else { all };
+        seen.owner = seen.owner.map(|owner| full_owner(pool, owner));
+    }
+    seen.available = if_exists(pool.info(), KIND, &found.name)?.map(|info| info.available);
+    Ok(Some(seen))
 }
 
 /// The XML of the cluster's pool and of the image pool.
@@ -107,17 +112,19 @@ pub(crate) fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, 
     let Some(found) = describe(&pool)? else { return Ok(Done::Unchanged) };
     check_owner(KIND, name, owner_of(&found).as_ref(), owner)?;
     // An inactive pool lists no volumes. If it cannot be started, its directory is gone and the volumes with it.
-    if active(&pool, name)? || pool.create(0).is_ok() {
-        when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", KIND, name, &error))?;
-        let (ours, theirs): (Vec<_>, Vec<_>) =
+    if is_active(&pool, name)? || pool.create(0).is_ok() {
+        refresh(&pool, name)?;
+        let (mut ours, theirs): (Vec<_>, Vec<_>) =
             volumes::observe(&pool)?.into_iter().partition(|volume| is_cluster_volume(&volume.name, owner));
         if !theirs.is_empty() {
             // The pool remains, so keep its mark.
-            let ours: Vec<_> = ours.into_iter().filter(|volume| volume.name != MARK_VOLUME).collect();
+            ours.retain(|volume| volume.name != MARK_VOLUME);
             let done = if ours.is_empty() { Done::Unchanged } else { Done::Changed };
-            return volumes::delete_all(&pool, ours, "").map(|()| done);
+            return volumes::delete_all(&pool, ours).map(|()| done);
         }
-        volumes::delete_all(&pool, ours, MARK_VOLUME)?;
+        // The mark is deleted last.
+        ours.sort_by_key(|volume| volume.name == MARK_VOLUME);
+        volumes::delete_all(&pool, ours)?;
     }
     delete_empty(&pool, name)
 }
@@ -129,15 +136,15 @@ pub(crate) fn remove_empty_images(conn: &Connect, plan: &StoragePlan) -> Result<
         Err(HostError::Missing { .. }) => return Ok(Done::Unchanged),
         found => found?,
     };
-    if active(&pool, name)? || pool.create(0).is_ok() {
-        when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", KIND, name, &error))?;
+    if is_active(&pool, name)? || pool.create(0).is_ok() {
+        refresh(&pool, name)?;
         let all = volumes::observe(&pool)?;
         if !image_volumes::completed_images(all.clone()).is_empty() {
             return Ok(Done::Unchanged);
         }
         // Delete the remains of interrupted uploads. Keep the pool if it contains files of other origin.
         let (ours, theirs) = image_volumes::split_images(all);
-        volumes::delete_all(&pool, ours, "")?;
+        volumes::delete_all(&pool, ours)?;
         if !theirs.is_empty() {
             return Ok(Done::Unchanged);
         }
@@ -147,7 +154,7 @@ pub(crate) fn remove_empty_images(conn: &Connect, plan: &StoragePlan) -> Result<
 
 /// Stops an empty pool and deletes its directory and definition.
 fn delete_empty(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
-    if active(pool, name)? {
+    if is_active(pool, name)? {
         when_idle(|| pool.destroy()).map_err(|error| libvirt_error("stop", KIND, name, &error))?;
     }
     match pool.delete(0) {
@@ -162,6 +169,7 @@ fn delete_empty(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
     }
 }
 
+/// Defines and starts one pool, whose directory is `path` if it is new. `may_change` decides whether an existing pool may be used.
 fn ensure_one(
     conn: &Connect,
     name: &str,
@@ -169,51 +177,57 @@ fn ensure_one(
     path: &Path,
     may_change: impl Fn(&xml::PoolXml) -> Result<(), HostError>,
 ) -> Result<Done, HostError> {
+    check_uuid_is_free(conn, name, uuid)?;
+    let exists = if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)?.is_some();
+    let pool = if exists {
+        let pool = lookup_unchecked(conn, name, uuid)?;
+        may_change(&describe(&pool)?.ok_or_else(|| missing(name))?)?;
+        pool
+    } else {
+        let text = xml::pool_xml(name, uuid, &path.to_string_lossy())?;
+        retry_schema_load(|| conn.define_storage_pool_xml(&text, sys::VIR_STORAGE_POOL_DEFINE_VALIDATE))
+            .map_err(|error| libvirt_error("define", KIND, name, &error))?
+    };
+    if is_active(&pool, name)? {
+        return Ok(if exists { Done::Unchanged } else { Done::Changed });
+    }
+    start(&pool, name)
+}
+
+/// Fails with `NotOurs` if a pool with another name already uses the UUID.
+fn check_uuid_is_free(conn: &Connect, name: &str, uuid: Uuid) -> Result<(), HostError> {
     if let Some(other) = if_exists(conn.lookup_storage_pool_by_uuid(uuid), KIND, name)?
         && let Some(found) = describe(&other)?
         && found.name != name
     {
-        return Err(HostError::NotOurs {
-            kind: KIND,
-            name: found.name.clone(),
-            whose: describe_owner(owner_of(&found).as_ref()),
-        });
+        let whose = describe_owner(owner_of(&found).as_ref());
+        return Err(HostError::NotOurs { kind: KIND, name: found.name, whose });
     }
-    let (pool, defined) = match if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)? {
-        Some(_) => {
-            let pool = lookup_unchecked(conn, name, uuid)?;
-            may_change(&describe(&pool)?.ok_or_else(|| missing(name))?)?;
-            (pool, false)
-        }
-        None => {
-            let text = xml::pool_xml(name, uuid, &path.to_string_lossy())?;
-            let pool = retry_schema_load(|| conn.define_storage_pool_xml(&text, sys::VIR_STORAGE_POOL_DEFINE_VALIDATE))
-                .map_err(|error| libvirt_error("define", KIND, name, &error))?;
-            (pool, true)
-        }
-    };
-    if active(&pool, name)? {
-        return Ok(if defined { Done::Changed } else { Done::Unchanged });
-    }
+    Ok(())
+}
+
+/// Starts an inactive pool.
+fn start(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
     // `build` creates the directory on libvirt's host, unless it exists.
     let built =
         pool.build(sys::VIR_STORAGE_POOL_BUILD_NEW).map_err(|error| libvirt_error("create the directory of", KIND, name, &error));
     match built.and_then(|_| pool.create(0).map_err(|error| libvirt_error("start", KIND, name, &error))) {
         Ok(_) => Ok(Done::Changed),
         // Another process has started the image pool first.
-        Err(_) if active(&pool, name)? => Ok(Done::Changed),
+        Err(_) if is_active(pool, name)? => Ok(Done::Changed),
         Err(error) => Err(error),
     }
 }
 
-/// Adds the state directory to the mark, if the mark volume can be read.
+/// Completes the owner with its state directory, if the mark volume can be read.
 fn full_owner(pool: &StoragePool, owner: Owner) -> Owner {
-    let read = || {
-        let volume = pool.lookup_storage_vol_by_name(MARK_VOLUME).ok()?;
-        let bytes = transfer::download(pool, &volume, 0, transfer::MAX_IN_MEMORY_BYTES).ok()?;
-        serde_json::from_slice::<Owner>(&bytes).ok()
-    };
-    read().filter(|written| owner.owns(written)).unwrap_or(owner)
+    read_mark(pool).filter(|written| owner.owns(written)).unwrap_or(owner)
+}
+
+fn read_mark(pool: &StoragePool) -> Option<Owner> {
+    let volume = pool.lookup_storage_vol_by_name(MARK_VOLUME).ok()?;
+    let bytes = transfer::download(pool, &volume, 0, transfer::MAX_IN_MEMORY_BYTES).ok()?;
+    serde_json::from_slice(&bytes).ok()
 }
 
 /// Writes the mark volume. Drivers that cannot upload (libvirt's `test:`) go without it, because it is informational.
@@ -227,7 +241,7 @@ fn write_mark(conn: &Connect, plan: &StoragePlan, owner: &Owner) -> Result<Done,
     }
 }
 
-fn active(pool: &StoragePool, name: &str) -> Result<bool, HostError> {
+fn is_active(pool: &StoragePool, name: &str) -> Result<bool, HostError> {
     Ok(if_exists(pool.is_active(), KIND, name)?.unwrap_or(false))
 }
 

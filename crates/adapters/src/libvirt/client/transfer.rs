@@ -6,16 +6,17 @@ use virt::storage_pool::StoragePool;
 use virt::storage_vol::StorageVol;
 use virt::stream::Stream;
 
-/// Bytes per protocol message, of which libvirt allows at least 16 MiB (`VIR_NET_MESSAGE_MAX`). Large messages are faster: each
+/// The bytes per protocol message, of which libvirt allows at least 16 MiB (`VIR_NET_MESSAGE_MAX`). Large messages are faster: each
 /// one wakes the client's event loop twice, which takes longer than sending 256 KiB.
 const CHUNK: usize = 2 << 20;
 
-/// Size limit for volumes that are read completely into memory.
+/// The size limit for volumes that are read completely into memory.
 pub(crate) const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Why an upload stopped.
 #[derive(Debug)]
 pub(crate) enum UploadError {
+    /// libvirt has refused the upload, or its stream broke.
     Libvirt(Error),
     /// The file could not be read.
     Source(std::io::Error),
@@ -44,6 +45,7 @@ pub(crate) fn upload(
     }
 }
 
+/// Sends exactly `length` bytes in chunks, and reports the progress before the first and after each one.
 fn send_all(stream: &Stream, source: &mut dyn Read, length: u64, progress: &mut dyn FnMut(u64, u64)) -> Result<(), UploadError> {
     let mut buffer = vec![0; CHUNK];
     let mut done = 0;
@@ -73,30 +75,26 @@ pub(crate) fn download(pool: &StoragePool, volume: &StorageVol, offset: u64, len
     volume.download(&stream, offset, 0, 0)?;
     let mut bytes = Vec::new();
     let mut buffer = vec![0; CHUNK];
-    let full = loop {
-        let got = match stream.recv(&mut buffer) {
-            Ok(got) => usize::try_from(got).unwrap_or(0),
+    loop {
+        let received = match stream.recv(&mut buffer) {
+            Ok(received) => usize::try_from(received).unwrap_or(0),
             Err(error) => {
                 let _ = stream.abort();
                 return Err(error);
             }
         };
+        if received == 0 {
+            stream.finish()?;
+            return Ok(bytes);
+        }
         let room = usize::try_from(length).unwrap_or(usize::MAX) - bytes.len();
-        bytes.extend_from_slice(buffer.get(..got.min(room)).unwrap_or_default());
-        if got == 0 {
-            break false;
-        }
+        bytes.extend_from_slice(buffer.get(..received.min(room)).unwrap_or_default());
         if bytes.len() as u64 >= length {
-            break true;
+            // The rest of the volume is not needed.
+            stream.abort()?;
+            return Ok(bytes);
         }
-    };
-    // `full`: stop the stream before its end, because the rest of the volume is not needed.
-    if full {
-        stream.abort()?
-    } else {
-        stream.finish()?
     }
-    Ok(bytes)
 }
 
 /// Writes all of `volume` to `target`.

@@ -17,13 +17,13 @@ use virt::sys;
 
 pub(crate) const KIND: &str = "volume";
 
-/// Name of the empty volume that is created after an image was uploaded completely. An image without it is left over from an
-/// interrupted upload, whatever its size.
+/// Returns the name of the empty volume that is created after an image was uploaded completely. An image without it is left over from
+/// an interrupted upload, whatever its size.
 pub(super) fn completion_marker(volume: &str) -> String {
     format!("{volume}.complete")
 }
 
-/// Lists the pool's volumes; none if another process has stopped or removed the pool.
+/// Lists the pool's volumes. There are none if another process has stopped or removed the pool.
 pub(crate) fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostError> {
     let all = match pool.list_all_volumes(0) {
         Ok(all) => all,
@@ -55,6 +55,7 @@ pub(super) fn delete_partial_upload(pool: &StoragePool, pool_name: &str, name: &
     }
 }
 
+/// Creates a qcow2 disk on top of the image `base`, which must be completely uploaded and not larger than the disk.
 pub(crate) fn ensure_overlay(
     conn: &Connect,
     plan: &StoragePlan,
@@ -69,7 +70,7 @@ pub(crate) fn ensure_overlay(
     if if_exists(images.lookup_storage_vol_by_name(&completion_marker(base)), KIND, base)?.is_none() {
         return Err(missing(base));
     }
-    let path = found.path.ok_or_else(|| invalid_xml(KIND, base, "it has no path".to_owned()))?;
+    let path = found.path.ok_or_else(|| invalid_xml(KIND, base, "it has no path"))?;
     if size_bytes < found.capacity {
         let reason = format!("its size of {size_bytes} bytes is smaller than its base image ({} bytes)", found.capacity);
         return Err(HostError::Libvirt { action: "create", kind: KIND, name: name.to_owned(), reason });
@@ -102,6 +103,7 @@ pub(crate) fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u
     Ok(Done::Changed)
 }
 
+/// Creates a raw volume with exactly these bytes, and replaces one with other content.
 pub(crate) fn ensure_content(
     conn: &Connect,
     plan: &StoragePlan,
@@ -117,7 +119,7 @@ pub(crate) fn ensure_content(
             return Ok(Done::Unchanged);
         }
     }
-    let volume = replace(&pool, &NewVolume { name, capacity: length, format: VolumeFormat::Raw, backing: None, public: false })?;
+    let volume = replace(&pool, &NewVolume::raw(name, length))?;
     match transfer::upload(&pool, &volume, &mut &*bytes, length, &mut |_, _| ()) {
         Ok(()) => Ok(Done::Changed),
         Err(error) => Err(delete_partial_upload(&pool, &plan.pool, name, upload_error(name, Path::new("(memory)"), error))),
@@ -130,7 +132,7 @@ pub(crate) fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: 
     let mut source = File::open(file).map_err(file_error)?;
     let length = source.metadata().map_err(file_error)?.len();
     // libvirt detects the format at the next refresh of the pool.
-    let volume = replace(&pool, &NewVolume { name, capacity: length, format: VolumeFormat::Raw, backing: None, public: false })?;
+    let volume = replace(&pool, &NewVolume::raw(name, length))?;
     transfer::upload(&pool, &volume, &mut source, length, &mut |_, _| ()).map_err(|error| upload_error(name, file, error))?;
     Ok(Done::Changed)
 }
@@ -159,43 +161,41 @@ pub(crate) fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Own
     delete(&pool, name)
 }
 
-/// Deletes the volumes, the one named `last` at the end.
-pub(crate) fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>, last: &str) -> Result<(), HostError> {
-    let mut names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
-    names.sort_by_key(|name| name == last);
-    for name in names {
-        delete(pool, &name)?;
+/// Deletes the volumes in the given order.
+pub(crate) fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>) -> Result<(), HostError> {
+    for volume in volumes {
+        delete(pool, &volume.name)?;
     }
     Ok(())
 }
 
 /// Creates a disk. Fails with `Differs` if it exists with another size or base, because it may hold data.
 fn ensure_disk(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<Done, HostError> {
-    let check = |found: &xml::VolumeXml| {
-        let differs = |what: String| Err(HostError::Differs { kind: KIND, name: wanted.name.to_owned(), what });
-        if found.capacity != wanted.capacity {
-            differs(format!("its size is {} bytes, not {}", found.capacity, wanted.capacity))
-        } else if found.backing.as_deref() != wanted.backing {
-            let name = |path: Option<&str>| path.map_or("none".to_owned(), str::to_owned);
-            differs(format!("its base image is {}, not {}", name(found.backing.as_deref()), name(wanted.backing)))
-        } else {
-            Ok(Done::Unchanged)
-        }
-    };
+    if let Some(found) = describe(pool, wanted.name)? {
+        return check_same_disk(&found, wanted);
+    }
+    let Err(error) = create(pool, wanted) else { return Ok(Done::Changed) };
+    // Another process may have created it first, or libvirt did not know the file yet.
     match describe(pool, wanted.name)? {
-        Some(found) => check(&found),
-        None => match create(pool, wanted) {
-            Ok(_) => Ok(Done::Changed),
-            // Another process created it first, or libvirt did not know the file yet.
-            Err(error) => match describe(pool, wanted.name)? {
-                Some(found) => check(&found),
-                None => Err(error),
-            },
-        },
+        Some(found) => check_same_disk(&found, wanted),
+        None => Err(error),
     }
 }
 
-/// Creates a volume and deletes an existing one of that name first.
+/// Fails with `Differs` unless an existing disk has the wanted size and base image.
+fn check_same_disk(found: &xml::VolumeXml, wanted: &NewVolume<'_>) -> Result<Done, HostError> {
+    let what = if found.capacity != wanted.capacity {
+        format!("its size is {} bytes, not {}", found.capacity, wanted.capacity)
+    } else if found.backing.as_deref() != wanted.backing {
+        format!("its base image is {}, not {}", found.backing.as_deref().unwrap_or("none"), wanted.backing.unwrap_or("none"))
+    } else {
+        return Ok(Done::Unchanged);
+    };
+    Err(HostError::Differs { kind: KIND, name: wanted.name.to_owned(), what })
+}
+
+/// Creates a volume, and deletes an existing one of that name first. A file that libvirt did not know shows up only after the first
+/// attempt, so there is a second one.
 pub(super) fn replace(pool: &StoragePool, wanted: &NewVolume<'_>) -> Result<StorageVol, HostError> {
     delete(pool, wanted.name)?;
     create(pool, wanted).or_else(|error| match delete(pool, wanted.name)? {
@@ -235,12 +235,12 @@ pub(super) fn describe(pool: &StoragePool, name: &str) -> Result<Option<xml::Vol
 }
 
 pub(super) fn upload_error(name: &str, file: &Path, error: UploadError) -> HostError {
-    let short = || std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "the file was truncated during the upload");
-    match error {
-        UploadError::Libvirt(error) => libvirt_error("upload", KIND, name, &error),
-        UploadError::Source(source) => HostError::File { path: file.display().to_string(), source },
-        UploadError::Short => HostError::File { path: file.display().to_string(), source: short() },
-    }
+    let source = match error {
+        UploadError::Libvirt(error) => return libvirt_error("upload", KIND, name, &error),
+        UploadError::Source(source) => source,
+        UploadError::Short => std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "the file was truncated during the upload"),
+    };
+    HostError::File { path: file.display().to_string(), source }
 }
 
 pub(super) fn missing(name: &str) -> HostError {

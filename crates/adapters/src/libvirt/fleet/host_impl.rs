@@ -2,7 +2,6 @@
 
 use super::{Fleet, merge_facts, merge_observations};
 use crate::hosts::Shell;
-use crate::hosts::links::HostEndpoint;
 use crate::hosts::overlay::{self, Peer};
 use crate::libvirt::call_timeouts::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
 use crate::libvirt::client::lock_for_upload;
@@ -22,6 +21,7 @@ fn any_changed(results: impl IntoIterator<Item = Done>) -> Done {
 }
 
 impl Fleet {
+    /// Runs `work` on the host that the plan names for a resource. `what` names that resource if the plan has no host for it.
     fn on<T>(
         &self,
         host: Option<&HostName>,
@@ -45,6 +45,7 @@ impl Fleet {
         self.on(plan.host_of(volume), volume, work)
     }
 
+    /// Makes a change on all hosts at once.
     /// `blocking` cannot see the timeouts of calls on other threads, so the whole change has one.
     fn change_all(
         &self,
@@ -81,10 +82,11 @@ impl Host for Fleet {
 
     fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
         let (found, _) = self.on_all(|member| member.call(|host| host.definitions(owner)))?;
-        let named = |(host, all): (HostName, Vec<(String, String)>)| {
-            all.into_iter().map(move |(name, xml)| (format!("{host} {name}"), xml))
-        };
-        Ok(found.into_iter().flat_map(named).collect())
+        let mut all = Vec::new();
+        for (host, definitions) in found {
+            all.extend(definitions.into_iter().map(|(name, xml)| (format!("{host} {name}"), xml)));
+        }
+        Ok(all)
     }
 }
 
@@ -93,6 +95,7 @@ impl Networks for Fleet {
         Ok(self.observe()?.networks)
     }
 
+    /// Creates a bridge on each host, and then connects the bridges and this computer with the overlay.
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
         let overlay =
             plan.overlay.as_ref().ok_or_else(|| HostError::Missing { kind: "the hosts of", name: plan.name.clone() })?;
@@ -108,8 +111,8 @@ impl Networks for Fleet {
             inner_address: plan.on_host(member.name()).gateway,
             reachable: bridges.contains_key(member.name()),
         });
-        let own = |endpoint: HostEndpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
-        let peers: Vec<Peer> = hosts.chain(own_endpoint.map(own)).collect();
+        let this_computer = own_endpoint.map(|endpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true });
+        let peers: Vec<Peer> = hosts.chain(this_computer).collect();
         let connected = overlay::ensure(plan, overlay, &peers, owner)?;
         Ok(any_changed(bridges.into_values().chain([connected])))
     }
@@ -145,7 +148,10 @@ impl Volumes for Fleet {
     ) -> Result<Done, HostError> {
         // Other commands may want the same image on the same hosts. If the file is unreadable, the upload reports that.
         let locked = File::open(file).ok();
-        locked.iter().try_for_each(|locked| lock_for_upload(locked, volume))?;
+        if let Some(locked) = &locked {
+            lock_for_upload(locked, volume)?;
+        }
+        // `progress` must be called on this thread, so the uploads run on others and send their reports here.
         let (sender, reports) = mpsc::channel();
         let upload = move || {
             self.on_all(|member| {
@@ -155,7 +161,8 @@ impl Volumes for Fleet {
         };
         let (done, _) = tracked_call("ensure image volume", &self.label, LONG_CALL_TIMEOUT, || {
             std::thread::scope(|scope| {
-                let (uploading, mut sent_to) = (scope.spawn(upload), BTreeMap::new());
+                let uploading = scope.spawn(upload);
+                let mut sent_to = BTreeMap::new();
                 for (host, sent, total) in reports {
                     sent_to.insert(host, sent);
                     progress(sent_to.values().copied().min().unwrap_or(sent), total);

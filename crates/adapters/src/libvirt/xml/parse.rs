@@ -8,24 +8,59 @@ use roxmltree::{Document, Node};
 use std::net::Ipv4Addr;
 use uuid::Uuid;
 
+/// Why XML from libvirt could not be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum XmlError {
+    /// The text is not well-formed.
+    #[error("not XML: {0}")]
+    Malformed(#[from] roxmltree::Error),
+    /// The document describes another kind of resource.
+    #[error("expected <{expected}>, got <{found}>")]
+    WrongRoot {
+        /// The name that the root element should have.
+        expected: &'static str,
+        /// The name that it has.
+        found: String,
+    },
+    /// A required element is missing or empty.
+    #[error("<{parent}> has no <{child}>")]
+    MissingElement {
+        /// The element in which it was looked for.
+        parent: String,
+        /// The name of the missing element.
+        child: &'static str,
+    },
+    /// The element `<uuid>` does not contain a UUID.
+    #[error("uuid {text:?}: {source}")]
+    InvalidUuid {
+        /// The content of the element.
+        text: String,
+        /// The parser's error.
+        source: uuid::Error,
+    },
+    /// A volume's capacity is missing, or is not a number.
+    #[error("volume has no capacity")]
+    NoCapacity,
+}
+
 /// A domain's identity and its ktcw-vm metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DomainXml {
-    /// As `virsh list` shows it, such as `lab-worker-0`.
+    /// The name as `virsh list` shows it, such as `lab-worker-0`.
     pub name: String,
-    /// Unique among the domains of one libvirt, like the name.
+    /// The UUID, which is unique among the domains of one libvirt, like the name.
     pub uuid: Uuid,
     pub(crate) owner: Option<Owner>,
-    /// The node that the VM runs. `None`: the domain has no ktcw-vm metadata with a valid node name.
+    /// The node that the VM runs, or `None` if the domain has no ktcw-vm metadata with a valid node name.
     pub node: Option<NodeName>,
-    /// Digest of the XML it was defined from.
+    /// The digest of the XML it was defined from.
     pub(crate) digest: Option<String>,
 }
 
 /// A network's identity, bridge, IPv4 ranges and ktcw-vm metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkXml {
-    /// As `virsh net-list` shows it, such as `ktcw-lab`.
+    /// The name as `virsh net-list` shows it, such as `ktcw-lab`.
     pub name: String,
     pub(crate) uuid: Uuid,
     pub(crate) bridge: Option<String>,
@@ -37,26 +72,26 @@ pub struct NetworkXml {
 /// A storage pool's identity and directory. Pools have no metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolXml {
-    /// As `virsh pool-list` shows it, such as `ktcw-lab`.
+    /// The name as `virsh pool-list` shows it, such as `ktcw-lab`.
     pub name: String,
     pub(crate) uuid: Uuid,
-    /// Directory of its volumes. Other types of pools may have none.
+    /// The directory of its volumes. Other types of pools may have none.
     pub path: Option<String>,
 }
 
 /// A volume's location, sizes, format and backing file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeXml {
-    /// Unique within its pool, such as `worker-0-root.qcow2`.
+    /// The name, which is unique within its pool, such as `worker-0-root.qcow2`.
     pub name: String,
     /// Its file on libvirt's host, if libvirt reports one.
     pub path: Option<String>,
-    /// Size for the guest, in bytes.
+    /// The size for the guest, in bytes.
     pub(crate) capacity: u64,
-    /// Size of the file on the host, in bytes.
+    /// The size of the file on the host, in bytes.
     pub(crate) physical: Option<u64>,
     pub(crate) format: Option<String>,
-    /// Path of its backing file.
+    /// The path of its backing file.
     pub(crate) backing: Option<String>,
 }
 
@@ -65,15 +100,12 @@ pub struct VolumeXml {
 pub struct EmulatorXml {
     /// The program on libvirt's host, such as `/usr/bin/qemu-system-x86_64`.
     pub path: String,
-    /// `kvm` or `qemu`.
+    /// The type of its domains: `kvm` or `qemu`.
     pub(crate) domain_type: String,
 }
 
 /// Parses what `virsh dumpxml` prints. Invalid ktcw-vm metadata counts as missing.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<domain>` with a name and a valid UUID.
-pub fn domain(xml: &str) -> Result<DomainXml, String> {
+pub fn domain(xml: &str) -> Result<DomainXml, XmlError> {
     let document = parse(xml, "domain")?;
     let root = document.root_element();
     let ours = our_element(root);
@@ -87,10 +119,7 @@ pub fn domain(xml: &str) -> Result<DomainXml, String> {
 }
 
 /// Parses what `virsh net-dumpxml` prints. IPv6 ranges are ignored.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<network>` with a name and a valid UUID.
-pub fn network(xml: &str) -> Result<NetworkXml, String> {
+pub fn network(xml: &str) -> Result<NetworkXml, XmlError> {
     let document = parse(xml, "network")?;
     let root = document.root_element();
     let ours = our_element(root);
@@ -109,10 +138,7 @@ pub fn network(xml: &str) -> Result<NetworkXml, String> {
 }
 
 /// Parses what `virsh pool-dumpxml` prints.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<pool>` with a name and a valid UUID.
-pub fn pool(xml: &str) -> Result<PoolXml, String> {
+pub fn pool(xml: &str) -> Result<PoolXml, XmlError> {
     let document = parse(xml, "pool")?;
     let root = document.root_element();
     Ok(PoolXml {
@@ -123,10 +149,7 @@ pub fn pool(xml: &str) -> Result<PoolXml, String> {
 }
 
 /// Parses what `virsh vol-dumpxml` prints.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<volume>` with a name and a capacity.
-pub fn volume(xml: &str) -> Result<VolumeXml, String> {
+pub fn volume(xml: &str) -> Result<VolumeXml, XmlError> {
     let document = parse(xml, "volume")?;
     let root = document.root_element();
     let target = child(root, "target");
@@ -134,7 +157,7 @@ pub fn volume(xml: &str) -> Result<VolumeXml, String> {
     Ok(VolumeXml {
         name: required(root, "name")?,
         path: target.and_then(|target| text(target, "path")),
-        capacity: bytes("capacity").ok_or("volume has no capacity")?,
+        capacity: bytes("capacity").ok_or(XmlError::NoCapacity)?,
         physical: bytes("physical"),
         format: target.and_then(|target| child(target, "format")).and_then(|format| format.attribute("type")).map(str::to_owned),
         backing: child(root, "backingStore").and_then(|backing| text(backing, "path")),
@@ -142,36 +165,27 @@ pub fn volume(xml: &str) -> Result<VolumeXml, String> {
 }
 
 /// Parses the result of `virConnectGetDomainCapabilities`.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<domainCapabilities>` with a path and a domain type.
-pub fn emulator(xml: &str) -> Result<EmulatorXml, String> {
+pub fn emulator(xml: &str) -> Result<EmulatorXml, XmlError> {
     let document = parse(xml, "domainCapabilities")?;
     let root = document.root_element();
     Ok(EmulatorXml { path: required(root, "path")?, domain_type: required(root, "domain")? })
 }
 
 /// Whether the result of `virConnectGetCapabilities` lists KVM for x86_64 guests.
-///
-/// # Errors
-/// The reason if `xml` is not a well-formed `<capabilities>` document.
-pub fn kvm_listed(xml: &str) -> Result<bool, String> {
+pub fn kvm_listed(xml: &str) -> Result<bool, XmlError> {
     let document = parse(xml, "capabilities")?;
-    Ok(document
-        .root_element()
-        .descendants()
-        .filter(|node| node.has_tag_name("arch") && node.attribute("name") == Some("x86_64"))
-        .flat_map(|arch| arch.children())
-        .any(|node| node.has_tag_name("domain") && node.attribute("type") == Some("kvm")))
+    let elements = document.root_element().descendants();
+    let x86_64 = elements.filter(|node| node.has_tag_name("arch") && node.attribute("name") == Some("x86_64"));
+    Ok(x86_64.flat_map(|arch| arch.children()).any(|node| node.has_tag_name("domain") && node.attribute("type") == Some("kvm")))
 }
 
-fn parse<'a>(xml: &'a str, root: &str) -> Result<Document<'a>, String> {
-    let document = Document::parse(xml).map_err(|error| format!("not XML: {error}"))?;
-    if document.root_element().has_tag_name(root) {
-        Ok(document)
-    } else {
-        Err(format!("expected <{root}>, got <{}>", document.root_element().tag_name().name()))
+/// Parses a document whose root element must have the name `root`.
+fn parse<'a>(xml: &'a str, root: &'static str) -> Result<Document<'a>, XmlError> {
+    let document = Document::parse(xml)?;
+    if !document.root_element().has_tag_name(root) {
+        return Err(XmlError::WrongRoot { expected: root, found: document.root_element().tag_name().name().to_owned() });
     }
+    Ok(document)
 }
 
 fn child<'a, 'i>(node: Node<'a, 'i>, name: &str) -> Option<Node<'a, 'i>> {
@@ -182,15 +196,16 @@ fn text(node: Node<'_, '_>, name: &str) -> Option<String> {
     child(node, name).and_then(|child| child.text()).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn required(node: Node<'_, '_>, name: &str) -> Result<String, String> {
-    text(node, name).ok_or_else(|| format!("<{}> has no <{name}>", node.tag_name().name()))
+fn required(node: Node<'_, '_>, name: &'static str) -> Result<String, XmlError> {
+    text(node, name).ok_or_else(|| XmlError::MissingElement { parent: node.tag_name().name().to_owned(), child: name })
 }
 
-fn uuid_of(node: Node<'_, '_>) -> Result<Uuid, String> {
+fn uuid_of(node: Node<'_, '_>) -> Result<Uuid, XmlError> {
     let text = required(node, "uuid")?;
-    Uuid::parse_str(&text).map_err(|error| format!("uuid {text:?}: {error}"))
+    Uuid::parse_str(&text).map_err(|source| XmlError::InvalidUuid { text, source })
 }
 
+/// Returns the element that ktcw-vm keeps in a resource's metadata.
 fn our_element<'a, 'i>(root: Node<'a, 'i>) -> Option<Node<'a, 'i>> {
     child(root, "metadata")?.children().find(|node| node.has_tag_name((NAMESPACE, "cluster")))
 }
@@ -204,7 +219,7 @@ fn owner_of(element: Node<'_, '_>) -> Option<Owner> {
     })
 }
 
-/// The IPv4 network of an `<ip>` or `<route>` element. `None` for IPv6.
+/// The IPv4 network of an `<ip>` or `<route>` element, or `None` for IPv6.
 fn subnet_of(element: Node<'_, '_>) -> Option<Ipv4Net> {
     let address: Ipv4Addr = element.attribute("address")?.parse().ok()?;
     let net = match (element.attribute("prefix"), element.attribute("netmask")) {
