@@ -2,7 +2,8 @@
 
 use super::only_pods;
 use crate::kinds::{FaultKind, Removal, Scene};
-use crate::model::act::{Act, POD_TERMINATION};
+use crate::model::act::Act;
+use crate::model::act::allowance::POD_TERMINATION;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
 use crate::model::fault::Fault;

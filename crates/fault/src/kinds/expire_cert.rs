@@ -4,7 +4,8 @@
 
 use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{FaultKind, Scene};
-use crate::model::act::{Act, RESTART_ELECTIONS};
+use crate::model::act::Act;
+use crate::model::act::allowance::RESTART_ELECTIONS;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
 use crate::model::fault::{MAX_CERT_SECONDS, Process};

@@ -2,12 +2,12 @@
 
 use super::only_nodes;
 use crate::kinds::{FaultKind, Removal, Scene};
-use crate::model::act::{Act, Barrier};
+use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
 use crate::model::fault::{Direction, Fault, Side, Sides};
 use crate::model::injector::Proof;
-use crate::model::packets::{TABLE, dropped};
+use crate::model::packets::{Barrier, TABLE, dropped};
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};

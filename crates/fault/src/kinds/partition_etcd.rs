@@ -2,12 +2,12 @@
 
 use super::{NEEDS_MEMBERS, ONE_HOST, only, only_members};
 use crate::kinds::{FaultKind, Scene};
-use crate::model::act::{Act, Rule};
+use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
 use crate::model::fault::{Direction, Ports, Shape};
 use crate::model::injector::Proof;
-use crate::model::packets::{TABLE, dropped, ruleset, ruleset_for_all_ports};
+use crate::model::packets::{Rule, TABLE, dropped, ruleset, ruleset_for_all_ports};
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;

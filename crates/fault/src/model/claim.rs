@@ -1,8 +1,8 @@
 //! The claims of a script: the effects that must be observed to prove its fault.
 
-use crate::model::act::Barrier;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::Process;
+use crate::model::packets::Barrier;
 use crate::model::target::TargetPod;
 use ktcw_model::spec::{HostName, NodeName};
 use schemars::JsonSchema;

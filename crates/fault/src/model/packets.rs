@@ -1,15 +1,53 @@
-//! Creates the nftables rules for network faults and reads their packet counters.
+//! Which packets a network fault drops, the nftables rules for that, and their packet counters.
 
-use crate::model::act::Rule;
 use crate::model::error::FaultError;
-use crate::model::fault::{Direction, Ports};
+use crate::model::fault::{Direction, Ports, Side};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 /// The nftables table of all drills. If it exists, a fault is active; deleting it repairs the fault.
 pub const TABLE: &str = "inet ktcw_drill";
+
+/// Packets to drop on a node. Without `peer`: packets from or to any address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Rule {
+    /// The sender of incoming packets, or the receiver of outgoing ones.
+    pub peer: Option<NodeName>,
+    /// As seen from the node that has the rule.
+    pub direction: Direction,
+    /// Which kind of traffic is dropped.
+    pub ports: Ports,
+}
+
+/// What a partition blocks on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Barrier {
+    pub(crate) node: NodeName,
+    /// What the node can no longer reach.
+    pub from: Side,
+    /// Of the connections that it blocks. `None`: both.
+    pub(crate) direction: Option<Direction>,
+    /// The peers on the node's own side.
+    pub(crate) spared: Vec<NodeName>,
+}
+
+impl Barrier {
+    /// Such as `its peers except worker-1 (incoming connections only)`.
+    pub(super) fn other_side(&self) -> String {
+        let names: Vec<String> = self.spared.iter().map(NodeName::to_string).collect();
+        let except = if names.is_empty() { String::new() } else { format!(" except {}", names.join(" and ")) };
+        let direction = match self.direction {
+            Some(Direction::In) => " (incoming connections only)",
+            Some(Direction::Out) => " (outgoing connections only)",
+            None => "",
+        };
+        format!("its {}{except}{direction}", self.from.as_str())
+    }
+}
 
 /// A ruleset that replaces the table. It drops packets by port in both directions of a connection, because the rules are
 /// stateless.
