@@ -2,7 +2,7 @@
 //!
 //! Waits for VMs that are booting, because stopped services may still start by themselves.
 
-use crate::kinds::disk::SETTINGS_DIR;
+use crate::kinds::boot_settings::SETTINGS_DIR;
 use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
 use crate::kinds::reboot::SHUTDOWN_MARKER;
 use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};

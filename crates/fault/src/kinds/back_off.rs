@@ -1,11 +1,11 @@
 //! A kubelet waits longer after each restart of a container, up to five minutes. That would slow down repeated faults, so runs reset or
 //! shorten this back-off. It is no fault of its own.
 
-use super::disk::{apply_setting, remove_setting};
+use super::boot_settings::{apply_setting, remove_setting};
 use crate::vms::STATE_DIR;
 use std::time::Duration;
 
-/// The name of its file in [`super::disk::SETTINGS_DIR`].
+/// The name of its file in [`super::boot_settings::SETTINGS_DIR`].
 pub(crate) const SETTING: &str = "short-back-off";
 
 /// For a restart of the kubelet.

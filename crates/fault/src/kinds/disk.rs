@@ -5,15 +5,11 @@ use crate::model::disk::DataDisk;
 use crate::model::error::FaultError;
 use crate::model::target::{Chosen, TargetPod};
 use crate::model::view::{ClusterView, PodView};
-use ktcw_adapters::ssh::quote;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::{NodeName, Role};
 
 /// Without both options, `dmsetup` would flush the file system before it suspends the device.
 pub(super) const WITHOUT_FLUSH: &str = "--noflush --nolockfs";
-
-/// A node runs the scripts in this directory at each boot, before its kubelet. See `cloud-init/drill-settings.service`.
-pub(crate) const SETTINGS_DIR: &str = "/var/lib/ktcw/drill-settings";
 
 /// Without the option `disk`, a controller stands for its etcd member, unless it was chosen for its pods.
 fn target_disk(option: Option<DataDisk>, node: &NodeName, pods: &[TargetPod]) -> DataDisk {
@@ -74,18 +70,6 @@ pub(super) fn remap(disk: DataDisk, mapping: &str) -> String {
 /// Ends a stall or a delay. A disk that fails writes stays as it is, because only a power cut shows what it has lost.
 pub(crate) fn release(disk: DataDisk) -> String {
     format!("{}[ \"$target\" != flakey ] || exit 0\n{}", read_mapping(disk), remap(disk, "linear $device 0"))
-}
-
-/// Runs `script` now, and at each boot until `remove_setting`.
-pub(super) fn apply_setting(name: &str, script: &str) -> String {
-    let (file, text) = (format!("{SETTINGS_DIR}/{name}"), quote(&format!("#!/bin/sh\nset -e\n{script}")));
-    format!("mkdir -p {SETTINGS_DIR}\nprintf %s {text} >{file}\nchmod +x {file}\nsync {file}\n{file}\n")
-}
-
-/// Runs `undo` if the setting is there. Its file goes last, so that an interrupted removal is still found.
-pub(super) fn remove_setting(name: &str, undo: &str) -> String {
-    let file = format!("{SETTINGS_DIR}/{name}");
-    format!("if [ -e {file} ]; then\nexec 9<{SETTINGS_DIR}\nflock 9\n{undo}rm {file}\nsync {SETTINGS_DIR}\nfi\n")
 }
 
 #[cfg(test)]

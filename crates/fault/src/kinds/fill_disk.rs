@@ -1,6 +1,7 @@
 //! `fill-disk`: a node's volume disk or its system disk runs out of space. Unlike most faults, that survives a reboot.
 
-use super::disk::{apply_setting, check_has_volumes, remove_setting};
+use super::boot_settings::{apply_setting, remove_setting};
+use super::disk::check_has_volumes;
 use super::only_nodes;
 use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
@@ -22,7 +23,7 @@ use ktcw_model::spec::NodeName;
 pub(crate) const SYSTEM_FILLER: &str = "/var/lib/ktcw-drill-filler";
 const VOLUME_FILLER: &str = "/var/lib/volumes/.ktcw-drill-filler";
 
-/// The name of its file in [`super::disk::SETTINGS_DIR`], which exists for as long as the volume disk is full.
+/// The name of its file in [`super::boot_settings::SETTINGS_DIR`], which exists for as long as the volume disk is full.
 pub(crate) const SETTING: &str = "full-volume-disk";
 
 /// ext4 keeps this number of blocks for itself, even from root.

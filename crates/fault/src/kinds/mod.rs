@@ -1,6 +1,7 @@
 //! One file for each fault: which options and targets it accepts, its script, and how its acts are performed and proven.
 
 pub(crate) mod back_off;
+pub(crate) mod boot_settings;
 pub mod crash;
 pub(crate) mod delete_pod;
 pub mod disk;

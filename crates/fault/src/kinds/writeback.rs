@@ -1,11 +1,11 @@
 //! Keeps the kernel from writing an application's data early, which would hide what a power cut can lose. It is no fault of its own:
 //! every run that watches an application has it.
 
-use super::disk::{apply_setting, remove_setting};
+use super::boot_settings::{apply_setting, remove_setting};
 use ktcw_model::plan::VOLUMES_DIR;
 use std::time::Duration;
 
-/// The name of its file in [`super::disk::SETTINGS_DIR`].
+/// The name of its file in [`super::boot_settings::SETTINGS_DIR`].
 pub(crate) const SETTING: &str = "writeback";
 
 /// The flush may have to write a container image.
