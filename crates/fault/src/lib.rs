@@ -8,13 +8,13 @@
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
+pub mod active;
 #[cfg(test)]
 mod catalogue;
 pub mod choose;
 pub mod etcd;
 pub mod harm;
 pub mod inject;
-pub mod injected;
 pub mod journal;
 pub mod kinds;
 pub mod kube;

@@ -3,7 +3,7 @@
 
 use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
 use crate::file::schedule::{Action, Step};
-use ktcw_fault::injected::share_a_repair;
+use ktcw_fault::active::share_a_repair;
 use ktcw_fault::kinds::{Scene, script};
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Fault;

@@ -1,8 +1,8 @@
 //! What faults and drills read from Kubernetes. Clusters that consist of etcd only have no `Kube`.
 
-pub mod claims;
 mod load_balancer;
 pub mod probes;
+pub mod volume_claims;
 
 use crate::model::clock::At;
 use crate::model::error::FaultError;

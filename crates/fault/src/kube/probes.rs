@@ -156,7 +156,7 @@ impl Kube for ApiProbes {
                 lease_holders: leases.into_iter().filter_map(holder).collect(),
                 vip_holder: self.vip_holder().await,
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
-                foreign_claims: super::claims::foreign_claims(&self.kept).await.map_err(FaultError::unhealthy)?,
+                foreign_claims: super::volume_claims::foreign_claims(&self.kept).await.map_err(FaultError::unhealthy)?,
                 unready,
             })
         }

@@ -15,7 +15,7 @@ use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_fault::injected::ActiveFault;
+use ktcw_fault::active::ActiveFault;
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::dilation::Dilation;
 pub use ktcw_model::host::DomainState;

@@ -12,14 +12,14 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
+use ktcw_fault::active::{conflict, ended_by};
 use ktcw_fault::choose::{TargetRequest, choose};
 use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::harm;
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
-use ktcw_fault::injected::{conflict, ended_by};
 use ktcw_fault::kinds::{Scene, crash};
 use ktcw_fault::kube::Kube as _;
-use ktcw_fault::kube::claims::foreign_claims;
+use ktcw_fault::kube::volume_claims::foreign_claims;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::disk::Stall;
@@ -157,7 +157,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
 /// Needs no cluster.
 fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
     let refuse = |why: String| OpError::usage(why).hint("ktcw-vm fault inject --help");
-    let fault = ktcw_fault::injected::parse(&request.kind, &request.options).map_err(|why| refuse(why.message))?;
+    let fault = ktcw_fault::active::parse(&request.kind, &request.options).map_err(|why| refuse(why.message))?;
     let mut problems = fault.problems(&request.target);
     if request.target.needs_drill() {
         problems.push(format!("target: {} works only in a drill; use node-of, one-pod or pod", request.target.as_str()));

@@ -10,7 +10,7 @@ pub mod repair;
 
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_fault::injected::ActiveFault;
+use ktcw_fault::active::ActiveFault;
 use ktcw_state::ClusterDir;
 
 /// The active faults, the oldest first. Needs no lock.
