@@ -1,5 +1,6 @@
 //! Every lab is valid, its scripts parse, and all errors of a file are reported together.
 
+use super::validate::{controllers_hit, min_cluster_size};
 use super::*;
 use crate::lab_format::templates::Placeholders;
 use ktcw_model::plan::{Accel, samples};
