@@ -3,7 +3,8 @@
 use crate::cli::args::{Format, Global, LabArgs, LabCommand, LabList, LabReset, LabSolution};
 use crate::cli::columns::paragraph;
 use crate::cli::{exit, render};
-use ktcw_commands::practice::lab::check_and_hint::{self, all, found, open_or_found, refused};
+use ktcw_commands::practice::lab::check_and_hint;
+use ktcw_commands::practice::lab::lookup::{self, all, found, open_or_found, refused};
 use ktcw_commands::practice::lab::reset::{Closed, reset};
 use ktcw_commands::practice::lab::start;
 use ktcw_engine::OpError;
@@ -96,7 +97,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
     }
     let labs = all(labs)?;
     // Works without a cluster, too.
-    let (lab_records, spec) = check_and_hint::known(&global.env()?)?;
+    let (lab_records, spec) = lookup::known(&global.env()?)?;
     if global.format == Format::Json {
         let rows = labs.iter().map(|lab| {
             json!({

@@ -2,6 +2,7 @@
 //! Labs are TOML files in `labs/`; users can add their own.
 
 pub mod check_and_hint;
+pub mod lookup;
 pub mod reset;
 pub(crate) mod scripts;
 pub mod start;

@@ -1,7 +1,7 @@
 //! `lab reset`: restores the lab's snapshot, deletes it and closes the lab. With `--keep` only closes the lab.
 //! After a crash at any point the next reset finishes it.
 
-use crate::practice::lab::check_and_hint::{refused, snapshot_of};
+use crate::practice::lab::lookup::{refused, snapshot_of};
 use crate::practice::lab::start::{has_snapshot, resume_after_save};
 use jiff::Timestamp;
 use ktcw_engine::cluster::locked::LockedCluster;

@@ -1,7 +1,7 @@
 //! `lab start`: saves a snapshot, then injects the lab's faults.
 //! An interrupted start can be repeated: it restores the snapshot first if faults may exist.
 
-use crate::practice::lab::check_and_hint::{refused, snapshot_of};
+use crate::practice::lab::lookup::{refused, snapshot_of};
 use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Guest, keep_edits, put};
