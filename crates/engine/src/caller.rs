@@ -11,19 +11,21 @@ use tokio::process::Command;
 pub struct Caller {
     uid: u32,
     gid: u32,
-    /// `None`: the user is not in the system's database.
+    /// The login name, or `None` if the user is not in the system's database.
     name: Option<String>,
 }
 
 impl Caller {
-    /// `UID:GID`, set by `setup/for-user.sh`. A user who types `sudo` does not have it, and gets what they asked for.
+    /// The variable in which `setup/for-user.sh` passes `UID:GID`. A user who types `sudo` does not have it, and gets what they
+    /// asked for.
     pub(crate) const VARIABLE: &str = "KTCW_CALLER";
 
-    /// `None`: this program runs as the user who has started it.
+    /// Finds the user behind root. Returns `None` if this program runs as the user who has started it.
     pub fn find() -> Option<Caller> {
         let value = std::env::var(Caller::VARIABLE).ok().filter(|_| geteuid().is_root())?;
         let (uid, gid) = value.split_once(':')?;
-        let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
+        let uid = uid.parse().ok()?;
+        let gid = gid.parse().ok()?;
         Some(Caller { uid, gid, name: User::from_uid(Uid::from_raw(uid)).ok().flatten().map(|user| user.name) })
     }
 
@@ -34,7 +36,7 @@ impl Caller {
         command
     }
 
-    /// The same for a command whose last word is `setpriv`.
+    /// Adds the options that become the user to a command whose last word is `setpriv`.
     pub fn add_setpriv_options(&self, command: &mut Command) {
         let groups = if self.name.is_some() { "--init-groups" } else { "--clear-groups" };
         command.args([&format!("--reuid={}", self.uid), &format!("--regid={}", self.gid), groups]).env_remove(Caller::VARIABLE);

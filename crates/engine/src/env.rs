@@ -48,13 +48,13 @@ pub trait Frontend: Send + Sync {
     /// Like `confirm`, but does not ask with `--yes`.
     ///
     /// # Errors
-    /// Those of [`Self::confirm`]; none with `--yes`. The answer "no" is `Ok(false)`.
+    /// Fails like [`Self::confirm`], but never with `--yes`. The answer "no" is `Ok(false)`.
     fn approves(&self, question: &str) -> Result<bool, OpError> {
         Ok(self.assumes_yes() || self.confirm(question)?)
     }
     /// Subscribes to Ctrl-C. While the caller keeps the receiver, it must react to the signal itself: see [`Stop`].
     fn interrupted(&self) -> Stop;
-    /// Message for a second Ctrl-C, which ends the program at once; `None`: no message.
+    /// Sets the message for a second Ctrl-C, which ends the program at once. With `None`, nothing is printed.
     fn set_abort_message(&self, words: Option<String>);
 }
 
@@ -83,6 +83,10 @@ pub trait Systems: Send + Sync {
     }
 }
 
+/// The timeout of a step's request to the API. Steps repeat their requests, and one that has stalled should not hold them up for
+/// long.
+const STEP_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Connects to the real systems.
 pub struct RealSystems;
 
@@ -94,8 +98,7 @@ impl Systems for RealSystems {
         Ok(ssh(plan, keys)?)
     }
     fn api(&self, plan: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError> {
-        // Steps repeat their requests, and one that has stalled should not hold them up for long.
-        Ok(Arc::new(api(plan, keyring)?.within(Duration::from_secs(15))))
+        Ok(Arc::new(api(plan, keyring)?.within(STEP_REQUEST_TIMEOUT)))
     }
     fn await_certificates<'a>(&'a self, plan: &'a Plan, keyring: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>> {
         crate::certs::served::in_use(plan, keyring).boxed()
@@ -107,9 +110,9 @@ impl Systems for RealSystems {
 pub struct Env {
     /// The selected cluster. It need not exist yet.
     pub cluster: ClusterName,
-    /// Directory of all clusters.
+    /// The directory that contains all clusters.
     pub state_dir: PathBuf,
-    /// libvirt URI from the command line.
+    /// The libvirt URI from the command line, if one was given.
     pub libvirt: Option<String>,
     /// Shows progress, asks questions and reports Ctrl-C.
     pub frontend: Arc<dyn Frontend>,
@@ -157,7 +160,8 @@ impl Env {
     /// `Kind::Failed` if the files cannot be written to `ssh_dir`.
     pub fn member_in(&self, entry: &HostEntry, ssh_dir: &Path) -> Result<Member, OpError> {
         host_registry::write_ssh_files(entry, ssh_dir)?;
-        let (systems, uri) = (self.systems.clone(), entry.libvirt_uri(ssh_dir));
+        let systems = self.systems.clone();
+        let uri = entry.libvirt_uri(ssh_dir);
         Ok(Member::new(entry.clone(), entry.shell(ssh_dir), Box::new(move || systems.libvirt(Some(&uri)))))
     }
 
@@ -221,7 +225,7 @@ impl Env {
     }
 }
 
-/// SSH to every node of the plan, including one that is being removed.
+/// Creates an SSH client for every node of the plan, including one that is being removed.
 pub(crate) fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
     let targets = plan.nodes.iter().chain(&plan.leaving).filter_map(|node| {
         let host_key = keys.hosts.get(&node.name)?.public.clone();
@@ -231,6 +235,7 @@ pub(crate) fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError
     Ok(Arc::new(guests.map_err(OpError::failed)?))
 }
 
+/// Creates a client for the plan's API servers with the administrator's certificate.
 pub(crate) fn api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
     Api::new(plan, &admin(keyring, Ca::Kubernetes)?).map_err(OpError::failed)
 }

@@ -16,6 +16,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
+/// How long a direct connection may take before a tunnel is tried.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Listens in the user's network. This process may run in the network namespace of libvirt or a fork.
 ///
 /// # Errors
@@ -53,7 +56,9 @@ pub async fn forward_all(env: &Env, session: &Session, listener: TcpListener, ta
             accepted = listener.accept() => accepted.map_err(OpError::failed)?,
             _ = stop.changed() => return Ok(()),
         };
-        let (target, guests, env) = (target.clone(), guests.clone(), env.clone());
+        let target = target.clone();
+        let guests = guests.clone();
+        let env = env.clone();
         tokio::spawn(async move {
             if let Err(reason) = forward(client, &target, &guests).await {
                 env.status(&reason);
@@ -72,26 +77,31 @@ pub fn first_request(at: SocketAddr, ca: &Path, us: u32, typed_by: Option<u32>) 
     format!("  sudo cat {ca} > ca.pem\n  curl --cacert ca.pem https://{at}/")
 }
 
+/// Forwards one connection: directly if possible, or else through the first node that opens a tunnel. The error is a message for
+/// the user.
 async fn forward(client: TcpStream, target: &ForwardTarget, guests: &Arc<SshGuests>) -> Result<(), String> {
     let ForwardTarget { address, port, direct, via } = target;
-    if *direct && let Ok(Ok(server)) = cluster_time::timeout(Duration::from_secs(3), TcpStream::connect((*address, *port))).await
-    {
-        return pump(client, server).await;
+    if *direct && let Ok(Ok(server)) = cluster_time::timeout(DIRECT_TIMEOUT, TcpStream::connect((*address, *port))).await {
+        pump(client, server).await;
+        return Ok(());
     }
     let mut reasons = Vec::new();
     for node in via {
         match guests.direct_tcpip(node, &address.to_string(), *port).await {
-            Ok(tunnel) => return pump(client, tunnel).await,
+            Ok(tunnel) => {
+                pump(client, tunnel).await;
+                return Ok(());
+            }
             Err(error) => reasons.push(error.to_string()),
         }
     }
     Err(format!("{address}:{port} cannot be reached: {}", reasons.join("; ")))
 }
 
-async fn pump(mut client: TcpStream, mut server: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), String> {
+/// Copies data in both directions until the connection ends.
+async fn pump(mut client: TcpStream, mut server: impl AsyncRead + AsyncWrite + Unpin) {
     // A closed connection is not an error of the proxy.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-    Ok(())
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub struct Silent {
 }
 
 impl Silent {
-    /// `yes`: behave as if `--yes` was given.
+    /// Creates a front end without a terminal. With `yes`, it behaves as if `--yes` was given.
     pub fn answering(yes: bool) -> Silent {
         Silent { yes, has_terminal: false, stop: tokio::sync::watch::Sender::new(false) }
     }
@@ -88,7 +88,9 @@ pub fn cluster_dir(parent: &Path, plan: &Plan) -> ClusterDir {
 pub fn with_open_lab(place: &Path) -> (ClusterDir, Lock) {
     let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
     let (dir, lock) = ClusterDir::create(place, &spec, "up", Timestamp::now()).expect("made");
-    let (lab, phase, begun) = (catalogue::labs(None).expect("built in").swap_remove(0), Phase::Open, Timestamp::now());
+    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let phase = Phase::Open;
+    let begun = Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     (dir, lock)

@@ -17,8 +17,8 @@ pub struct UserFiles {
 }
 
 impl UserFiles {
-    /// `private`: a directory that only this program's user can enter. If commands run as another user, we are root and use
-    /// `/run`, where what a crash leaves behind is gone after a reboot.
+    /// Creates the directory inside `private`, which only this program's user can enter. If commands run as another user, we are
+    /// root and use `/run`, where what a crash leaves behind is gone after a reboot.
     ///
     /// # Errors
     /// The directory cannot be created in `private` or `/run`, or its mode cannot be set.
@@ -49,9 +49,12 @@ impl UserFiles {
     /// # Errors
     /// The file cannot be written, given to the user or renamed. An existing file of that name is then unchanged.
     pub fn write(&self, name: &str, content: &[u8]) -> io::Result<PathBuf> {
-        let (mut file, path) = (NamedTempFile::new_in(&self.directory)?, self.directory.path().join(name));
+        let mut file = NamedTempFile::new_in(&self.directory)?;
+        let path = self.directory.path().join(name);
         file.write_all(content)?;
-        self.caller.iter().try_for_each(|caller| caller.give(file.path()))?;
+        if let Some(caller) = &self.caller {
+            caller.give(file.path())?;
+        }
         file.persist(&path)?;
         Ok(path)
     }

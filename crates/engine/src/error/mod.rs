@@ -32,7 +32,7 @@ pub enum Kind {
     Host,
     /// Another process is changing the cluster, or changed it after it was read. Nothing was changed.
     Busy,
-    /// Ctrl-C.
+    /// The user has pressed Ctrl-C.
     Interrupted,
 }
 
@@ -45,7 +45,7 @@ pub enum Kind {
 pub struct OpError {
     /// Decides the exit code.
     pub kind: Kind,
-    /// `None` if nobody needs to tell this error from others of its kind.
+    /// The cause, or `None` if nobody needs to tell this error from others of its kind.
     pub reason: Option<Reason>,
     /// What went wrong. It is printed after `error: `, and may have several lines.
     pub message: String,
@@ -107,11 +107,21 @@ impl OpError {
         text
     }
 
+    /// Replaces the hint if `hint` is `Some`.
     pub(crate) fn with_hint(self, hint: Option<String>) -> Self {
         match hint {
             Some(hint) => self.hint(hint),
             None => self,
         }
+    }
+
+    /// Puts `advice` before the hint, or makes it the hint if there is none.
+    pub(crate) fn prepend_hint(mut self, advice: String) -> Self {
+        self.hint = Some(match self.hint {
+            Some(hint) => format!("{advice}; {hint}"),
+            None => advice,
+        });
+        self
     }
 }
 
