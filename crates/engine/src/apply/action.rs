@@ -1,22 +1,50 @@
 //! A step of a run: an action on a node or on the host, and the steps it depends on.
 
 use ktcw_adapters::kube::Pods;
-use ktcw_model::event::Stage;
+use ktcw_model::event::{Event, Stage};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
-use ktcw_model::step::{NodeStep, StepId};
+use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use serde::{Deserialize, Serialize};
 
 /// An idempotent action and its dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyStep {
-    /// Unique within a run.
+    /// The ID is unique within a run.
     pub(crate) id: StepId,
     pub(crate) stage: Stage,
     pub(crate) node: Option<NodeName>,
     pub(crate) action: Action,
-    /// Steps that must be done first. Ids that are not part of the run count as done.
+    /// The steps that must be done first. IDs that are not part of the run count as done.
     pub(crate) after: Vec<StepId>,
+}
+
+impl ApplyStep {
+    /// A step that concerns one node. It has no dependencies yet.
+    pub(crate) fn for_node(step: NodeStep, node: &NodeName, stage: Stage, action: Action) -> ApplyStep {
+        ApplyStep { id: step.of(node), stage, node: Some(node.clone()), action, after: Vec::new() }
+    }
+
+    /// A step that concerns the whole cluster. It has no dependencies yet.
+    pub(super) fn for_cluster(step: ClusterStep, stage: Stage, action: Action) -> ApplyStep {
+        ApplyStep { id: step.into(), stage, node: None, action, after: Vec::new() }
+    }
+
+    /// Adds steps that must be done before this one.
+    pub(super) fn after(mut self, steps: impl IntoIterator<Item = impl Into<StepId>>) -> ApplyStep {
+        self.after.extend(steps.into_iter().map(Into::into));
+        self
+    }
+
+    /// The event that tells the user what this step is doing now.
+    pub(super) fn status_event(&self, status: String) -> Event {
+        Event::StepStatus { stage: self.stage, step: self.id.to_string(), node: self.node.clone(), status }
+    }
+
+    /// Whether the step prepares the host or boots a VM. Such a step needs neither etcd nor the API.
+    pub(super) fn only_boots(&self) -> bool {
+        matches!(self.stage, Stage::Network | Stage::Vms)
+    }
 }
 
 /// All actions of `up` on the host or in a guest. Waiting for a condition is an action too.
@@ -27,7 +55,7 @@ pub(crate) enum Action {
     Pools,
     BaseVolume,
     KernelVolumes,
-    /// Root overlay, etcd disk (controllers), volume disk and seed of one node.
+    /// Create a node's root overlay, volume disk and seed, and the etcd disk of a controller.
     Disks,
     Define,
     Start,
@@ -41,7 +69,8 @@ pub(crate) enum Action {
     AwaitBoot,
     /// Install the user's Debian packages and load the user's kernel modules.
     InstallPackages,
-    /// `read`: reload systemd first, because cloud-init writes unit files after systemd has started.
+    /// Start systemd units. If `read` is set, reload systemd first, because cloud-init writes unit files after systemd has
+    /// started.
     StartUnits {
         units: Vec<String>,
         read: bool,
@@ -61,7 +90,7 @@ pub(crate) enum Action {
     AwaitNodeReady,
     /// Wait until DNS and the smoke-test pods are ready.
     AwaitWorkloads,
-    /// Cordon the node and evict its pods. `awaited`: wait until they are gone. `force`: continue after the timeout.
+    /// Cordon the node and evict its pods. With `awaited`, wait until they are gone. With `force`, continue after the timeout.
     Drain {
         awaited: bool,
         force: bool,
@@ -75,7 +104,7 @@ pub(crate) enum Action {
     HandOver,
     /// Transfer etcd leadership if the node has it, and remove the member.
     RemoveMember,
-    /// Update files on a running node. `restarts`: the restarts and reloads that make them effective.
+    /// Update files on a running node. `restarts` lists the restarts and reloads that make them effective.
     PutFiles {
         paths: Vec<String>,
         restarts: Vec<String>,
@@ -93,7 +122,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// Progress text.
+    /// Describes the action for the progress display.
     pub(crate) fn what(&self) -> &'static str {
         match self {
             Action::Network => "creating the network",

@@ -23,30 +23,39 @@ tar --extract
 dpkg --configure --pending || true
 find . -name '*.deb' -exec apt-get -qq --no-remove -o APT::Sandbox::User=root -o Dpkg::Options::=--force-confold install {} +"#;
 
+/// Lists the packages and modules in one line, quoted for the shell.
 fn summary(wanted: &Debian) -> String {
     quote(&format!("packages: {}; modules: {}", wanted.packages.join(" "), wanted.modules.join(" ")))
 }
 
-/// False if the node does not answer.
+/// Whether the node has recorded that it has the wanted packages and modules. Returns `false` if it does not answer.
 pub(super) async fn is_installed(wanted: &Debian, guest: &dyn Guest, node: &NodeName, timeout: Duration) -> bool {
     run_ok(guest, node, Cmd::new(format!("grep -qxF {} {DONE}", summary(wanted)), timeout)).await.is_ok()
 }
 
-/// Returns `false` if there was nothing to do.
+/// Installs the packages and loads the modules. Returns `false` if there was nothing to do.
 pub(super) async fn install(plan: &Plan, guest: &dyn Guest, node: &NodeName) -> Result<bool, StepError> {
     let wanted = &plan.spec.settings.debian;
     if is_installed(wanted, guest, node, plan.timers.probe_deadline()).await {
         return Ok(false);
     }
-    let failed = |reason: String| StepError::Debian { node: node.clone(), reason: one_line(&reason) };
-    let check = |output: Output| if output.ok() { Ok(()) } else { Err(failed(output.stdout_text() + &output.stderr_text())) };
     if !wanted.packages.is_empty() {
-        let (key, wanted) = (plan.resolved.image.key.clone(), wanted.clone());
+        let key = plan.resolved.image.key.clone();
+        let wanted = wanted.clone();
         let download = tokio::task::spawn_blocking(move || packages::download(&cache_dir(), &key, &wanted)).await;
-        let archive = download.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
-        check(guest.send_file(node, INSTALL, &archive, TIMEOUT).await?)?;
+        let archive = download.map_err(|error| failed(node, error))?.map_err(|error| failed(node, error))?;
+        ensure_success(node, &guest.send_file(node, INSTALL, &archive, TIMEOUT).await?)?;
     }
     let modules: String = wanted.modules.iter().map(|module| format!("modprobe {} && ", quote(module))).collect();
-    check(guest.run(node, Cmd::new(format!("{modules}sync && echo {} >{DONE}", summary(wanted)), TIMEOUT)).await?)?;
+    let script = format!("{modules}sync && echo {} >{DONE}", summary(wanted));
+    ensure_success(node, &guest.run(node, Cmd::new(script, TIMEOUT)).await?)?;
     Ok(true)
+}
+
+fn ensure_success(node: &NodeName, output: &Output) -> Result<(), StepError> {
+    if output.ok() { Ok(()) } else { Err(failed(node, output.stdout_text() + &output.stderr_text())) }
+}
+
+fn failed(node: &NodeName, reason: impl ToString) -> StepError {
+    StepError::Debian { node: node.clone(), reason: one_line(&reason.to_string()) }
 }

@@ -6,7 +6,23 @@ use ktcw_adapters::etcd::etcdctl::{self, parse_members, parse_status};
 use ktcw_adapters::etcd::{Id, Member};
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
+
+/// Why a change of the membership cannot be made yet. The caller tries again until its deadline.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotYet {
+    #[error(transparent)]
+    Step(#[from] StepError),
+    #[error("{0} is not in the member list")]
+    NotListed(NodeName),
+    #[error("{node}: cannot read its etcd status: {reason}")]
+    UnreadableStatus { node: NodeName, reason: String },
+    #[error("etcd has no leader")]
+    NoLeader,
+    #[error("{node} does not answer: {error}")]
+    OtherMemberDown { node: NodeName, error: StepError },
+}
 
 fn peer_url(node: &NodePlan) -> String {
     format!("https://{}:2380", node.ip)
@@ -50,7 +66,7 @@ fn find_member<'a>(members: &'a [Member], node: &NodePlan) -> Option<&'a Member>
     members.iter().find(|member| member.peer_urls.contains(&url))
 }
 
-/// On the first boot, systemd has not loaded the units yet and the etcd disk is not mounted.
+/// Deletes the data of a former member. On the first boot, systemd has not loaded the units yet and the etcd disk is not mounted.
 const DELETE_OLD_DATA: &str = "set -e\nsystemctl daemon-reload\nsystemctl stop etcd.service\nsystemctl start var-lib-etcd.mount\n\
                      rm -rf /var/lib/etcd/data\n";
 
@@ -66,46 +82,48 @@ pub(super) async fn add(plan: &Plan, node: &NodePlan, world: &World) -> Result<b
     Ok(true)
 }
 
-/// Promotes the learner to a voting member. etcd refuses until the learner has caught up; the error is the reason to wait.
-pub(super) async fn promote(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), String> {
-    let text = |error: StepError| error.to_string();
-    let (via, members) = list_members(plan, world).await.map_err(text)?;
+/// Promotes the learner to a voting member. etcd refuses until the learner has caught up.
+pub(super) async fn promote(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
+    let (via, members) = list_members(plan, world).await?;
     match find_member(&members, node) {
-        None => Err(format!("{} is not in the member list", node.name)),
+        None => Err(NotYet::NotListed(node.name.clone())),
         Some(member) if !member.learner => Ok(()),
         Some(member) => {
-            run_etcdctl(plan, world, via, via.ip, &format!("member promote {:x}", member.id.0)).await.map(drop).map_err(text)
+            run_etcdctl(plan, world, via, via.ip, &format!("member promote {:x}", member.id.0)).await?;
+            Ok(())
         }
     }
 }
 
-/// Removes the node from the member list, after moving the leadership away from it. The error is the reason to wait.
-pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), String> {
-    let text = |error: StepError| error.to_string();
-    let (via, members) = list_members(plan, world).await.map_err(text)?;
+/// Removes the node from the member list, after moving the leadership away from it.
+pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
+    let (via, members) = list_members(plan, world).await?;
     let Some(member) = find_member(&members, node) else { return Ok(()) };
-    let output = run_etcdctl(plan, world, via, via.ip, "endpoint status -w json").await.map_err(text)?;
-    let status = parse_status(&output).map_err(|reason| format!("{}: cannot read its etcd status: {reason}", via.name))?;
+    let output = run_etcdctl(plan, world, via, via.ip, "endpoint status -w json").await?;
+    let status = parse_status(&output)
+        .map_err(|reason| NotYet::UnreadableStatus { node: via.name.clone(), reason: reason.to_string() })?;
     if status.leader == Id::NONE {
-        return Err("etcd has no leader".to_owned());
+        return Err(NotYet::NoLeader);
     }
     if status.leader == member.id {
         // Only the leader itself accepts move-leader. If it does not answer, the others elect a new one after its removal.
         let arguments = format!("move-leader {:x}", status.id.0);
-        let moved = run_etcdctl(plan, world, via, node.ip, &arguments).await;
-        if moved.is_err() && run_etcdctl(plan, world, via, node.ip, "endpoint status -w json").await.is_ok() {
-            return moved.map(drop).map_err(text);
+        if let Err(error) = run_etcdctl(plan, world, via, node.ip, &arguments).await
+            && run_etcdctl(plan, world, via, node.ip, "endpoint status -w json").await.is_ok()
+        {
+            return Err(error.into());
         }
     }
-    run_etcdctl(plan, world, via, via.ip, &format!("member remove {:x}", member.id.0)).await.map(drop).map_err(text)
+    run_etcdctl(plan, world, via, via.ip, &format!("member remove {:x}", member.id.0)).await?;
+    Ok(())
 }
 
 /// Fails if this member works and another one does not, because restarting it could then cost the quorum.
-pub(super) async fn check_restart(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), String> {
+pub(super) async fn check_restart(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
     let health = |address| run_etcdctl(plan, world, node, address, "get ktcw-health --consistency=l");
     if health(node.ip).await.is_ok() {
         for other in permanent_members(plan).filter(|other| other.name != node.name) {
-            health(other.ip).await.map_err(|error| format!("{} does not answer: {error}", other.name))?;
+            health(other.ip).await.map_err(|error| NotYet::OtherMemberDown { node: other.name.clone(), error })?;
         }
     }
     Ok(())

@@ -19,8 +19,9 @@ pub(super) const RESTARTS_FILE: &str = "/etc/ktcw/owed";
 pub(super) type Restarts = BTreeSet<String>;
 
 pub(super) const RESTART_ETCD: &str = "restart etcd.service";
+pub(super) const RESTART_APISERVER: &str = "restart kube-apiserver.service";
 
-/// Files to compare. /etc/resolv.conf is excluded, because the running system manages it.
+/// The files that are compared with the plan. /etc/resolv.conf is excluded, because the running system manages it.
 fn compared(node: &NodePlan) -> impl Iterator<Item = &FilePlan> {
     node.files.iter().filter(|file| file.path != "/etc/resolv.conf")
 }
@@ -38,6 +39,7 @@ pub(super) fn digests(node: &NodePlan, keyring: &Keyring) -> BTreeMap<String, St
     compared(node).filter_map(|file| Some((file.path.clone(), sha256_hex(text(file, keyring)?.expose())))).collect()
 }
 
+/// Shell script that prints a node's pending restarts, the digests of its files, and `end`.
 fn inspection_script(node: &NodePlan) -> String {
     let paths: Vec<String> = compared(node).map(|file| quote(&file.path)).collect();
     format!(
@@ -60,9 +62,12 @@ fn parse_inspection(answer: &str, node: &NodePlan, keyring: &Keyring, into: &mut
             actual.insert(path, sum);
         }
     }
-    let is_stale =
-        |(path, sum): &(String, String)| actual.get(path.as_str()).is_none_or(|own| own != sum && path != ENCRYPTION_CONFIG);
-    into.stale.extend(digests(node, keyring).into_iter().filter(is_stale).map(|(path, _)| path));
+    for (path, expected) in digests(node, keyring) {
+        // The user may rotate the encryption keys on the nodes, so that file is stale only if it is missing.
+        if actual.get(path.as_str()).is_none_or(|digest| *digest != expected && path != ENCRYPTION_CONFIG) {
+            into.stale.insert(path);
+        }
+    }
     true
 }
 
@@ -91,16 +96,18 @@ pub async fn edited_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring) -> 
     let mut inventory = Inventory { nodes, ..Inventory::default() };
     let answered = observe_files(plan, guest, keyring, &mut inventory).await;
     // Certificates differ after a golden snapshot from before their renewal is restored; `certs check` compares them.
-    let is_certificate = |node: &NodePlan, path: &str| {
-        let content = node.files.iter().find(|file| file.path == path).map(|file| &file.content);
-        matches!(content, Some(Content::Pki { item }) if !matches!(item, PkiItem::UserFile { .. }))
-    };
     let edited = answered.iter().filter_map(|name| {
         let node = plan.node(name)?;
         let stale = inventory.node(name).stale.into_iter().filter(|path| !is_certificate(node, path)).collect();
         Some((name.clone(), stale))
     });
     edited.collect()
+}
+
+/// Whether the file is one of the cluster's own certificates, keys or kubeconfigs.
+fn is_certificate(node: &NodePlan, path: &str) -> bool {
+    let content = node.files.iter().find(|file| file.path == path).map(|file| &file.content);
+    matches!(content, Some(Content::Pki { item }) if !matches!(item, PkiItem::UserFile { .. }))
 }
 
 /// Writes planned files on a node, each with its content. First keeps a copy of each that was edited, and tells the user through `note`,
@@ -131,7 +138,7 @@ pub async fn replace_files(
 pub(super) fn effect(path: &str) -> Option<&'static str> {
     let component = path.strip_prefix(QUADLETS).and_then(|rest| rest.trim_start_matches('/').strip_suffix(".container"));
     match (component, path) {
-        (Some("kube-apiserver"), _) => Some("restart kube-apiserver.service"),
+        (Some("kube-apiserver"), _) => Some(RESTART_APISERVER),
         (Some("kube-controller-manager"), _) | (_, "/etc/kubernetes/controller-manager.kubeconfig") => {
             Some("restart kube-controller-manager.service")
         }
@@ -151,7 +158,7 @@ pub(super) fn effect(path: &str) -> Option<&'static str> {
         (_, path) if path.starts_with("/etc/kubernetes/pki/kubelet-server") || path.starts_with("/etc/kubernetes/kubelet/") => {
             Some("restart kubelet.service")
         }
-        (_, path) if path.starts_with("/etc/kubernetes/apiserver/") => Some("restart kube-apiserver.service"),
+        (_, path) if path.starts_with("/etc/kubernetes/apiserver/") => Some(RESTART_APISERVER),
         (_, path) if path.starts_with("/etc/kubernetes/controller-manager/") => Some("restart kube-controller-manager.service"),
         (_, path) if path.starts_with("/etc/kubernetes/kube-proxy/") => Some("restart kube-proxy.service"),
         (_, path) if path.starts_with("/etc/etcd/files/") || path == "/etc/etcd/arguments" => Some(RESTART_ETCD),
@@ -159,17 +166,20 @@ pub(super) fn effect(path: &str) -> Option<&'static str> {
         (_, path) if path.starts_with("/etc/systemd/system/containerd.service.d/") || path == "/etc/containerd/node.toml" => {
             Some("restart containerd.service")
         }
-        (_, path) if path.starts_with("/etc/kubernetes/pki/") || path == ENCRYPTION_CONFIG => {
-            Some("restart kube-apiserver.service")
-        }
+        (_, path) if path.starts_with("/etc/kubernetes/pki/") || path == ENCRYPTION_CONFIG => Some(RESTART_APISERVER),
         _ => None,
     }
 }
 
 /// The restarts and reloads for changed files, limited to units that the node has.
 pub(super) fn required_restarts(node: &NodePlan, stale: &BTreeSet<String>) -> Restarts {
-    let has = |effect: &&str| effect.split_once(' ').is_some_and(|(_, unit)| node.units.iter().any(|own| own == unit));
-    stale.iter().filter_map(|path| effect(path)).filter(has).map(str::to_owned).collect()
+    let effects = stale.iter().filter_map(|path| effect(path));
+    effects.filter(|effect| has_unit_of(node, effect)).map(str::to_owned).collect()
+}
+
+/// Whether the node has the unit that a line such as `restart kubelet.service` names.
+fn has_unit_of(node: &NodePlan, restart: &str) -> bool {
+    restart.split_once(' ').is_some_and(|(_, unit)| node.units.iter().any(|own| own == unit))
 }
 
 /// Shell script that adds required restarts to those stored on the node. Runs before its files change.
@@ -185,10 +195,11 @@ pub(super) fn store_restarts(restarts: &Restarts) -> String {
     )
 }
 
-/// Restart the API server first. Move the VIP away beforehand if another node can take it.
-pub(super) fn restart_apiserver(restarts: &Restarts, others: bool) -> Option<String> {
-    restarts.contains("restart kube-apiserver.service").then(|| {
-        let release_vip = if others { "systemctl stop keepalived.service\n" } else { "" };
+/// Shell script that restarts the API server, if `restarts` require that. It moves the VIP away first if another node can take
+/// it.
+pub(super) fn restart_apiserver(restarts: &Restarts, has_other_control_planes: bool) -> Option<String> {
+    restarts.contains(RESTART_APISERVER).then(|| {
+        let release_vip = if has_other_control_planes { "systemctl stop keepalived.service\n" } else { "" };
         format!("set -e\nsystemctl daemon-reload\n{release_vip}systemctl restart kube-apiserver.service\n")
     })
 }
@@ -198,10 +209,10 @@ pub(super) fn forget_restarts() -> String {
     format!("rm -f {RESTARTS_FILE}\nsync /etc/ktcw 2>/dev/null || true\n")
 }
 
-/// Shell script for the other restarts.
+/// Shell script for all restarts except that of the API server. On a control plane node, it also starts keepalived again.
 pub(super) fn restart_others(restarts: &Restarts, control_plane: bool) -> String {
     let mut script = "set -e\nsystemctl daemon-reload\n".to_owned();
-    for line in restarts.iter().filter(|line| *line != "restart kube-apiserver.service" && !line.starts_with("reload ")) {
+    for line in restarts.iter().filter(|line| *line != RESTART_APISERVER && !line.starts_with("reload ")) {
         script.push_str(&format!("systemctl {line}\n"));
     }
     if control_plane {
@@ -213,8 +224,9 @@ pub(super) fn restart_others(restarts: &Restarts, control_plane: bool) -> String
     script
 }
 
-/// Shell script that waits until a restarted unit answers. Fails with the last error in its log if it ends again and again, for example
-/// because it rejects its arguments or a file. `None`: nothing to wait for. `seconds`: the longest time.
+/// Shell script that waits for at most `seconds` until a restarted unit answers. It fails with the last error in the unit's log
+/// if the unit ends again and again, for example because it rejects its arguments or a file. Returns `None` if there is nothing
+/// to wait for.
 pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<String> {
     let url = match unit {
         "etcd.service" => "--cert /etc/etcd/pki/client.pem --key /etc/etcd/pki/client-key.pem https://127.0.0.1:2379/health",
@@ -226,7 +238,7 @@ pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<St
         "kube-proxy.service" if node.has_kubelet() => "http://127.0.0.1:10256/livez",
         _ => return None,
     };
-    // `--insecure`: this only asks whether anything answers.
+    // `--insecure` is harmless, because this only asks whether anything answers.
     Some(format!(
         "for _ in $(seq {seconds}); do\n  \
            if curl --silent --fail --insecure --max-time 5 --output /dev/null {url}; then exit 0; fi\n  \
@@ -261,8 +273,8 @@ mod tests {
             ("/etc/environment", None),
             ("/etc/etcd/arguments", Some(RESTART_ETCD)),
             ("/etc/kubernetes/admin.kubeconfig", None),
-            ("/etc/containers/systemd/kube-apiserver.container", Some("restart kube-apiserver.service")),
-            ("/etc/kubernetes/pki/apiserver-etcd-client.pem", Some("restart kube-apiserver.service")),
+            ("/etc/containers/systemd/kube-apiserver.container", Some(RESTART_APISERVER)),
+            ("/etc/kubernetes/pki/apiserver-etcd-client.pem", Some(RESTART_APISERVER)),
             ("/etc/kubernetes/scheduler.kubeconfig", Some("restart kube-scheduler.service")),
             ("/etc/keepalived/keepalived.conf", Some("reload keepalived.service")),
             ("/etc/keepalived/watch-apiserver.sh", Some("restart keepalived.service")),

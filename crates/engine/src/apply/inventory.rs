@@ -8,11 +8,14 @@ use futures::future::{join, join_all};
 use ktcw_adapters::libvirt::blocking;
 use ktcw_adapters::ssh::{Cmd, clock};
 use ktcw_health::thresholds::{self, Severity};
-use ktcw_model::host::{DomainState, HostError, ObservedHost};
-use ktcw_model::plan::Plan;
+use ktcw_model::host::{DomainState, HostError, ObservedHost, ObservedPool};
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// The timeout of a query to a node. Queries run in parallel, so unreachable nodes cost this time only once.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What exists of a cluster right now. Its difference from the plan decides which steps run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,16 +39,16 @@ pub struct Inventory {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ObservedLeavingNode {
     pub domain: Option<DomainState>,
-    /// Its existing disks.
+    /// The node's disks that still exist.
     pub volumes: Vec<String>,
-    /// Has a node object in the API, or the API did not answer.
+    /// The API has a Node object for it, or did not answer.
     pub registered: bool,
 }
 
 /// How far a node has come, from its VM to a Ready Kubernetes node. The default is a node of which nothing exists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedNode {
-    /// `None`: not defined.
+    /// The state of the node's VM, or `None` if the VM is not defined.
     pub(crate) domain: Option<DomainState>,
     /// The node has answered a command over SSH.
     pub ssh: bool,
@@ -64,7 +67,7 @@ pub struct ObservedNode {
     pub(crate) has_packages: bool,
     /// Archives with container images that a worker does not have.
     pub(crate) missing_images: BTreeSet<String>,
-    /// Files that differ from the plan. Empty until `observe_files` has checked them.
+    /// The files that differ from the plan. The set is empty until `observe_files` has checked them.
     pub stale: BTreeSet<String>,
     /// Restarts that earlier file changes still require, e.g. `restart kubelet.service`.
     pub(crate) restarts: BTreeSet<String>,
@@ -76,6 +79,16 @@ impl Inventory {
         self.nodes.get(name).cloned().unwrap_or_default()
     }
 
+    /// Whether the node's VM is known to run.
+    pub(super) fn is_running(&self, name: &NodeName) -> bool {
+        self.nodes.get(name).is_some_and(|node| node.domain == Some(DomainState::Running))
+    }
+
+    /// The node's entry, which is created if it is missing.
+    fn node_mut(&mut self, name: &NodeName) -> &mut ObservedNode {
+        self.nodes.entry(name.clone()).or_default()
+    }
+
     /// Whether the node's host is unreachable.
     pub(crate) fn is_unknown(&self, name: &NodeName) -> bool {
         self.nodes.get(name).is_some_and(|node| node.domain == Some(DomainState::Unknown))
@@ -83,13 +96,13 @@ impl Inventory {
 
     /// The part of the state that libvirt shows.
     pub(crate) fn of_host(plan: &Plan, seen: &ObservedHost) -> Inventory {
-        let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name && pool.active);
-        let names = |name: &str| pool(name).map(|p| p.volumes.iter().map(|v| v.name.clone()).collect()).unwrap_or_default();
-        let volumes: BTreeSet<String> = names(&plan.storage.pool);
+        let own_pool = active_pool(seen, &plan.storage.pool);
+        let image_pool = active_pool(seen, &plan.storage.image_pool);
+        let volumes = volume_names(own_pool);
         Inventory {
             network_active: seen.networks.iter().any(|network| network.name == plan.network.name && network.active),
-            pools_active: pool(&plan.storage.pool).is_some() && pool(&plan.storage.image_pool).is_some(),
-            image_volumes: names(&plan.storage.image_pool),
+            pools_active: own_pool.is_some() && image_pool.is_some(),
+            image_volumes: volume_names(image_pool),
             nodes: plan
                 .nodes
                 .iter()
@@ -106,82 +119,115 @@ impl Inventory {
     }
 }
 
+fn active_pool<'a>(seen: &'a ObservedHost, name: &str) -> Option<&'a ObservedPool> {
+    seen.pools.iter().find(|pool| pool.name == name && pool.active)
+}
+
+fn volume_names(pool: Option<&ObservedPool>) -> BTreeSet<String> {
+    pool.iter().flat_map(|pool| &pool.volumes).map(|volume| volume.name.clone()).collect()
+}
+
 /// Queries libvirt, then every running node and the API, with short timeouts.
 pub(crate) async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError> {
     let host = world.host.clone();
     let seen = blocking(move || host.observe()).await?;
     let mut inventory = Inventory::of_host(plan, &seen);
-    let guest = &world.guest;
-    let running: Vec<_> =
-        plan.nodes.iter().filter(|node| inventory.node(&node.name).domain == Some(DomainState::Running)).collect();
-    let any_running = !running.is_empty();
-    // Queries run in parallel, so unreachable nodes cost this time only once.
-    let timeout = Duration::from_secs(15);
-
-    let asked = running.into_iter().map(|node| async move {
-        let script = format!("{INSPECT}\nsystemctl is-active {} | paste -sd' '\n{RESULT}\n", node.units.join(" "));
-        let text = guest.run(&node.name, Cmd::script(script, timeout)).await.ok().map(|output| output.stdout_text());
-        let clock = match &text {
-            Some(_) => clock::read(&**guest, &node.name, &*world.clock, timeout).await.ok().and_then(Result::ok),
-            None => None,
-        };
-        (node, text, clock.is_some_and(|clock| thresholds::clock(&clock, plan.resolved.dilation) != Severity::Pass))
-    });
-    for (node, text, clock_off) in join_all(asked).await {
-        let entry = inventory.nodes.entry(node.name.clone()).or_default();
-        entry.clock_off = clock_off;
-        if let Some(text) = text {
-            read_inspection(&text, &node.units, entry);
-            let wanted = &plan.spec.settings.debian;
-            entry.has_packages = wanted.is_empty() || debian::is_installed(wanted, &**guest, &node.name, timeout).await;
-        }
-    }
-    let images = plan.kubelets().map(|worker| {
-        let running = inventory.node(&worker.name).ssh;
-        async move {
-            let missing = match running {
-                true => missing_on(&**guest, &worker.name, &world.images, timeout).await,
-                false => world.images.iter().map(|archive| archive.file.clone()).collect(),
-            };
-            (worker.name.clone(), missing)
-        }
-    });
-    for (name, missing) in join_all(images).await {
-        inventory.nodes.entry(name).or_default().missing_images = missing;
-    }
-    if !any_running {
-        return Ok(inventory);
-    }
-    let servers = plan.control_planes().filter(|node| inventory.node(&node.name).domain == Some(DomainState::Running));
-    let checks = servers.map(|node| async move { (node, world.api.ready(node.ip).await.is_ok()) });
-    for (node, ready) in join_all(checks).await {
-        inventory.nodes.entry(node.name.clone()).or_default().apiserver_ready = ready;
-    }
-    inventory.vip_ready = world.api.ready(plan.network.vip).await.is_ok();
-    inventory.leaders_elected = inventory.vip_ready && world.api.leaders_elected().await.is_ok();
-    if let (Some(node), Some(leaving), true) = (&plan.leaving, &mut inventory.leaving, inventory.vip_ready)
-        && leaving.registered
-    {
-        leaving.registered = world.api.registered(&node.name).await.unwrap_or(true);
-    }
-    if inventory.vip_ready && !plan.addons.is_empty() {
-        // In parallel: just after an etcd member has lost power, any of these requests can stall.
-        let (workloads, addons_applied, workers) = tokio::join!(
-            world.api.workloads_ready(plan),
-            world.api.addons_present(plan),
-            join_all(plan.kubelets().map(|node| join(world.api.node_ready(&node.name), world.api.is_labelled(plan, node)))),
-        );
-        inventory.workloads_ready = addons_applied && workloads.is_ok();
-        inventory.addons_applied = addons_applied;
-        for (node, (ready, labelled)) in plan.kubelets().zip(workers) {
-            let entry = inventory.nodes.entry(node.name.clone()).or_default();
-            (entry.ready, entry.labelled) = (ready.is_ok(), labelled);
+    observe_guests(plan, world, &mut inventory).await;
+    observe_images(plan, world, &mut inventory).await;
+    if plan.nodes.iter().any(|node| inventory.is_running(&node.name)) {
+        observe_control_plane(plan, world, &mut inventory).await;
+        if inventory.vip_ready {
+            observe_api_objects(plan, world, &mut inventory).await;
         }
     }
     Ok(inventory)
 }
 
-/// First line: boot id; second: whether cloud-init has finished.
+/// What a node has answered over SSH.
+struct Inspection {
+    /// The output for [`read_inspection`].
+    output: String,
+    is_clock_off: bool,
+}
+
+/// Asks a node about its boot, its units and its clock. Returns `None` if it does not answer.
+async fn inspect(plan: &Plan, node: &NodePlan, world: &World) -> Option<Inspection> {
+    let script = format!("{INSPECT}\nsystemctl is-active {} | paste -sd' '\n{RESULT}\n", node.units.join(" "));
+    let output = world.guest.run(&node.name, Cmd::script(script, QUERY_TIMEOUT)).await.ok()?.stdout_text();
+    let clock = clock::read(&*world.guest, &node.name, &*world.clock, QUERY_TIMEOUT).await.ok().and_then(Result::ok);
+    let is_clock_off = clock.is_some_and(|clock| thresholds::clock(&clock, plan.resolved.dilation) != Severity::Pass);
+    Some(Inspection { output, is_clock_off })
+}
+
+/// Records the boot, units, clock and packages of each running node.
+async fn observe_guests(plan: &Plan, world: &World, inventory: &mut Inventory) {
+    let running: Vec<&NodePlan> = plan.nodes.iter().filter(|node| inventory.is_running(&node.name)).collect();
+    let inspections = join_all(running.iter().map(|node| inspect(plan, node, world))).await;
+    let wanted = &plan.spec.settings.debian;
+    for (node, inspection) in running.into_iter().zip(inspections) {
+        let Some(inspection) = inspection else { continue };
+        let entry = inventory.node_mut(&node.name);
+        entry.clock_off = inspection.is_clock_off;
+        read_inspection(&inspection.output, &node.units, entry);
+        entry.has_packages = wanted.is_empty() || debian::is_installed(wanted, &*world.guest, &node.name, QUERY_TIMEOUT).await;
+    }
+}
+
+/// Records which container images each node with a kubelet lacks. A node that does not answer lacks all of them.
+async fn observe_images(plan: &Plan, world: &World, inventory: &mut Inventory) {
+    let queries = plan.kubelets().map(|worker| {
+        let answers = inventory.node(&worker.name).ssh;
+        async move {
+            if answers {
+                missing_on(&*world.guest, &worker.name, &world.images, QUERY_TIMEOUT).await
+            } else {
+                world.images.iter().map(|archive| archive.file.clone()).collect()
+            }
+        }
+    });
+    let answers = join_all(queries).await;
+    for (worker, missing) in plan.kubelets().zip(answers) {
+        inventory.node_mut(&worker.name).missing_images = missing;
+    }
+}
+
+/// Records which API servers are ready, whether the virtual IP works, and whether leaders are elected.
+async fn observe_control_plane(plan: &Plan, world: &World, inventory: &mut Inventory) {
+    let servers: Vec<&NodePlan> = plan.control_planes().filter(|node| inventory.is_running(&node.name)).collect();
+    let answers = join_all(servers.iter().map(|node| world.api.ready(node.ip))).await;
+    for (node, answer) in servers.into_iter().zip(answers) {
+        inventory.node_mut(&node.name).apiserver_ready = answer.is_ok();
+    }
+    inventory.vip_ready = world.api.ready(plan.network.vip).await.is_ok();
+    inventory.leaders_elected = inventory.vip_ready && world.api.leaders_elected().await.is_ok();
+}
+
+/// Records what the API knows about the leaving node, the add-ons and the nodes with a kubelet.
+async fn observe_api_objects(plan: &Plan, world: &World, inventory: &mut Inventory) {
+    if let (Some(node), Some(leaving)) = (&plan.leaving, &mut inventory.leaving)
+        && leaving.registered
+    {
+        leaving.registered = world.api.registered(&node.name).await.unwrap_or(true);
+    }
+    if plan.addons.is_empty() {
+        return;
+    }
+    // The requests run in parallel: just after an etcd member has lost power, any of them can stall.
+    let (workloads, addons_applied, workers) = tokio::join!(
+        world.api.workloads_ready(plan),
+        world.api.addons_present(plan),
+        join_all(plan.kubelets().map(|node| join(world.api.node_ready(&node.name), world.api.is_labelled(plan, node)))),
+    );
+    inventory.workloads_ready = addons_applied && workloads.is_ok();
+    inventory.addons_applied = addons_applied;
+    for (node, (ready, labelled)) in plan.kubelets().zip(workers) {
+        let entry = inventory.node_mut(&node.name);
+        entry.ready = ready.is_ok();
+        entry.labelled = labelled;
+    }
+}
+
+/// Prints the boot ID, and on a second line whether cloud-init has finished.
 pub(super) const INSPECT: &str = "cat /proc/sys/kernel/random/boot_id
 test -e /run/cloud-init/result.json && echo finished || echo running";
 
@@ -198,6 +244,7 @@ pub(super) fn cloud_init_errors(report: &[u8]) -> Result<(), String> {
     }
 }
 
+/// Parses the four lines of an inspection: the boot ID, the state of cloud-init, the states of `units`, and cloud-init's report.
 fn read_inspection(text: &str, units: &[String], into: &mut ObservedNode) {
     let mut lines = text.lines();
     let Some(boot_id) = lines.next() else { return };

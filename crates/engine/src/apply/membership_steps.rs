@@ -6,7 +6,7 @@ use crate::apply::inventory::Inventory;
 use ktcw_adapters::kube::Pods;
 use ktcw_model::event::Stage;
 use ktcw_model::host::{DomainState, ObservedHost};
-use ktcw_model::plan::{DiskKind, DiskPlan, NodePlan, Plan};
+use ktcw_model::plan::{DiskKind, Plan};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 
@@ -18,60 +18,62 @@ use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 /// goes for etcd's settings if no member runs, because a single corrected member would have no quorum.
 pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) -> Vec<StepId> {
     let all_serve = seen.vip_ready && plan.control_planes().all(|node| seen.node(&node.name).apiserver_ready);
-    let is_changing = plan.spec.membership.is_changing();
-    let is_stale = |node: &&NodePlan| !seen.node(&node.name).stale.is_empty();
-    let has_certificate = |node: &NodePlan| seen.node(&node.name).stale.iter().any(|path| is_credential(path));
-    let has_etcd = plan.controllers().any(|node| seen.node(&node.name).active_units.contains("etcd.service"));
-    let changes_etcd = |node: &NodePlan| {
-        file_rollout::required_restarts(node, &seen.node(&node.name).stale).contains(file_rollout::RESTART_ETCD)
-    };
-    let is_needed_first = |node: &NodePlan| has_certificate(node) || !has_etcd && changes_etcd(node);
-    let files_first = !is_changing && !all_serve && plan.nodes.iter().any(is_needed_first);
-    let mut after = if files_first {
-        plan.nodes.iter().filter(is_stale).map(|node| NodeStep::Files.of(&node.name)).collect()
-    } else if !is_changing && !all_serve {
+    let is_repair = !plan.spec.membership.is_changing() && !all_serve;
+    let files_first = is_repair && needs_files_at_once(plan, seen);
+    // The steps form a chain. `previous` is its end so far.
+    let mut previous = if files_first {
+        let stale = plan.nodes.iter().filter(|node| !seen.node(&node.name).stale.is_empty());
+        stale.map(|node| NodeStep::Files.of(&node.name)).collect()
+    } else if is_repair {
         // An API server may need these files, and the others must not get them before it works with them.
         Vec::new()
     } else {
         control_plane_ready(plan)
     };
     // A blocked drain cancels the removal, so nothing may change before it.
-    after.extend(plan.leaving.iter().filter(|node| node.control_plane).map(|node| NodeStep::Drain.of(&node.name)));
+    previous.extend(plan.leaving.iter().filter(|node| node.control_plane).map(|node| NodeStep::Drain.of(&node.name)));
     // Stop keepalived on the leaving node first: once the others drop it as a peer, two nodes would hold the VIP.
     if let (Some(node), Some(observed)) = (&plan.leaving, &seen.leaving)
         && node.control_plane
         && observed.domain == Some(DomainState::Running)
     {
-        let id = NodeStep::Address.of(&node.name);
-        let before = std::mem::replace(&mut after, vec![id.clone()]);
-        let (stage, node) = (Stage::ControlPlane, Some(node.name.clone()));
-        list.push(ApplyStep { id, stage, node, action: Action::HandOver, after: before });
+        let hand_over = ApplyStep::for_node(NodeStep::Address, &node.name, Stage::ControlPlane, Action::HandOver);
+        list.push(chain(hand_over, &mut previous));
     }
     for node in &plan.nodes {
-        let observed = seen.node(&node.name);
-        let mut restarts = file_rollout::required_restarts(node, &observed.stale);
-        restarts.extend(observed.restarts.iter().cloned());
+        let name = &node.name;
+        let observed = seen.node(name);
         let stage = if node.role == Role::Worker { Stage::Workers } else { Stage::ControlPlane };
+        let mut restarts = file_rollout::required_restarts(node, &observed.stale);
+        restarts.extend(observed.restarts);
         let restarts: Vec<String> = restarts.into_iter().collect();
-        let mut add = |step: NodeStep, action| {
-            let id = step.of(&node.name);
-            let before = match step {
-                NodeStep::Files if files_first => vec![NodeStep::Ssh.of(&node.name)],
-                _ => std::mem::replace(&mut after, vec![id.clone()]),
-            };
-            list.push(ApplyStep { id, stage, node: Some(node.name.clone()), action, after: before });
-        };
         if !observed.stale.is_empty() {
-            add(
-                NodeStep::Files,
-                Action::PutFiles { paths: observed.stale.iter().cloned().collect(), restarts: restarts.clone() },
-            );
+            let action = Action::PutFiles { paths: observed.stale.into_iter().collect(), restarts: restarts.clone() };
+            let put_files = ApplyStep::for_node(NodeStep::Files, name, stage, action);
+            list.push(if files_first { put_files.after([NodeStep::Ssh.of(name)]) } else { chain(put_files, &mut previous) });
         }
         if !restarts.is_empty() {
-            add(NodeStep::Roll, Action::Roll { restarts });
+            list.push(chain(ApplyStep::for_node(NodeStep::Roll, name, stage, Action::Roll { restarts }), &mut previous));
         }
     }
-    after
+    previous
+}
+
+/// Makes `step` depend on the steps in `previous`, and puts it in their place for the next step.
+fn chain(step: ApplyStep, previous: &mut Vec<StepId>) -> ApplyStep {
+    let dependencies = std::mem::replace(previous, vec![step.id.clone()]);
+    step.after(dependencies)
+}
+
+/// Whether a broken control plane may recover only after all nodes have their new files. That is so for new credentials, and for
+/// new settings of etcd while no member runs.
+fn needs_files_at_once(plan: &Plan, seen: &Inventory) -> bool {
+    let etcd_runs = plan.controllers().any(|node| seen.node(&node.name).active_units.contains("etcd.service"));
+    plan.nodes.iter().any(|node| {
+        let stale = seen.node(&node.name).stale;
+        let changes_etcd = file_rollout::required_restarts(node, &stale).contains(file_rollout::RESTART_ETCD);
+        stale.iter().any(|path| is_credential(path)) || (!etcd_runs && changes_etcd)
+    })
 }
 
 /// Whether a file has a certificate, a key or a kubeconfig of the cluster.
@@ -92,47 +94,38 @@ fn control_plane_ready(plan: &Plan) -> Vec<StepId> {
 /// Whether all etcd disks are missing, for example after an interrupted `down`. `false` if the pool is inactive or a host
 /// is unreachable, because the volumes are then unknown.
 pub(crate) fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
-    let etcd = |disk: &&DiskPlan| matches!(disk.kind, DiskKind::Etcd { .. });
-    match seen.pools.iter().find(|pool| pool.name == plan.storage.pool) {
-        _ if !seen.unreachable.is_empty() => false,
-        None => true,
-        Some(pool) if !pool.active => false,
-        Some(pool) => {
-            let mut disks = plan.controllers().flat_map(|node| &node.domain.disks).filter(etcd);
-            !disks.any(|disk| pool.volumes.iter().any(|volume| volume.name == disk.volume))
-        }
+    if !seen.unreachable.is_empty() {
+        return false;
     }
+    let Some(pool) = seen.pools.iter().find(|pool| pool.name == plan.storage.pool) else { return true };
+    let disks = plan.controllers().flat_map(|node| &node.domain.disks);
+    let mut etcd_disks = disks.filter(|disk| matches!(disk.kind, DiskKind::Etcd { .. }));
+    pool.active && !etcd_disks.any(|disk| pool.volumes.iter().any(|volume| volume.name == disk.volume))
 }
 
 /// Steps that update the seed of every node, so that recreated nodes also get files that were changed on running ones.
 pub(crate) fn seed_steps(plan: &Plan) -> Vec<ApplyStep> {
-    let seed = |node: &NodePlan| ApplyStep {
-        id: NodeStep::Seed.of(&node.name),
-        stage: Stage::Network,
-        node: Some(node.name.clone()),
-        action: Action::Seed,
-        after: Vec::new(),
-    };
-    plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name)).map(seed).collect()
+    let nodes = plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name));
+    nodes.map(|node| ApplyStep::for_node(NodeStep::Seed, &node.name, Stage::Network, Action::Seed)).collect()
 }
 
 /// The steps that must run before a membership change or a certificate update, if a node is down: all existing nodes must be up,
 /// so that their files can be compared. For a certificate update these are only the steps that boot VMs, because services may
-/// need the new certificates. `None`: all nodes are up.
+/// need the new certificates. Returns `None` if all nodes are up.
 pub(crate) fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[ApplyStep]) -> Option<Vec<ApplyStep>> {
-    let is_changing = |name: &NodeName| {
-        let membership = &plan.spec.membership;
-        membership.joining.as_ref() == Some(name) || membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *name)
-    };
-    let down =
-        plan.nodes.iter().any(|node| !is_changing(&node.name) && !seen.node(&node.name).ssh && !seen.is_unknown(&node.name));
-    if !down {
+    let mut staying = plan.nodes.iter().map(|node| &node.name).filter(|node| !joins_or_leaves(plan, node));
+    let some_node_is_down = staying.any(|node| !seen.node(node).ssh && !seen.is_unknown(node));
+    if !some_node_is_down {
         return None;
     }
-    let vms = |step: &ApplyStep| matches!(step.stage, Stage::Network | Stage::Vms);
     let membership_changes = plan.spec.membership.is_changing();
-    let stays = |step: &&ApplyStep| step.node.as_ref().is_none_or(|node| !is_changing(node)) && (membership_changes || vms(step));
-    Some(steps.iter().filter(stays).cloned().collect())
+    let of_staying_nodes = steps.iter().filter(|step| step.node.as_ref().is_none_or(|node| !joins_or_leaves(plan, node)));
+    Some(of_staying_nodes.filter(|step| membership_changes || step.only_boots()).cloned().collect())
+}
+
+fn joins_or_leaves(plan: &Plan, node: &NodeName) -> bool {
+    let membership = &plan.spec.membership;
+    membership.joining.as_ref() == Some(node) || membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *node)
 }
 
 /// Steps that remove a node: drain it or remove its etcd member, delete the VM, then delete the node object. The object goes
@@ -142,15 +135,16 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
         return;
     };
     let name = &node.name;
-    let mut add = |step: NodeStep, action, after: Vec<StepId>| {
-        list.push(ApplyStep { id: step.of(name), stage: Stage::Workers, node: Some(name.clone()), action, after });
-    };
+    let mut add =
+        |step, action, after: Vec<StepId>| list.push(ApplyStep::for_node(step, name, Stage::Workers, action).after(after));
     if node.has_kubelet() && observed.registered && observed.domain.is_some() {
         // A VM that is off cannot confirm that its pods have ended.
         let awaited = observed.domain == Some(DomainState::Running);
         let mut after = vec![ClusterStep::VirtualAddress.into(), ClusterStep::Leaders.into()];
         // Add-ons that ran on a failed worker become ready only after it is gone.
-        after.extend((awaited && !leaving.force && node.role == Role::Worker).then_some(StepId::from(ClusterStep::Workloads)));
+        if awaited && !leaving.force && node.role == Role::Worker {
+            after.push(ClusterStep::Workloads.into());
+        }
         add(NodeStep::Drain, Action::Drain { awaited, force: leaving.force, pods: Pods::All }, after);
     }
     if node.role == Role::Controller {

@@ -38,6 +38,16 @@ impl Removed {
     pub fn is_empty(&self) -> bool {
         self.domains.is_empty() && self.networks.is_empty() && self.pools.is_empty()
     }
+
+    /// Adds what was deleted on another host.
+    fn extend(&mut self, other: Removed) {
+        let Removed { domains, networks, pools, volumes, kept } = other;
+        self.domains.extend(domains);
+        self.networks.extend(networks);
+        self.pools.extend(pools);
+        self.volumes += volumes;
+        self.kept.extend(kept);
+    }
 }
 
 /// Deletes everything that has this `owner`. Idempotent.
@@ -51,12 +61,7 @@ pub async fn remove(host: Arc<dyn Host>, owner: &Owner, mut on_progress: impl Fn
     let results = join_all(fleet.members().iter().map(|member| remove_from_member(member.clone(), owner, &on_progress))).await;
     let mut all = Removed::default();
     for removed in results {
-        let Removed { domains, networks, pools, volumes, kept } = removed?;
-        all.domains.extend(domains);
-        all.networks.extend(networks);
-        all.pools.extend(pools);
-        all.volumes += volumes;
-        all.kept.extend(kept);
+        all.extend(removed?);
     }
     let owner = owner.clone();
     blocking(move || overlay::remove(&Shell::Local, &owner)).await?;
@@ -68,7 +73,9 @@ pub async fn remove(host: Arc<dyn Host>, owner: &Owner, mut on_progress: impl Fn
 /// # Errors
 /// The host is unreachable or refuses a deletion. The copy of the state stays until the VMs, network and disks are deleted.
 pub async fn remove_from_member(member: Arc<Member>, owner: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
-    let (name, connecting, own) = (member.name().clone(), member.clone(), owner.clone());
+    let name = member.name().clone();
+    let connecting = member.clone();
+    let own = owner.clone();
     let libvirt = blocking(move || connecting.libvirt()).await?;
     let removed = remove_from_libvirt(libvirt, owner, |text| on_progress(&format!("{name}: {text}"))).await;
     let removed = removed.map_err(|error| error.on_host(&name))?;
@@ -81,6 +88,8 @@ pub async fn remove_from_member(member: Arc<Member>, owner: &Owner, on_progress:
     Ok(removed)
 }
 
+/// Deletes the cluster's VMs, networks and pools from one libvirt, in this order. A pool with foreign volumes is kept. The shared
+/// images are deleted with the last cluster.
 async fn remove_from_libvirt(
     host: Arc<dyn Host>,
     owner: &Owner,
@@ -88,48 +97,71 @@ async fn remove_from_libvirt(
 ) -> Result<Removed, HostError> {
     let observer = host.clone();
     let seen: ObservedHost = blocking(move || observer.observe()).await?;
-    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|other| owner.owns(other));
     let mut removed = Removed::default();
-    // In parallel, because libvirt waits a second or two for each QEMU to exit.
-    let removals = seen.domains.iter().filter(|domain| ours(&domain.owner)).map(|domain| {
+    // The VMs are deleted in parallel, because libvirt waits a second or two for each QEMU to exit.
+    let removals = seen.domains.iter().filter(|domain| is_ours(owner, domain.owner.as_ref())).map(|domain| {
         on_progress(&format!("deleting VM {}", domain.name));
-        let (host, name, uuid, owner) = (host.clone(), domain.name.clone(), domain.uuid, owner.clone());
+        let host = host.clone();
+        let name = domain.name.clone();
+        let uuid = domain.uuid;
+        let owner = owner.clone();
         blocking(move || host.remove_domain(&name, uuid, &owner).map(|_| name))
     });
     removed.domains = join_all(removals).await.into_iter().collect::<Result<_, _>>()?;
-    for network in seen.networks.iter().filter(|network| ours(&network.owner)) {
+    for network in seen.networks.iter().filter(|network| is_ours(owner, network.owner.as_ref())) {
         on_progress(&format!("deleting network {}", network.name));
-        let (host, name, owner) = (host.clone(), network.name.clone(), owner.clone());
+        let host = host.clone();
+        let name = network.name.clone();
+        let owner = owner.clone();
         blocking(move || host.remove_network(&name, &owner)).await?;
         removed.networks.push(network.name.clone());
     }
-    for pool in seen.pools.iter().filter(|pool| ours(&pool.owner)) {
+    for pool in seen.pools.iter().filter(|pool| is_ours(owner, pool.owner.as_ref())) {
         let volumes = pool.volumes.iter().filter(|volume| is_cluster_volume(&volume.name, owner)).count();
         on_progress(&format!("deleting pool {} with {volumes} volumes", pool.name));
-        let (host, name, owner) = (host.clone(), pool.name.clone(), owner.clone());
+        let host = host.clone();
+        let name = pool.name.clone();
+        let owner = owner.clone();
         blocking(move || host.remove_pool(&name, &owner)).await?;
         removed.volumes += volumes;
         removed.pools.push(pool.name.clone());
     }
     let observer = host.clone();
     let left = blocking(move || observer.observe()).await?;
-    for pool in left.pools.iter().filter(|pool| ours(&pool.owner)) {
+    for pool in left.pools.iter().filter(|pool| is_ours(owner, pool.owner.as_ref())) {
         let theirs = pool.volumes.iter().filter(|volume| !is_cluster_volume(&volume.name, owner));
         removed.kept.push(Kept { pool: pool.name.clone(), paths: theirs.map(|volume| volume.path.clone()).collect() });
         removed.pools.retain(|name| *name != pool.name);
     }
-    // A pool with the same name but another UUID is not ours.
-    let shared = StoragePlan::shared();
-    let images = left.pools.iter().find(|pool| pool.name == IMAGE_POOL && pool.uuid == shared.image_pool_uuid);
-    if let Some(images) = images.filter(|_| !in_use(&left)) {
-        on_progress("deleting the image volumes in libvirt, because no cluster uses them; the built image is kept");
-        for volume in images.volumes.iter().filter(|volume| is_image(&volume.name)) {
-            let (host, name) = (host.clone(), volume.name.clone());
-            blocking(move || host.remove_image_volume(&StoragePlan::shared(), &name)).await?;
-        }
-        blocking(move || host.remove_empty_image_pool(&shared)).await?;
+    if !in_use(&left) {
+        remove_shared_images(host, &left, on_progress).await?;
     }
     Ok(removed)
+}
+
+fn is_ours(owner: &Owner, mark: Option<&Owner>) -> bool {
+    mark.is_some_and(|mark| owner.owns(mark))
+}
+
+/// Deletes the image volumes that all clusters share, and their pool if it is then empty.
+async fn remove_shared_images(
+    host: Arc<dyn Host>,
+    seen: &ObservedHost,
+    mut on_progress: impl FnMut(&str),
+) -> Result<(), HostError> {
+    let shared = StoragePlan::shared();
+    // A pool with the same name but another UUID is not ours.
+    let Some(pool) = seen.pools.iter().find(|pool| pool.name == IMAGE_POOL && pool.uuid == shared.image_pool_uuid) else {
+        return Ok(());
+    };
+    on_progress("deleting the image volumes in libvirt, because no cluster uses them; the built image is kept");
+    for volume in pool.volumes.iter().filter(|volume| is_image(&volume.name)) {
+        let host = host.clone();
+        let name = volume.name.clone();
+        blocking(move || host.remove_image_volume(&StoragePlan::shared(), &name)).await?;
+    }
+    blocking(move || host.remove_empty_image_pool(&shared)).await?;
+    Ok(())
 }
 
 /// Whether this libvirt has another cluster. One that is just being created counts, because its pool is created before the

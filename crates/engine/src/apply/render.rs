@@ -6,7 +6,7 @@ use ktcw_model::plan::{Accel, Content, DiskKind, NodePlan, Plan};
 use ktcw_model::plural::counted;
 use std::fmt::Write;
 
-/// The plan as text. `steps`: the steps for a new cluster.
+/// Formats the plan as text, with the `steps` that would create a new cluster.
 pub fn text(plan: &Plan, steps: &[ApplyStep]) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
@@ -15,7 +15,19 @@ pub fn text(plan: &Plan, steps: &[ApplyStep]) -> String {
 }
 
 fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result {
-    let (spec, versions, network) = (&plan.spec, &plan.resolved.image.versions, &plan.network);
+    write_summary(plan, out)?;
+    write_network(plan, out)?;
+    write_hosts(plan, out)?;
+    write_vms(plan, out)?;
+    write_certificates(plan, out)?;
+    write_files(plan, out)?;
+    write_stages(steps, out)
+}
+
+/// Writes the cluster's size, versions, add-ons, image, kernel, acceleration and timers.
+fn write_summary(plan: &Plan, out: &mut String) -> std::fmt::Result {
+    let spec = &plan.spec;
+    let versions = &plan.resolved.image.versions;
     writeln!(
         out,
         "cluster {}: {} etcd, {}, {}",
@@ -52,9 +64,13 @@ fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result
         timers.lease_duration_s,
         timers.renew_deadline_s,
         timers.retry_period_s
-    )?;
-    let solution = if network.isolated { "isolated" } else { "NAT" };
-    writeln!(out, "\nnetwork {} (bridge {}, {solution})", network.name, network.bridge)?;
+    )
+}
+
+fn write_network(plan: &Plan, out: &mut String) -> std::fmt::Result {
+    let network = &plan.network;
+    let mode = if network.isolated { "isolated" } else { "NAT" };
+    writeln!(out, "\nnetwork {} (bridge {}, {mode})", network.name, network.bridge)?;
     match &network.overlay {
         None => writeln!(out, "  VMs       {}, gateway {}", network.subnet, network.gateway)?,
         Some(overlay) => {
@@ -64,17 +80,24 @@ fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result
     }
     writeln!(out, "  API       https://{}:6443 (virtual IP address, moved by keepalived)", network.vip)?;
     writeln!(out, "  pods      {}", network.pod_cidr)?;
-    writeln!(out, "  services  {} (API {}, DNS {})", network.service_cidr, network.kubernetes_service, network.dns_service)?;
+    writeln!(out, "  services  {} (API {}, DNS {})", network.service_cidr, network.kubernetes_service, network.dns_service)
+}
 
-    if let Some(placement) = &spec.placement {
+fn write_hosts(plan: &Plan, out: &mut String) -> std::fmt::Result {
+    if let Some(placement) = &plan.spec.placement {
         writeln!(out, "\nhosts")?;
         for (name, host) in &placement.hosts {
             let nodes: Vec<String> = placement.nodes_on(name).map(ToString::to_string).collect();
             let nodes = if nodes.is_empty() { "no nodes".to_owned() } else { nodes.join(", ") };
-            writeln!(out, "  {name:<13} zone {}, gateway {}: {nodes}", host.zone, network.on_host(name).gateway)?;
+            writeln!(out, "  {name:<13} zone {}, gateway {}: {nodes}", host.zone, plan.network.on_host(name).gateway)?;
         }
     }
 
+    Ok(())
+}
+
+/// Writes each VM's addresses, size and roles, with a line for each of its disks.
+fn write_vms(plan: &Plan, out: &mut String) -> std::fmt::Result {
     writeln!(out, "\nVMs")?;
     for node in &plan.nodes {
         let domain = &node.domain;
@@ -99,6 +122,10 @@ fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result
         }
     }
 
+    Ok(())
+}
+
+fn write_certificates(plan: &Plan, out: &mut String) -> std::fmt::Result {
     writeln!(out, "\ncertificates")?;
     for cert in &plan.certs {
         let usages: Vec<_> = cert.usages.iter().map(|usage| format!("{usage:?}").to_lowercase()).collect();
@@ -116,6 +143,10 @@ fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result
         )?;
     }
 
+    Ok(())
+}
+
+fn write_files(plan: &Plan, out: &mut String) -> std::fmt::Result {
     writeln!(out, "\nfiles and units (show one: ktcw-vm plan --show NODE:PATH)")?;
     for node in &plan.nodes {
         writeln!(out, "  {}", node.name)?;
@@ -130,6 +161,10 @@ fn write(plan: &Plan, steps: &[ApplyStep], out: &mut String) -> std::fmt::Result
         writeln!(out, "    units {}", node.units.join(" "))?;
     }
 
+    Ok(())
+}
+
+fn write_stages(steps: &[ApplyStep], out: &mut String) -> std::fmt::Result {
     writeln!(out, "\nstages")?;
     for stage in Stage::ALL {
         let own: Vec<&ApplyStep> = steps.iter().filter(|step| step.stage == stage).collect();

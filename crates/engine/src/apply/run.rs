@@ -3,7 +3,7 @@
 use super::slow_host;
 use crate::apply::action::ApplyStep;
 use crate::apply::perform::perform;
-use crate::apply::world::{StepError, World};
+use crate::apply::world::{StepContext, StepError, World};
 use crate::cluster::preconditions::Command;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host_time;
@@ -40,7 +40,7 @@ pub enum ApplyError {
     /// Steps failed, and no further steps were started.
     #[error("{}", describe(.failures))]
     Failed {
-        /// At least one, in the order in which the steps ended.
+        /// The failed steps, in the order in which they ended. There is at least one.
         failures: Vec<FailedStep>,
         /// Number of steps that succeeded.
         done: usize,
@@ -83,43 +83,16 @@ pub async fn run(
     events: Events,
     mut stop: tokio::sync::watch::Receiver<bool>,
 ) -> Result<Applied, ApplyError> {
-    let mut waiting: BTreeMap<StepId, ApplyStep> = BTreeMap::new();
-    let mut order: Vec<StepId> = Vec::new();
-    for step in steps {
-        order.push(step.id.clone());
-        waiting.insert(step.id.clone(), step);
-    }
-    let all: BTreeSet<StepId> = waiting.keys().cloned().collect();
-    let mut done: BTreeSet<StepId> = BTreeSet::new();
-    let mut stages = Stages::new(&waiting, events.clone());
-    let mut running: JoinSet<(ApplyStep, Duration, Result<bool, StepError>)> = JoinSet::new();
-    let mut failures = Vec::new();
-    let mut applied = Applied::default();
+    let mut schedule = Schedule::new(steps);
+    let mut progress = Progress::new(&schedule, journal, events.clone());
+    let mut running: JoinSet<EndedStep> = JoinSet::new();
     let mut interrupted = false;
-    let warning = Arc::new(Once::new());
+    let slow_host_warning = Arc::new(Once::new());
     loop {
-        if failures.is_empty() && !interrupted {
-            let ready: Vec<StepId> = order
-                .iter()
-                .filter(|id| waiting.get(*id).is_some_and(|s| s.after.iter().all(|a| done.contains(a) || !all.contains(a))))
-                .cloned()
-                .collect();
-            for id in ready {
-                let Some(step) = waiting.remove(&id) else { continue };
-                journal.begin(&step.id, step.node.as_ref())?;
-                stages.started(&step);
-                events.send(Event::StepStarted {
-                    stage: step.stage,
-                    step: step.id.to_string(),
-                    node: step.node.clone(),
-                    what: step.action.what().to_owned(),
-                });
-                let (plan, world, events, warning) = (plan.clone(), world.clone(), events.clone(), warning.clone());
-                running.spawn(async move {
-                    let start = host_time::now();
-                    let result = slow_host::watch(&plan, &step, &warning, &events, perform(&plan, &step, &world, &events)).await;
-                    (step, start.elapsed(), result)
-                });
+        if progress.failures.is_empty() && !interrupted {
+            for step in schedule.take_ready() {
+                progress.started(&step)?;
+                running.spawn(run_step(step, plan.clone(), world.clone(), events.clone(), slow_host_warning.clone()));
             }
         }
         let ended = tokio::select! {
@@ -133,36 +106,125 @@ pub async fn run(
                 continue;
             }
         };
-        let Some(ended) = ended else { break };
-        let (step, took, result) = match ended {
-            Ok(ended) => ended,
+        match ended {
+            None => break,
+            Some(Ok(EndedStep { step, took, result: Ok(changed) })) => {
+                schedule.done.insert(step.id.clone());
+                progress.succeeded(step, took, changed)?;
+            }
+            Some(Ok(EndedStep { step, took, result: Err(error) })) => progress.failed(step, took, error)?,
             // A panic is a bug: pass it on.
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => continue,
-        };
-        match result {
-            Ok(changed) => {
-                journal.done(&step.id, step.node.as_ref())?;
-                applied.changed += usize::from(changed);
-                done.insert(step.id.clone());
-                stages.finished(&step, changed);
-                let ApplyStep { id, stage, node, .. } = step;
-                events.send(Event::StepFinished { stage, step: id.to_string(), node, elapsed: took, changed });
-            }
-            Err(error) => {
-                journal.failed(&step.id, step.node.as_ref(), &error_text(&error))?;
-                let ApplyStep { id, stage, node, .. } = step;
-                let text = error_text(&error);
-                events.send(Event::StepFailed { stage, step: id.to_string(), node: node.clone(), elapsed: took, error: text });
-                failures.push(FailedStep { step: id, node, error });
-            }
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The step was aborted.
+            Some(Err(_)) => {}
         }
     }
-    let (done, left) = (done.len(), all.len() - done.len());
+    let done = schedule.done.len();
+    let left = schedule.all.len() - done;
     if interrupted {
         return Err(ApplyError::Interrupted { done, left });
     }
+    let Progress { applied, failures, .. } = progress;
     if failures.is_empty() { Ok(applied) } else { Err(ApplyError::Failed { failures, done, left }) }
+}
+
+/// A step that has run to its end.
+struct EndedStep {
+    step: ApplyStep,
+    took: Duration,
+    /// Whether the step has changed something, or why it failed.
+    result: Result<bool, StepError>,
+}
+
+async fn run_step(
+    step: ApplyStep,
+    plan: Arc<Plan>,
+    world: Arc<World>,
+    events: Events,
+    slow_host_warning: Arc<Once>,
+) -> EndedStep {
+    let start = host_time::now();
+    let work = perform(StepContext { plan: &plan, step: &step, world: &world, events: &events });
+    let result = slow_host::watch(&plan, &step, &slow_host_warning, &events, work).await;
+    EndedStep { step, took: start.elapsed(), result }
+}
+
+/// Decides which steps of a run may start.
+struct Schedule {
+    /// The IDs of all steps, in the order in which ready ones start.
+    order: Vec<StepId>,
+    all: BTreeSet<StepId>,
+    /// The steps that have not started yet.
+    waiting: BTreeMap<StepId, ApplyStep>,
+    /// The steps that have succeeded.
+    done: BTreeSet<StepId>,
+}
+
+impl Schedule {
+    fn new(steps: Vec<ApplyStep>) -> Schedule {
+        let order: Vec<StepId> = steps.iter().map(|step| step.id.clone()).collect();
+        let all = order.iter().cloned().collect();
+        let waiting = steps.into_iter().map(|step| (step.id.clone(), step)).collect();
+        Schedule { order, all, waiting, done: BTreeSet::new() }
+    }
+
+    /// Whether all dependencies of the step are done. One that is not part of the run counts as done.
+    fn is_ready(&self, step: &ApplyStep) -> bool {
+        step.after.iter().all(|id| self.done.contains(id) || !self.all.contains(id))
+    }
+
+    /// Removes the waiting steps that are ready, and returns them.
+    fn take_ready(&mut self) -> Vec<ApplyStep> {
+        let mut ready = Vec::new();
+        for id in &self.order {
+            if self.waiting.get(id).is_some_and(|step| self.is_ready(step)) {
+                ready.extend(self.waiting.remove(id));
+            }
+        }
+        ready
+    }
+}
+
+/// Records the start and end of each step in the journal, sends them as events, and collects the results.
+struct Progress {
+    journal: Arc<Journal>,
+    events: Events,
+    stages: Stages,
+    applied: Applied,
+    failures: Vec<FailedStep>,
+}
+
+impl Progress {
+    fn new(schedule: &Schedule, journal: Arc<Journal>, events: Events) -> Progress {
+        let stages = Stages::new(&schedule.waiting, events.clone());
+        Progress { journal, events, stages, applied: Applied::default(), failures: Vec::new() }
+    }
+
+    fn started(&mut self, step: &ApplyStep) -> Result<(), JournalError> {
+        self.journal.begin(&step.id, step.node.as_ref())?;
+        self.stages.started(step);
+        let what = step.action.what().to_owned();
+        self.events.send(Event::StepStarted { stage: step.stage, step: step.id.to_string(), node: step.node.clone(), what });
+        Ok(())
+    }
+
+    fn succeeded(&mut self, step: ApplyStep, elapsed: Duration, changed: bool) -> Result<(), JournalError> {
+        self.journal.done(&step.id, step.node.as_ref())?;
+        self.applied.changed += usize::from(changed);
+        self.stages.finished(&step, changed);
+        let ApplyStep { id, stage, node, .. } = step;
+        self.events.send(Event::StepFinished { stage, step: id.to_string(), node, elapsed, changed });
+        Ok(())
+    }
+
+    fn failed(&mut self, step: ApplyStep, elapsed: Duration, error: StepError) -> Result<(), JournalError> {
+        let ApplyStep { id, stage, node, .. } = step;
+        let text = error_text(&error);
+        self.journal.failed(&id, node.as_ref(), &text)?;
+        self.events.send(Event::StepFailed { stage, step: id.to_string(), node: node.clone(), elapsed, error: text });
+        self.failures.push(FailedStep { step: id, node, error });
+        Ok(())
+    }
 }
 
 /// Commands whose steps can be checked by observing the cluster. Not `restore`: observation cannot show whether all VMs are at
@@ -190,11 +252,7 @@ pub(crate) fn mark_finished_steps(journal: &Journal, history: &History, steps: &
     for record in history.pending().into_iter().chain(history.failed()).filter(|record| is_observable(&record.verb)) {
         if let Entry::Step { step, node, .. } = &record.entry
             && !steps.iter().any(|left| &left.id == step)
-            && !matches!(
-                step,
-                StepId::Node(NodeStep::Add | NodeStep::Resize, _)
-                    | StepId::Cluster(ClusterStep::RenewCertificates | ClusterStep::ChangeSettings | ClusterStep::Import)
-            )
+            && !spans_several_steps(step)
         {
             journal.done(step, node.as_ref())?;
         }
@@ -202,8 +260,18 @@ pub(crate) fn mark_finished_steps(journal: &Journal, history: &History, steps: &
     Ok(())
 }
 
+/// Whether the journal entry stands for a whole change. No single step performs it, so its absence from a run proves nothing.
+fn spans_several_steps(step: &StepId) -> bool {
+    matches!(
+        step,
+        StepId::Node(NodeStep::Add | NodeStep::Resize, _)
+            | StepId::Cluster(ClusterStep::RenewCertificates | ClusterStep::ChangeSettings | ClusterStep::Import)
+    )
+}
+
 /// Sends stage events: a stage starts with its first step and ends with its last.
 struct Stages {
+    /// The number of steps of each stage that have not succeeded yet.
     left: BTreeMap<Stage, usize>,
     begun: BTreeMap<Stage, Instant>,
     changed: BTreeSet<Stage>,
@@ -238,5 +306,32 @@ impl Stages {
                 self.events.send(Event::StageFinished { stage: step.stage, elapsed, changed });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::apply::action::Action;
+
+    fn step(id: ClusterStep) -> ApplyStep {
+        ApplyStep::for_cluster(id, Stage::Network, Action::Pools)
+    }
+
+    #[test]
+    fn a_step_starts_once_and_only_after_its_dependency_is_done() {
+        let upload = step(ClusterStep::Kernel).after([ClusterStep::Pools]);
+        let mut schedule = Schedule::new(vec![upload.clone(), step(ClusterStep::Pools)]);
+        assert_eq!(schedule.take_ready(), [step(ClusterStep::Pools)]);
+        assert_eq!(schedule.take_ready(), []);
+        schedule.done.insert(ClusterStep::Pools.into());
+        assert_eq!(schedule.take_ready(), [upload]);
+    }
+
+    #[test]
+    fn a_dependency_outside_the_run_counts_as_done() {
+        let upload = step(ClusterStep::Kernel).after([ClusterStep::Pools]);
+        assert_eq!(Schedule::new(vec![upload.clone()]).take_ready(), [upload]);
     }
 }

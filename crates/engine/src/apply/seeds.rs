@@ -36,7 +36,9 @@ pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&No
         let Some(disk) = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).cloned() else { continue };
         let seed =
             iso(plan, node, &session.keyring, &session.ssh).map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
-        let (host, storage, owner) = (cluster.host.clone(), plan.storage.clone(), session.owner());
+        let host = cluster.host.clone();
+        let storage = plan.storage.clone();
+        let owner = session.owner();
         blocking(move || {
             host.ensure_pools(&storage, &owner).and_then(|_| host.ensure_content(&storage, &disk.volume, &seed, &owner))
         })

@@ -22,9 +22,10 @@ fn usual_limit(action: &Action) -> Option<Duration> {
     }
 }
 
-/// What to do if the host is too slow. `None` with KVM.
+/// Tells the user what to do if the host is too slow. Returns `None` with KVM.
 pub(crate) fn advice(plan: &Plan) -> Option<String> {
-    let (name, current) = (&plan.cluster, plan.resolved.dilation);
+    let name = &plan.cluster;
+    let current = plan.resolved.dilation;
     let remedy = match current {
         Dilation::MAX => "fewer nodes".to_owned(),
         _ => format!("--time-dilation {}", Dilation::at_least(f64::from(current.factor().max(2) * 2))),

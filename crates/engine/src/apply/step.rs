@@ -2,7 +2,7 @@
 
 use crate::apply::action::{Action, ApplyStep, etcd_steps_of_members, is_joining};
 use crate::apply::file_rollout::{RESTART_ETCD, required_restarts};
-use crate::apply::inventory::Inventory;
+use crate::apply::inventory::{Inventory, ObservedNode};
 use crate::apply::membership_steps;
 use ktcw_model::event::Stage;
 use ktcw_model::host::DomainState;
@@ -11,12 +11,22 @@ use ktcw_model::spec::{NodeName, quorum};
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use std::collections::BTreeSet;
 
-/// The steps from the observed state to the plan. Empty if nothing is missing.
+const ETCD_UNITS: &[&str] = &["etcd.service"];
+const APISERVER_UNITS: &[&str] = &["kube-apiserver.service"];
+/// The units that move the virtual IP to a node whose API server is ready.
+const VIP_UNITS: &[&str] = &["keepalived.service", "ktcw-apiserver-ready.service"];
+/// The units of a control plane node that need an API server.
+const API_CLIENT_UNITS: &[&str] = &["kube-controller-manager.service", "kube-scheduler.service", "kube-proxy.service"];
+const RUNTIME_UNITS: &[&str] = &["containerd.service", "ktcw-pod-egress.service"];
+const KUBELET_UNITS: &[&str] = &["kubelet.service", "kube-proxy.service"];
+
+/// Returns the steps from the observed state to the plan. There are none if nothing is missing.
 pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<ApplyStep> {
     let mut list = Vec::new();
     host_steps(plan, seen, &mut list);
     for node in &plan.nodes {
-        vm_steps(plan, node, seen, &mut list);
+        vm_steps(node, seen, &mut list);
+        guest_steps(plan, node, seen, &mut list);
     }
     etcd_steps(plan, seen, &mut list);
     control_plane_steps(plan, seen, &mut list);
@@ -44,106 +54,111 @@ fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplySte
     list.retain(|step| match &step.node {
         Some(node) if seen.is_unknown(node) => false,
         _ if step.action == Action::AwaitWorkloads => false,
-        _ => has_api || matches!(step.stage, Stage::Network | Stage::Vms),
+        _ => has_api || step.only_boots(),
     });
 }
 
-/// The steps that start a single node: its own and those of the host. Without etcd quorum they only boot the VM, because its
-/// services could not start.
-pub(crate) fn only(plan: &Plan, seen: &Inventory, steps: Vec<ApplyStep>, node: &NodeName) -> Vec<ApplyStep> {
-    let running = |name: &NodeName| name == node || seen.node(name).domain == Some(DomainState::Running);
-    let has_quorum = plan.controllers().filter(|member| running(&member.name)).count() >= quorum(plan.controllers().count());
-    let wanted = |step: &ApplyStep| match &step.node {
-        Some(of) => of == node && (has_quorum || matches!(step.stage, Stage::Network | Stage::Vms)),
+/// Keeps the steps that start a single node: its own and those of the host. Without etcd quorum they only boot the VM, because
+/// its services could not start.
+pub(crate) fn only(plan: &Plan, seen: &Inventory, mut steps: Vec<ApplyStep>, node: &NodeName) -> Vec<ApplyStep> {
+    let members_up = plan.controllers().filter(|member| member.name == *node || seen.is_running(&member.name)).count();
+    let has_quorum = members_up >= quorum(plan.controllers().count());
+    steps.retain(|step| match &step.node {
+        Some(target) => target == node && (has_quorum || step.only_boots()),
         None => step.stage == Stage::Network,
-    };
-    steps.into_iter().filter(wanted).collect()
+    });
+    steps
 }
 
+/// Adds the steps that create what all VMs share: the network, the storage pools and the image volumes.
 fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
-    let mut add = |id: ClusterStep, action, after: &[ClusterStep]| {
-        let after = after.iter().map(|step| StepId::from(*step)).collect();
-        list.push(ApplyStep { id: id.into(), stage: Stage::Network, node: None, action, after });
-    };
     if !seen.network_active {
-        add(ClusterStep::Network, Action::Network, &[]);
+        list.push(ApplyStep::for_cluster(ClusterStep::Network, Stage::Network, Action::Network));
     }
     if !seen.pools_active {
-        add(ClusterStep::Pools, Action::Pools, &[]);
+        list.push(ApplyStep::for_cluster(ClusterStep::Pools, Stage::Network, Action::Pools));
     }
-    let missing = |volume: &String| !seen.image_volumes.contains(volume);
     let storage = &plan.storage;
-    if missing(&storage.base_volume) {
-        add(ClusterStep::BaseImage, Action::BaseVolume, &[ClusterStep::Pools]);
+    if !seen.image_volumes.contains(&storage.base_volume) {
+        list.push(ApplyStep::for_cluster(ClusterStep::BaseImage, Stage::Network, Action::BaseVolume).after([ClusterStep::Pools]));
     }
-    if missing(&storage.kernel_volume) || storage.initrd_volume.as_ref().is_some_and(missing) {
-        add(ClusterStep::Kernel, Action::KernelVolumes, &[ClusterStep::Pools]);
+    let lacks_initrd = storage.initrd_volume.as_ref().is_some_and(|volume| !seen.image_volumes.contains(volume));
+    if !seen.image_volumes.contains(&storage.kernel_volume) || lacks_initrd {
+        list.push(ApplyStep::for_cluster(ClusterStep::Kernel, Stage::Network, Action::KernelVolumes).after([ClusterStep::Pools]));
     }
 }
 
-fn vm_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
+/// Adds the steps that create a node's disks, and define and start its VM.
+fn vm_steps(node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     let name = &node.name;
-    let mut add = |step: NodeStep, action, stage, after: Vec<StepId>| {
-        list.push(ApplyStep { id: step.of(name), stage, node: Some(name.clone()), action, after });
-    };
     let observed = seen.node(name);
     if node.domain.disks.iter().any(|disk| !seen.volumes.contains(&disk.volume)) {
-        add(NodeStep::Disks, Action::Disks, Stage::Network, vec![ClusterStep::Pools.into(), ClusterStep::BaseImage.into()]);
+        let disks = ApplyStep::for_node(NodeStep::Disks, name, Stage::Network, Action::Disks);
+        list.push(disks.after([ClusterStep::Pools, ClusterStep::BaseImage]));
     } else if matches!(observed.domain, Some(DomainState::ShutOff | DomainState::Crashed)) {
         // Write the seed again: a crash during an update may have truncated it, and the node would boot without keys.
-        add(NodeStep::Seed, Action::Seed, Stage::Network, vec![ClusterStep::Pools.into()]);
+        list.push(ApplyStep::for_node(NodeStep::Seed, name, Stage::Network, Action::Seed).after([ClusterStep::Pools]));
     }
+    let on_host = [ClusterStep::Network, ClusterStep::Kernel];
     if observed.domain.is_none() {
-        let after = vec![ClusterStep::Network.into(), ClusterStep::Kernel.into(), NodeStep::Disks.of(name)];
-        add(NodeStep::Define, Action::Define, Stage::Vms, after);
+        let define = ApplyStep::for_node(NodeStep::Define, name, Stage::Vms, Action::Define);
+        list.push(define.after(on_host).after([NodeStep::Disks.of(name)]));
     }
     if observed.domain != Some(DomainState::Running) {
-        let after = vec![
-            ClusterStep::Network.into(),
-            ClusterStep::Kernel.into(),
-            NodeStep::Disks.of(name),
-            NodeStep::Seed.of(name),
-            NodeStep::Define.of(name),
-        ];
-        add(NodeStep::Start, Action::Start, Stage::Vms, after);
+        let start = ApplyStep::for_node(NodeStep::Start, name, Stage::Vms, Action::Start);
+        list.push(start.after(on_host).after(ids(name, &[NodeStep::Disks, NodeStep::Seed, NodeStep::Define])));
     }
+}
+
+/// Adds the steps that wait for a node's boot, and prepare it for its services: versions, clock and packages.
+fn guest_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
+    let name = &node.name;
+    let observed = seen.node(name);
+    let mut add =
+        |step, action, after: &[NodeStep]| list.push(ApplyStep::for_node(step, name, Stage::Vms, action).after(ids(name, after)));
     if !observed.ssh {
-        add(NodeStep::Ssh, Action::AwaitSsh, Stage::Vms, vec![NodeStep::Start.of(name)]);
+        add(NodeStep::Ssh, Action::AwaitSsh, &[NodeStep::Start]);
     }
     if observed.clock_off || node.units.iter().any(|unit| !observed.active_units.contains(unit)) {
         if plan.releases_of(name) != plan.resolved.image.releases() {
-            add(NodeStep::Releases, Action::InstallReleases, Stage::Vms, vec![NodeStep::Ssh.of(name)]);
+            add(NodeStep::Releases, Action::InstallReleases, &[NodeStep::Ssh]);
         }
         // All units start after this step.
-        add(NodeStep::Clock, Action::SetClock, Stage::Vms, vec![NodeStep::Ssh.of(name), NodeStep::Releases.of(name)]);
+        add(NodeStep::Clock, Action::SetClock, &[NodeStep::Ssh, NodeStep::Releases]);
     }
     if !observed.booted {
-        add(NodeStep::Boot, Action::AwaitBoot, Stage::Vms, vec![NodeStep::Ssh.of(name)]);
+        add(NodeStep::Boot, Action::AwaitBoot, &[NodeStep::Ssh]);
     }
     if !plan.spec.settings.debian.is_empty() && !observed.has_packages {
-        add(NodeStep::Packages, Action::InstallPackages, Stage::Vms, vec![NodeStep::Boot.of(name), NodeStep::Clock.of(name)]);
+        add(NodeStep::Packages, Action::InstallPackages, &[NodeStep::Boot, NodeStep::Clock]);
     }
 }
 
-fn units(
+/// The IDs of several steps of one node.
+fn ids(node: &NodeName, steps: &[NodeStep]) -> Vec<StepId> {
+    steps.iter().map(|step| step.of(node)).collect()
+}
+
+/// Units that one step starts together.
+struct UnitGroup<'a> {
     stage: Stage,
     step: NodeStep,
-    node: &NodePlan,
-    seen: &Inventory,
-    wanted: &[&str],
+    units: &'a [&'a str],
     after: Vec<StepId>,
-    list: &mut Vec<ApplyStep>,
-) {
+}
+
+/// Adds a step that starts those of the group's units that the node has, unless all of them are active.
+fn start_units(node: &NodePlan, seen: &Inventory, group: UnitGroup<'_>, list: &mut Vec<ApplyStep>) {
     let observed = seen.node(&node.name);
-    let missing = |unit: &&str| node.units.iter().any(|u| u == unit) && !observed.active_units.contains(*unit);
-    if wanted.iter().any(missing) {
-        let units = wanted.iter().filter(|unit| node.units.iter().any(|u| u == **unit)).map(|&u| u.to_owned()).collect();
-        // Reload systemd only once per node, because it takes about a second.
-        let starts =
-            |step: &ApplyStep| step.node.as_ref() == Some(&node.name) && matches!(step.action, Action::StartUnits { .. });
-        let action = Action::StartUnits { units, read: !list.iter().any(starts) };
-        list.push(ApplyStep { id: step.of(&node.name), stage, node: Some(node.name.clone()), action, after });
+    let units: Vec<String> = group.units.iter().map(ToString::to_string).filter(|unit| node.units.contains(unit)).collect();
+    if units.iter().all(|unit| observed.active_units.contains(unit)) {
+        return;
     }
+    // Reload systemd only once per node, because it takes about a second.
+    let is_reloaded =
+        list.iter().any(|step| step.node.as_ref() == Some(&node.name) && matches!(step.action, Action::StartUnits { .. }));
+    let action = Action::StartUnits { units, read: !is_reloaded };
+    list.push(ApplyStep::for_node(group.step, &node.name, group.stage, action).after(group.after));
 }
 
 /// Starts all existing members in parallel: the first one is not ready until there is quorum, so starting them one by one would
@@ -151,135 +166,152 @@ fn units(
 fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
     for node in plan.controllers() {
         let name = &node.name;
-        let clock = NodeStep::Clock.of(name);
-        // It may have failed because of its arguments. The rollout starts it once it has the corrected ones.
-        let observed = seen.node(name);
-        let is_restarted =
-            observed.restarts.contains(RESTART_ETCD) || required_restarts(node, &observed.stale).contains(RESTART_ETCD);
-        if is_restarted && !plan.spec.membership.is_changing() {
+        // The member may have failed because of its arguments. The rollout starts it once it has the corrected ones.
+        if needs_etcd_restart(node, &seen.node(name)) && !plan.spec.membership.is_changing() {
             continue;
         }
-        if !is_joining(plan, node) {
-            units(Stage::Etcd, NodeStep::Etcd, node, seen, &["etcd.service"], vec![clock], list);
-            continue;
-        }
-        let mut add = |step: NodeStep, action, after| {
-            list.push(ApplyStep { id: step.of(name), stage: Stage::Etcd, node: Some(name.clone()), action, after });
+        let after = if is_joining(plan, node) {
+            let learner = ApplyStep::for_node(NodeStep::Learner, name, Stage::Etcd, Action::AddMember);
+            list.push(learner.after(etcd_steps_of_members(plan)).after(ids(name, &[NodeStep::Clock, NodeStep::Ssh])));
+            let promote = ApplyStep::for_node(NodeStep::Promote, name, Stage::Etcd, Action::PromoteMember);
+            list.push(promote.after(ids(name, &[NodeStep::Learner, NodeStep::Etcd])));
+            vec![NodeStep::Learner.of(name)]
+        } else {
+            vec![NodeStep::Clock.of(name)]
         };
-        add(NodeStep::Learner, Action::AddMember, [etcd_steps_of_members(plan), vec![clock, NodeStep::Ssh.of(name)]].concat());
-        add(NodeStep::Promote, Action::PromoteMember, vec![NodeStep::Learner.of(name), NodeStep::Etcd.of(name)]);
-        units(Stage::Etcd, NodeStep::Etcd, node, seen, &["etcd.service"], vec![NodeStep::Learner.of(name)], list);
+        start_units(node, seen, UnitGroup { stage: Stage::Etcd, step: NodeStep::Etcd, units: ETCD_UNITS, after }, list);
     }
+}
+
+/// Whether an earlier or a coming change of the node's files requires a restart of its etcd member.
+fn needs_etcd_restart(node: &NodePlan, observed: &ObservedNode) -> bool {
+    observed.restarts.contains(RESTART_ETCD) || required_restarts(node, &observed.stale).contains(RESTART_ETCD)
 }
 
 /// The node whose API server must be ready before that of `node` starts.
 fn predecessor<'a>(plan: &Plan, seen: &Inventory, existing: &[&'a NodePlan], node: &NodePlan) -> Option<&'a NodeName> {
-    existing.iter().position(|other| other.name == node.name).filter(|&at| at >= 2)?;
+    existing.iter().position(|other| other.name == node.name).filter(|&index| index >= 2)?;
     // Workers need only one API server, so it gets one of the host's CPUs first. A second one uses the other CPU of a small host.
     // During a repair, no node waits for one that may be broken.
     let all_are_starting = existing.iter().all(|other| !seen.node(&other.name).ssh);
     (all_are_starting && plan.spec.workers > 0).then(|| &existing[0].name)
 }
 
+/// Adds the steps that start each control plane, wait for the virtual IP and the leaders, and apply the add-ons.
 fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
-    let members = etcd_steps_of_members(plan);
     // Existing nodes never wait for a joining one.
     let existing: Vec<&NodePlan> = plan.control_planes().filter(|node| !is_joining(plan, node)).collect();
     for node in plan.control_planes() {
-        let name = &node.name;
-        let observed = seen.node(name);
-        let etcd = if is_joining(plan, node) { vec![NodeStep::Promote.of(name)] } else { members.clone() };
-        let mut after = etcd.clone();
-        if let Some(before) = predecessor(plan, seen, &existing, node) {
-            after.extend([NodeStep::ApiserverReady.of(before), NodeStep::ControlPlane.of(before)]);
-        }
-        // Start keepalived together with the API server, so that the VIP works as soon as the first API server answers. On a
-        // joining node it starts later.
-        let (apiserver, address) = ("kube-apiserver.service", ["keepalived.service", "ktcw-apiserver-ready.service"]);
-        let loops = ["kube-controller-manager.service", "kube-scheduler.service", "kube-proxy.service"];
-        let (first, rest) = match is_joining(plan, node) {
-            false => ([&[apiserver], &address[..]].concat(), loops.to_vec()),
-            true => (vec![apiserver], [&address[..], &loops].concat()),
-        };
-        units(Stage::ControlPlane, NodeStep::Apiserver, node, seen, &first, after, list);
-        if !observed.apiserver_ready {
-            list.push(ApplyStep {
-                id: NodeStep::ApiserverReady.of(name),
-                stage: Stage::ControlPlane,
-                node: Some(name.clone()),
-                action: Action::AwaitApiserver,
-                after: [etcd.clone(), vec![NodeStep::Apiserver.of(name)]].concat(),
-            });
-        }
-        let mut after = vec![NodeStep::ApiserverReady.of(name)];
-        if is_joining(plan, node) {
-            // Before the others know it as a keepalived peer, two nodes would hold the VIP.
-            after.extend(plan.nodes.iter().flat_map(|other| [NodeStep::Files.of(&other.name), NodeStep::Roll.of(&other.name)]));
-        }
-        units(Stage::ControlPlane, NodeStep::ControlPlane, node, seen, &rest, after, list);
+        control_plane_node_steps(plan, node, predecessor(plan, seen, &existing, node), seen, list);
     }
     if !seen.vip_ready {
         // The VIP works with the first API server.
-        let after = existing.first().map(|node| NodeStep::ApiserverReady.of(&node.name)).into_iter().collect();
-        let (id, action) = (ClusterStep::VirtualAddress.into(), Action::AwaitVip);
-        list.push(ApplyStep { id, stage: Stage::ControlPlane, node: None, action, after });
+        let first_apiserver = existing.first().map(|node| NodeStep::ApiserverReady.of(&node.name));
+        list.push(
+            ApplyStep::for_cluster(ClusterStep::VirtualAddress, Stage::ControlPlane, Action::AwaitVip).after(first_apiserver),
+        );
     }
     if !seen.leaders_elected {
-        let mut after: Vec<StepId> = existing.iter().map(|node| NodeStep::ControlPlane.of(&node.name)).collect();
-        after.push(ClusterStep::VirtualAddress.into());
-        let (id, action) = (ClusterStep::Leaders.into(), Action::AwaitLeaders);
-        list.push(ApplyStep { id, stage: Stage::ControlPlane, node: None, action, after });
+        let candidates = existing.iter().map(|node| NodeStep::ControlPlane.of(&node.name));
+        let leaders = ApplyStep::for_cluster(ClusterStep::Leaders, Stage::ControlPlane, Action::AwaitLeaders);
+        list.push(leaders.after(candidates).after([ClusterStep::VirtualAddress]));
     }
     if !plan.addons.is_empty() && !seen.addons_applied {
         let images = plan.kubelets().map(|worker| NodeStep::Images.of(&worker.name));
-        let after = images.chain([ClusterStep::VirtualAddress.into()]).collect();
-        list.push(ApplyStep { id: ClusterStep::Addons.into(), stage: Stage::Workers, node: None, action: Action::Addons, after });
+        let addons = ApplyStep::for_cluster(ClusterStep::Addons, Stage::Workers, Action::Addons);
+        list.push(addons.after(images).after([ClusterStep::VirtualAddress]));
     }
 }
 
-fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
-    let has_pod_network = plan.spec.network.cni.is_built_in();
-    let mut ready = vec![ClusterStep::Addons.into()];
-    for node in plan.kubelets() {
-        let (name, observed) = (&node.name, seen.node(&node.name));
-        let own = |steps: &[NodeStep]| -> Vec<StepId> { steps.iter().map(|step| step.of(name)).collect() };
-        let with_api = |steps: &[NodeStep]| [own(steps), vec![ClusterStep::VirtualAddress.into()]].concat();
-        let step = |id: NodeStep, action, after| ApplyStep {
-            id: id.of(name),
-            stage: Stage::Workers,
-            node: Some(name.clone()),
-            action,
-            after,
-        };
+/// Adds the steps that start a node's API server, wait until it is ready, and then start its clients. The API server starts after
+/// etcd, and after the control plane of the node `predecessor`.
+fn control_plane_node_steps(
+    plan: &Plan,
+    node: &NodePlan,
+    predecessor: Option<&NodeName>,
+    seen: &Inventory,
+    list: &mut Vec<ApplyStep>,
+) {
+    let name = &node.name;
+    let stage = Stage::ControlPlane;
+    let is_joining = is_joining(plan, node);
+    let etcd = if is_joining { vec![NodeStep::Promote.of(name)] } else { etcd_steps_of_members(plan) };
+    // Start keepalived together with the API server, so that the VIP works as soon as the first API server answers. On a
+    // joining node it starts later.
+    let first_units = if is_joining { APISERVER_UNITS.to_vec() } else { [APISERVER_UNITS, VIP_UNITS].concat() };
+    let later_units = if is_joining { [VIP_UNITS, API_CLIENT_UNITS].concat() } else { API_CLIENT_UNITS.to_vec() };
 
-        // containerd needs no API, so it starts in parallel with the control plane. On a controller, the step for etcd reloads systemd,
-        // and a rollout may bring containerd's files.
-        let after = own(&[NodeStep::Clock, NodeStep::Packages, NodeStep::Etcd, NodeStep::Roll]);
-        units(Stage::Workers, NodeStep::Runtime, node, seen, &["containerd.service", "ktcw-pod-egress.service"], after, list);
-        // Before the kubelet, whose pods may need them.
-        if !observed.missing_images.is_empty() {
-            list.push(step(NodeStep::Images, Action::LoadImages, own(&[NodeStep::Ssh, NodeStep::Runtime, NodeStep::Roll])));
-        }
-        let after = with_api(&[NodeStep::Runtime, NodeStep::Clock, NodeStep::Images, NodeStep::ApiserverReady]);
-        units(Stage::Workers, NodeStep::Kubelet, node, seen, &["kubelet.service", "kube-proxy.service"], after, list);
-
-        let awaits_ready = has_pod_network && !observed.ready;
-        // A running kubelet does not register its node again if the API has lost it.
-        if (awaits_ready || !observed.labelled) && observed.active_units.contains("kubelet.service") {
-            list.push(step(NodeStep::Register, Action::Register, with_api(&[])));
-        }
-        let registered = own(&[NodeStep::Kubelet, NodeStep::Register]);
-        if !observed.labelled {
-            list.push(step(NodeStep::Labels, Action::LabelNode, registered.clone()));
-        }
-        if awaits_ready {
-            list.push(step(NodeStep::Ready, Action::AwaitNodeReady, registered));
-        }
-        ready.extend(own(&[NodeStep::Labels, NodeStep::Ready]));
+    let mut after = etcd.clone();
+    if let Some(predecessor) = predecessor {
+        after.extend(ids(predecessor, &[NodeStep::ApiserverReady, NodeStep::ControlPlane]));
     }
-    if has_pod_network && !plan.addons.is_empty() && !seen.workloads_ready {
-        let (id, action) = (ClusterStep::Workloads.into(), Action::AwaitWorkloads);
-        list.push(ApplyStep { id, stage: Stage::Workers, node: None, action, after: ready });
+    start_units(node, seen, UnitGroup { stage, step: NodeStep::Apiserver, units: &first_units, after }, list);
+
+    if !seen.node(name).apiserver_ready {
+        let ready = ApplyStep::for_node(NodeStep::ApiserverReady, name, stage, Action::AwaitApiserver);
+        list.push(ready.after(etcd).after([NodeStep::Apiserver.of(name)]));
+    }
+
+    let mut after = vec![NodeStep::ApiserverReady.of(name)];
+    if is_joining {
+        // Before the others know it as a keepalived peer, two nodes would hold the VIP.
+        after.extend(plan.nodes.iter().flat_map(|other| ids(&other.name, &[NodeStep::Files, NodeStep::Roll])));
+    }
+    start_units(node, seen, UnitGroup { stage, step: NodeStep::ControlPlane, units: &later_units, after }, list);
+}
+
+/// Adds the steps that turn each node with a kubelet into a Kubernetes node, and then wait for the pods of the add-ons.
+fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
+    for node in plan.kubelets() {
+        kubelet_steps(node, seen, list);
+        registration_steps(plan, node, seen, list);
+    }
+    if plan.spec.network.cni.is_built_in() && !plan.addons.is_empty() && !seen.workloads_ready {
+        let nodes_ready = plan.kubelets().flat_map(|node| ids(&node.name, &[NodeStep::Labels, NodeStep::Ready]));
+        let workloads = ApplyStep::for_cluster(ClusterStep::Workloads, Stage::Workers, Action::AwaitWorkloads);
+        list.push(workloads.after([ClusterStep::Addons]).after(nodes_ready));
+    }
+}
+
+/// Adds the steps that start containerd on a node, load its container images, and start its kubelet.
+fn kubelet_steps(node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
+    let name = &node.name;
+    let stage = Stage::Workers;
+    // containerd needs no API, so it starts in parallel with the control plane. On a controller, the step for etcd reloads
+    // systemd,
+    // and a rollout may bring containerd's files.
+    let after = ids(name, &[NodeStep::Clock, NodeStep::Packages, NodeStep::Etcd, NodeStep::Roll]);
+    start_units(node, seen, UnitGroup { stage, step: NodeStep::Runtime, units: RUNTIME_UNITS, after }, list);
+
+    // The images come before the kubelet, whose pods may need them.
+    if !seen.node(name).missing_images.is_empty() {
+        let images = ApplyStep::for_node(NodeStep::Images, name, stage, Action::LoadImages);
+        list.push(images.after(ids(name, &[NodeStep::Ssh, NodeStep::Runtime, NodeStep::Roll])));
+    }
+
+    let mut after = ids(name, &[NodeStep::Runtime, NodeStep::Clock, NodeStep::Images, NodeStep::ApiserverReady]);
+    after.push(ClusterStep::VirtualAddress.into());
+    start_units(node, seen, UnitGroup { stage, step: NodeStep::Kubelet, units: KUBELET_UNITS, after }, list);
+}
+
+/// Adds the steps that register a node in the API, label it, and wait until it is Ready. Without the built-in pod network, it
+/// cannot become Ready yet.
+fn registration_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<ApplyStep>) {
+    let name = &node.name;
+    let observed = seen.node(name);
+    let awaits_ready = plan.spec.network.cni.is_built_in() && !observed.ready;
+    // A running kubelet does not register its node again if the API has lost it.
+    if (awaits_ready || !observed.labelled) && observed.active_units.contains("kubelet.service") {
+        list.push(
+            ApplyStep::for_node(NodeStep::Register, name, Stage::Workers, Action::Register).after([ClusterStep::VirtualAddress]),
+        );
+    }
+    let registered = ids(name, &[NodeStep::Kubelet, NodeStep::Register]);
+    if !observed.labelled {
+        list.push(ApplyStep::for_node(NodeStep::Labels, name, Stage::Workers, Action::LabelNode).after(registered.clone()));
+    }
+    if awaits_ready {
+        list.push(ApplyStep::for_node(NodeStep::Ready, name, Stage::Workers, Action::AwaitNodeReady).after(registered));
     }
 }
 

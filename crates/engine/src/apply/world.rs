@@ -41,6 +41,7 @@ pub struct World {
 }
 
 impl World {
+    /// Builds the node's cloud-init ISO.
     pub(crate) fn seed(&self, plan: &Plan, node: &NodePlan) -> Result<Vec<u8>, StepError> {
         seeds::iso(plan, node, &self.keyring, &self.ssh).map_err(|reason| StepError::Seed { node: node.name.clone(), reason })
     }
@@ -67,7 +68,7 @@ pub enum StepError {
     /// etcd's membership could not be read or changed.
     #[error("etcd members: {reason}")]
     Members {
-        /// For example `no member is left to ask`.
+        /// The cause, for example `no member is left to ask`.
         reason: String,
     },
     /// Pods were not evicted in time.
@@ -81,7 +82,7 @@ pub enum StepError {
     Seed {
         /// The node that the disk is for.
         node: NodeName,
-        /// For example the key that is missing.
+        /// The cause, for example a missing key.
         reason: String,
     },
     /// A node could not load its container images, and those of an add-on are missing from this computer's cache.
@@ -123,7 +124,7 @@ pub enum StepError {
     Unit {
         /// The node on which the unit should run.
         node: NodeName,
-        /// For example `etcd.service`. A list of all requested units if the output does not say which one failed.
+        /// The unit, for example `etcd.service`. If the output does not say which one failed, this lists all requested units.
         unit: String,
         /// The node's error output, reduced to one line.
         reason: String,
@@ -151,63 +152,74 @@ pub(crate) const FAST_POLL: Duration = Duration::from_millis(250);
 /// Polling interval for checks that start processes in the guest.
 pub(crate) const SLOW_POLL: Duration = Duration::from_secs(1);
 
-/// Waits for a condition and sends its status as events. Always returns `true`, because a met condition counts as a change.
-/// A status may contain output of a node, so it is reduced to one line without control characters.
-pub(super) async fn wait<F, Fut>(
-    step: &ApplyStep,
-    events: &Events,
-    what: impl Display,
-    deadline: Duration,
-    mut probe: F,
-) -> Result<bool, StepError>
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output: Into<Readiness<()>>>,
-{
-    let (id, node) = (step.id.to_string(), &step.node);
-    let status = |status| Event::StepStatus { stage: step.stage, step: id.clone(), node: node.clone(), status };
-    events.send(status(format!("waiting for {what}")));
-    let on_progress = |text: &str| {
-        events.send(match step.action {
-            // It names the pods that the step waits for.
-            Action::AwaitWorkloads => status(text.to_owned()),
-            _ => Event::StepDetail { step: id.clone(), node: node.clone(), detail: text.to_owned() },
-        });
-    };
-    let is_expensive = matches!(step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember);
-    let every = if is_expensive { SLOW_POLL } else { FAST_POLL };
-    let probe = || {
-        let result = probe();
-        async move {
-            match result.await.into() {
-                Readiness::NotYet(status) => Readiness::NotYet(one_line(&status)),
-                ready @ Readiness::Ready(()) => ready,
-            }
+/// A step that is being performed, with everything that it needs.
+#[derive(Clone, Copy)]
+pub(super) struct StepContext<'a> {
+    pub plan: &'a Arc<Plan>,
+    pub step: &'a ApplyStep,
+    pub world: &'a Arc<World>,
+    pub events: &'a Events,
+}
+
+impl StepContext<'_> {
+    /// Shows the user what the step is doing now.
+    pub(super) fn show_status(&self, status: &str) {
+        self.events.send(self.step.status_event(status.to_owned()));
+    }
+
+    /// Reports why the condition of a wait is not met yet.
+    fn show_obstacle(&self, text: &str) {
+        if self.step.action == Action::AwaitWorkloads {
+            // The text names the pods that the step waits for, which the user wants to see.
+            self.show_status(text);
+        } else {
+            self.events.send(Event::StepDetail {
+                step: self.step.id.to_string(),
+                node: self.step.node.clone(),
+                detail: text.to_owned(),
+            });
         }
-    };
-    until(what, deadline, every, on_progress, probe).await?;
-    Ok(true)
-}
+    }
 
-/// Waits until the node's own API server is ready.
-pub(super) async fn await_apiserver(
-    plan: &Plan,
-    node: &NodePlan,
-    step: &ApplyStep,
-    world: &World,
-    events: &Events,
-) -> Result<bool, StepError> {
-    let probe = || world.api.ready(node.ip);
-    wait(step, events, format!("the API server on {} to be ready", node.name), plan.timers.apiserver_deadline(), probe).await
-}
+    /// Polls `probe` until its condition is met, and sends its status as events. Always returns `true`, because a met condition
+    /// counts as a change. A status may contain output of a node, so it is reduced to one line without control characters.
+    pub(super) async fn wait<F, Fut>(&self, what: impl Display, deadline: Duration, mut probe: F) -> Result<bool, StepError>
+    where
+        F: FnMut() -> Fut,
+        Fut: Future<Output: Into<Readiness<()>>>,
+    {
+        self.show_status(&format!("waiting for {what}"));
+        let is_expensive = matches!(self.step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember);
+        let interval = if is_expensive { SLOW_POLL } else { FAST_POLL };
+        let sanitized_probe = || {
+            let result = probe();
+            async move {
+                match result.await.into() {
+                    Readiness::NotYet(status) => Readiness::NotYet(one_line(&status)),
+                    ready @ Readiness::Ready(()) => ready,
+                }
+            }
+        };
+        until(what, deadline, interval, |text| self.show_obstacle(text), sanitized_probe).await?;
+        Ok(true)
+    }
 
-/// Waits until the controller manager and the scheduler have renewed their leases. A lease still names a holder that has stopped.
-pub(super) async fn await_leaders(plan: &Plan, step: &ApplyStep, world: &World, events: &Events) -> Result<bool, StepError> {
-    let first = tokio::sync::OnceCell::new();
-    let probe = || async {
-        let before = first.get_or_try_init(|| world.api.lease_renewals()).await?;
-        let is_renewed = world.api.lease_renewals().await?.iter().zip(before).all(|(now, before)| now != before);
-        if is_renewed { Ok(()) } else { Err(ApiError::NotYet { what: "a lease has not been renewed yet".to_owned() }) }
-    };
-    wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
+    /// Waits until the node's own API server is ready.
+    pub(super) async fn await_apiserver(&self, node: &NodePlan) -> Result<bool, StepError> {
+        let what = format!("the API server on {} to be ready", node.name);
+        self.wait(what, self.plan.timers.apiserver_deadline(), || self.world.api.ready(node.ip)).await
+    }
+
+    /// Waits until the controller manager and the scheduler have renewed their leases. A lease still names a holder that has
+    /// stopped.
+    pub(super) async fn await_leaders(&self) -> Result<bool, StepError> {
+        let api = &self.world.api;
+        let first_renewals = tokio::sync::OnceCell::new();
+        self.wait("the controller manager and scheduler to elect leaders", self.plan.timers.apiserver_deadline(), || async {
+            let before = first_renewals.get_or_try_init(|| api.lease_renewals()).await?;
+            let is_renewed = api.lease_renewals().await?.iter().zip(before).all(|(now, before)| now != before);
+            if is_renewed { Ok(()) } else { Err(ApiError::NotYet { what: "a lease has not been renewed yet".to_owned() }) }
+        })
+        .await
+    }
 }
