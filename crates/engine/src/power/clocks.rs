@@ -13,7 +13,7 @@ use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Steps after which clocks may be late if they were not completed.
+/// The steps that may leave the clocks late if they are not completed.
 const LATE: [ClusterStep; 4] = [ClusterStep::Pause, ClusterStep::Resume, ClusterStep::ResumeAfterSnapshot, ClusterStep::Clocks];
 
 /// Unfinished steps after which the clocks of running VMs may be late.
@@ -37,9 +37,10 @@ pub fn mark_clocks_synced(journal: &Journal, history: &History) -> Result<(), Jo
 /// Nodes whose clocks must be corrected: the resumed ones, or all running ones if an interrupted run left clocks late
 /// (`all_running`).
 pub fn nodes_to_sync(all_running: bool, resumed: &[NodeName], power: &Power) -> Vec<NodeName> {
-    match all_running {
-        false => resumed.to_vec(),
-        true => power.0.iter().map(|(node, _)| node).filter(|node| power.is_running(node)).cloned().collect(),
+    if all_running {
+        power.0.iter().map(|(node, _)| node).filter(|node| power.is_running(node)).cloned().collect()
+    } else {
+        resumed.to_vec()
     }
 }
 
@@ -52,6 +53,9 @@ pub struct Shift {
     /// Milliseconds that the clock is ahead of this host's after the correction.
     pub(crate) left_ms: i64,
 }
+
+/// For each node, the correction of its clock, or a message that says why it failed.
+pub type Corrections = Vec<(NodeName, Result<Shift, String>)>;
 
 /// Where the memory of a resumed VM comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,70 +70,60 @@ pub enum Memory {
 pub type Now = fn() -> jiff::Timestamp;
 
 /// Like `sync_clocks`, but waits long enough for nodes that are still booting.
-pub async fn sync_clocks_after_boot(
-    plan: &Plan,
-    guest: &dyn Guest,
-    now: Now,
-    nodes: &[NodeName],
-) -> Vec<(NodeName, Result<Shift, String>)> {
-    let deadline = plan.timers.probe_deadline();
-    let timeout = plan.timers.boot_deadline();
-    join_all(
-        nodes
-            .iter()
-            .map(|node| async move { (node.clone(), sync_clock(guest, now, node, Memory::Restored, deadline, timeout).await) }),
-    )
-    .await
+pub async fn sync_clocks_after_boot(plan: &Plan, guest: &dyn Guest, now: Now, nodes: &[NodeName]) -> Corrections {
+    let command_timeout = plan.timers.probe_deadline();
+    ClockSync { guest, now, memory: Memory::Restored, command_timeout, patience: plan.timers.boot_deadline() }.run(nodes).await
 }
 
 /// Corrects the clocks of `nodes` in parallel, and reseeds restored ones. A node that fails or does not answer
 /// in time is returned with the reason and does not delay the others.
-pub async fn sync_clocks(
-    plan: &Plan,
-    guest: &dyn Guest,
-    now: Now,
-    nodes: &[NodeName],
-    memory: Memory,
-) -> Vec<(NodeName, Result<Shift, String>)> {
-    let deadline = plan.timers.probe_deadline();
-    join_all(
-        nodes
-            .iter()
-            .map(|node| async move { (node.clone(), sync_clock(guest, now, node, memory, deadline, deadline * 2).await) }),
-    )
-    .await
+pub async fn sync_clocks(plan: &Plan, guest: &dyn Guest, now: Now, nodes: &[NodeName], memory: Memory) -> Corrections {
+    let command_timeout = plan.timers.probe_deadline();
+    ClockSync { guest, now, memory, command_timeout, patience: command_timeout * 2 }.run(nodes).await
 }
 
-async fn sync_clock(
-    guest: &dyn Guest,
+/// How the clocks of several nodes are corrected.
+struct ClockSync<'a> {
+    guest: &'a dyn Guest,
     now: Now,
-    node: &NodeName,
     memory: Memory,
-    deadline: Duration,
-    timeout: Duration,
-) -> Result<Shift, String> {
-    // Connections from before the pause are dead.
-    guest.forget(node).await;
-    let answers = until(
-        format!("{node} to answer over SSH"),
-        timeout,
-        Duration::from_millis(250),
-        |_| (),
-        || async {
-            let sync = async {
-                let reseeded = if memory == Memory::Restored { reseed(guest, node, deadline).await? } else { Ok(()) };
-                let corrected = clock::correct(guest, node, &now, deadline).await?;
-                Ok(reseeded.and(corrected))
-            };
-            match sync.await {
-                Ok(done) => Readiness::Ready(done),
+    command_timeout: Duration,
+    /// How long to wait for a node to answer.
+    patience: Duration,
+}
+
+impl ClockSync<'_> {
+    async fn run(&self, nodes: &[NodeName]) -> Corrections {
+        let shifts = join_all(nodes.iter().map(|node| self.sync(node))).await;
+        nodes.iter().cloned().zip(shifts).collect()
+    }
+
+    /// Tries again until the node answers. A wrong host key ends the attempts, because another VM is answering.
+    async fn sync(&self, node: &NodeName) -> Result<Shift, String> {
+        // Connections from before the pause are dead.
+        self.guest.forget(node).await;
+        let probe = || async {
+            match self.attempt(node).await {
+                Ok(shift) => Readiness::Ready(shift),
                 Err(error @ GuestError::HostKey { .. }) => Readiness::Ready(Err(error.to_string())),
                 Err(error) => Readiness::NotYet(error.to_string()),
             }
-        },
-    );
-    let done = answers.await.map_err(|late| late.to_string())??;
-    Ok(Shift { node: node.clone(), by_ms: millis(done.moved_s), left_ms: millis(done.seen.ahead_s) })
+        };
+        let answer = until(format!("{node} to answer over SSH"), self.patience, Duration::from_millis(250), |_| (), probe).await;
+        answer.map_err(|late| late.to_string())?
+    }
+
+    /// Reseeds a restored node and sets its clock. The inner error means that the node has answered, but has failed at either.
+    async fn attempt(&self, node: &NodeName) -> Result<Result<Shift, String>, GuestError> {
+        let reseeded =
+            if self.memory == Memory::Restored { reseed(self.guest, node, self.command_timeout).await? } else { Ok(()) };
+        let corrected = clock::correct(self.guest, node, &self.now, self.command_timeout).await?;
+        Ok(reseeded.and(corrected).map(|done| Shift {
+            node: node.clone(),
+            by_ms: millis(done.moved_s),
+            left_ms: millis(done.seen.ahead_s),
+        }))
+    }
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "clocks are not off by millions of years")]
@@ -139,11 +133,11 @@ fn millis(seconds: f64) -> i64 {
 
 /// One line for each node: the correction and the remaining difference.
 pub fn clocks_lines(clocks: &[(NodeName, Result<Shift, String>)]) -> Vec<String> {
-    let line = |(node, shift): &(NodeName, Result<Shift, String>)| match shift {
+    let lines = clocks.iter().map(|(node, shift)| match shift {
         Ok(shift) => format!("  {node}  clock corrected by {:+} ms, now {:+} ms off", shift.by_ms, shift.left_ms),
         Err(why) => format!("  {node}  could not correct the clock: {why}"),
-    };
-    clocks.iter().map(line).collect()
+    });
+    lines.collect()
 }
 
 /// Milliseconds with three decimal places.

@@ -1,16 +1,16 @@
 //! Shuts down workers so that their pods end gracefully and run again after the next start.
 //! The kubelet ends the pods, with the grace periods of cloud-init/kubelet.yaml.
 
+use crate::power::state::{is_off, word};
 use crate::power::vms::Vms;
 use futures::future::{Either, select};
 use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time::Instant;
-use ktcw_model::host::DomainState;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, TimedOut, until};
 use std::pin::pin;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Shell command that succeeds while a requested shutdown waits for pods.
@@ -49,11 +49,32 @@ const MAX_SILENCE: Duration = Duration::from_secs(60);
 /// Timeout of one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// What a worker that is shutting down has last said about its pods.
+struct RemainingPods {
+    /// The pods that still run, in one line.
+    pods: String,
+    answered: Instant,
+}
+
+impl RemainingPods {
+    /// Takes the worker's list of pods, or `None` if it did not answer. The wait is over once the list is empty, or the worker
+    /// has been silent for too long.
+    fn observe(&mut self, answer: Option<&str>) -> Readiness<()> {
+        if let Some(list) = answer {
+            self.pods = one_line(&list.lines().collect::<Vec<_>>().join(", "));
+            self.answered = Instant::now();
+            if self.pods.is_empty() {
+                return Readiness::Ready(());
+            }
+        }
+        if self.answered.elapsed() >= MAX_SILENCE { Readiness::Ready(()) } else { Readiness::NotYet(self.pods.clone()) }
+    }
+}
+
 /// Waits until no pod runs on a worker that is shutting down, its VM is off, or it has not answered for `MAX_SILENCE`. Reports
 /// the remaining pods to `on_progress`.
 pub(crate) async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
-    // The last answer and its time.
-    let last = Mutex::new((String::new(), Instant::now()));
+    let remaining = Mutex::new(RemainingPods { pods: String::new(), answered: Instant::now() });
     let report = |pods: &str| {
         if !pods.is_empty() {
             on_progress(&format!("{node}: waiting for pods to end: {pods}"));
@@ -69,14 +90,8 @@ pub(crate) async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &N
             Either::Left(_) => return Readiness::Ready(()),
             Either::Right((answer, _)) => answer.ok().filter(|output| output.ok()),
         };
-        let mut last = last.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if let Some(output) = answer {
-            *last = (one_line(&output.stdout_text().lines().collect::<Vec<_>>().join(", ")), Instant::now());
-            if last.0.is_empty() {
-                return Readiness::Ready(());
-            }
-        }
-        if last.1.elapsed() >= MAX_SILENCE { Readiness::Ready(()) } else { Readiness::NotYet(last.0.clone()) }
+        let list = answer.map(|output| output.stdout_text());
+        remaining.lock().unwrap_or_else(PoisonError::into_inner).observe(list.as_deref())
     });
     // After a timeout the caller cuts the power.
     let _ = waited.await;
@@ -84,20 +99,12 @@ pub(crate) async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &N
 
 /// Waits until a VM is off.
 pub(super) async fn wait_until_off(vms: &Vms, node: &NodeName, within: Duration) -> Result<(), TimedOut> {
-    until(
-        format!("{node} to power off"),
-        within,
-        Duration::from_millis(200),
-        |_| (),
-        || async {
-            match vms.power().await {
-                Ok(power) if matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed)) => {
-                    Readiness::Ready(())
-                }
-                Ok(power) => Readiness::NotYet(crate::power::state::word(power.get(node)).to_owned()),
-                Err(error) => Readiness::NotYet(error.to_string()),
-            }
-        },
-    )
-    .await
+    let probe = || async {
+        match vms.power().await {
+            Ok(power) if is_off(power.get(node)) => Readiness::Ready(()),
+            Ok(power) => Readiness::NotYet(word(power.get(node)).to_owned()),
+            Err(error) => Readiness::NotYet(error.to_string()),
+        }
+    };
+    until(format!("{node} to power off"), within, Duration::from_millis(200), |_| (), probe).await
 }

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The state of every planned VM, in the plan's order. `None`: the domain is not defined.
+/// The state of every planned VM, in the plan's order. It is `None` for a VM that is not defined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Power(pub Vec<(NodeName, Option<DomainState>)>);
 
@@ -64,25 +64,35 @@ impl Power {
 
     /// The state that all VMs share. `Mixed` if they differ, or share a state without its own variant, such as `3 crashed`.
     pub fn summary(&self) -> ClusterPower {
-        let mut words: Vec<(&'static str, usize)> = Vec::new();
+        // The states are counted in the order of their first appearance.
+        let mut counts: Vec<(Option<DomainState>, usize)> = Vec::new();
         for (_, state) in &self.0 {
-            let word = word(*state);
-            match words.iter_mut().find(|(known, _)| *known == word) {
+            match counts.iter_mut().find(|(known, _)| known == state) {
                 Some((_, count)) => *count += 1,
-                None => words.push((word, 1)),
+                None => counts.push((*state, 1)),
             }
         }
-        match words.as_slice() {
-            [] => ClusterPower::Absent,
-            [("running", _)] => ClusterPower::Running,
-            [("paused", _)] => ClusterPower::Paused,
-            [("off", _)] => ClusterPower::Off,
-            [("not there", _)] => ClusterPower::Absent,
+        match counts.as_slice() {
+            [] | [(None, _)] => ClusterPower::Absent,
+            [(Some(DomainState::Running), _)] => ClusterPower::Running,
+            [(Some(DomainState::Paused), _)] => ClusterPower::Paused,
+            [(Some(DomainState::ShutOff), _)] => ClusterPower::Off,
             several => {
-                ClusterPower::Mixed(several.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", "))
+                let parts: Vec<String> = several.iter().map(|(state, count)| format!("{count} {}", word(*state))).collect();
+                ClusterPower::Mixed(parts.join(", "))
             }
         }
     }
+}
+
+/// Whether a VM is suspended, on request or after a disk error.
+pub(crate) fn is_paused(state: Option<DomainState>) -> bool {
+    matches!(state, Some(DomainState::Paused | DomainState::PausedIoError))
+}
+
+/// Whether a VM has no process: it is shut off, has crashed, or is not defined.
+pub(crate) fn is_off(state: Option<DomainState>) -> bool {
+    matches!(state, None | Some(DomainState::ShutOff | DomainState::Crashed))
 }
 
 /// The state of a VM as text.

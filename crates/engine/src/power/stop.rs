@@ -3,18 +3,18 @@
 
 use crate::power::error::PowerError;
 use crate::power::pods::{self, wait_until_off};
+use crate::power::state::{is_off, is_paused};
 use crate::power::vms::Vms;
 use futures::future::join_all;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, Output};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::host::DomainState;
-use ktcw_model::plan::Plan;
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{Component, NodeName, Role, quorum};
 use ktcw_model::step::{NodeStep, StepId};
-use ktcw_state::journal::{Entry, History, Journal, JournalRecord};
+use ktcw_state::journal::{Entry, History, Journal};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// One phase of the shutdown. The next one begins when it has ended.
@@ -62,9 +62,8 @@ pub(crate) fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<Shutd
     if let Some(node) = only {
         return vec![ShutdownPhase::PowerOff(vec![node.clone()])];
     }
-    let names = |role: Role| plan.nodes.iter().filter(|node| node.role == role).map(|node| node.name.clone()).collect::<Vec<_>>();
     let mut phases = Vec::new();
-    let workers = names(Role::Worker);
+    let workers = nodes_with_role(plan, Role::Worker);
     if !workers.is_empty() {
         phases.push(ShutdownPhase::PowerOff(workers));
     }
@@ -72,11 +71,16 @@ pub(crate) fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<Shutd
     if !plan.spec.settings.controller_kubelet {
         phases.push(ShutdownPhase::StopUnits(plan.control_planes().map(|node| node.name.clone()).collect()));
     }
-    phases.push(ShutdownPhase::PowerOff(names(Role::Controller)));
+    phases.push(ShutdownPhase::PowerOff(nodes_with_role(plan, Role::Controller)));
     phases
 }
 
-/// Fails if the members that answer have quorum now, but not without `node`. The error is (members left, members needed).
+fn nodes_with_role(plan: &Plan, role: Role) -> Vec<NodeName> {
+    plan.nodes.iter().filter(|node| node.role == role).map(|node| node.name.clone()).collect()
+}
+
+/// Fails if the members that answer have quorum now, but not without `node`. The error has the number of members that would be
+/// left, and the number that is needed.
 pub(crate) fn check_quorum_without(
     plan: &Plan,
     answers: impl Fn(&NodeName) -> bool,
@@ -110,8 +114,8 @@ pub async fn stop(
             ShutdownPhase::PowerOff(nodes) => {
                 let stopped = power_off(vms, guest, journal, &nodes, on_progress).await?;
                 // These VMs went off after an earlier `stop` was interrupted: complete its journal entry.
-                for one in stopped.iter().filter(|one| one.how == StopMethod::WasOff && begun.contains(&one.node)) {
-                    journal.done(NodeStep::Stop.of(&one.node), Some(&one.node))?;
+                for vm in stopped.iter().filter(|vm| vm.how == StopMethod::WasOff && begun.contains(&vm.node)) {
+                    journal.done(NodeStep::Stop.of(&vm.node), Some(&vm.node))?;
                 }
                 all.extend(stopped);
             }
@@ -120,6 +124,7 @@ pub async fn stop(
     Ok(all)
 }
 
+/// Stops the control plane services on those of `nodes` that run.
 async fn stop_units(
     vms: &Vms,
     guest: &dyn Guest,
@@ -132,9 +137,8 @@ async fn stop_units(
         return Ok(());
     }
     on_progress("stopping the control plane services");
-    let deadline = SHUTDOWN_TIMEOUT;
     let commands = running.iter().map(|node| async move {
-        let cmd = Cmd::new(format!("systemctl stop {CONTROL_PLANE}"), deadline);
+        let cmd = Cmd::new(format!("systemctl stop {CONTROL_PLANE}"), SHUTDOWN_TIMEOUT);
         (*node, guest.run(node, cmd).await)
     });
     // Errors are only reported: the guest's own shutdown stops the remaining units.
@@ -148,6 +152,7 @@ async fn stop_units(
     Ok(())
 }
 
+/// Shuts down the VMs of `names` together, and waits until they are off. VMs on an unreachable host are left out.
 async fn power_off(
     vms: &Vms,
     guest: &dyn Guest,
@@ -156,73 +161,78 @@ async fn power_off(
     on_progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Vec<Stopped>, PowerError> {
     let power = vms.power().await?;
-    let up = |node: &NodeName| !matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed));
-    let is_known = |node: &&NodeName| power.get(node) != Some(DomainState::Unknown);
-    let (on, off): (Vec<NodeName>, Vec<NodeName>) = names.iter().filter(is_known).cloned().partition(up);
+    let known = names.iter().filter(|node| power.get(node) != Some(DomainState::Unknown)).cloned();
+    let (off, on): (Vec<NodeName>, Vec<NodeName>) = known.partition(|node| is_off(power.get(node)));
     let mut all: Vec<Stopped> =
         off.into_iter().map(|node| Stopped { node, how: StopMethod::WasOff, took_ms: 0, why: None }).collect();
     if on.is_empty() {
         return Ok(all);
     }
-    let paused = vms.plan.nodes.iter().filter(|node| {
-        on.contains(&node.name) && matches!(power.get(&node.name), Some(DomainState::Paused | DomainState::PausedIoError))
-    });
-    vms.resume(paused.cloned().collect()).await?;
+    let nodes: Vec<NodePlan> = vms.plan.nodes.iter().filter(|node| on.contains(&node.name)).cloned().collect();
+    vms.resume(nodes.iter().filter(|node| is_paused(power.get(&node.name))).cloned().collect()).await?;
     on_progress(&format!("shutting down {}", on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")));
-    let running = vms.plan.nodes.iter().filter(|node| on.contains(&node.name)).cloned().collect();
-    for (node, bytes) in vms.resident_bytes(running).await? {
+    for (node, bytes) in vms.resident_bytes(nodes).await? {
         // The next start checks that the host has this much memory.
         journal.begin_with(NodeStep::Stop.of(&node), Some(&node), serde_json::json!({ "resident_mib": bytes >> 20 }))?;
     }
+
     let begin = Instant::now();
-    let has_pods = |node: &NodeName| vms.plan.spec.runs(node, Component::Kubelet);
-    let mut requested: BTreeMap<NodeName, (StopMethod, Option<String>)> = BTreeMap::new();
-    for (node, refused) in
-        join_all(on.iter().map(|node| async move { (node, request_shutdown(guest, node, has_pods(node)).await) })).await
-    {
-        let how = match refused {
-            None => (StopMethod::Clean, None),
-            Some(why) => {
-                on_progress(&format!("{node}: {why}; pressing the ACPI power button"));
-                vms.each(vms.nodes(Some(node)), |host, domain, owner| host.shutdown(domain, owner)).await?;
-                (StopMethod::Acpi, Some(why))
-            }
-        };
-        requested.insert(node.clone(), how);
-    }
-    let workers = on.iter().filter(|node| has_pods(node));
-    join_all(workers.map(|node| pods::wait_until_pods_ended(vms, guest, node, on_progress))).await;
-    let ended = Instant::now();
-    for node in &on {
-        let (mut how, mut why) = requested.remove(node).unwrap_or((StopMethod::Acpi, None));
-        // Always leave two seconds, so that a slow VM does not use up the time of the others.
-        let left = SHUTDOWN_TIMEOUT.saturating_sub(ended.elapsed()).max(Duration::from_secs(2));
-        if let Err(late) = wait_until_off(vms, node, left).await {
+    let requested = request_shutdowns(vms, guest, &on, on_progress).await?;
+    let with_pods = on.iter().filter(|node| vms.plan.spec.runs(node, Component::Kubelet));
+    join_all(with_pods.map(|node| pods::wait_until_pods_ended(vms, guest, node, on_progress))).await;
+
+    let pods_ended = Instant::now();
+    for mut vm in requested {
+        let node = &vm.node;
+        let time_left = SHUTDOWN_TIMEOUT.saturating_sub(pods_ended.elapsed()).max(MIN_SHUTDOWN_WAIT);
+        if let Err(late) = wait_until_off(vms, node, time_left).await {
             on_progress(&format!("{late}; cutting its power"));
             vms.each(vms.nodes(Some(node)), |host, domain, owner| host.power_off(domain, owner)).await?;
-            why = Some(late.to_string());
-            how = StopMethod::PowerCut;
+            vm.why = Some(late.to_string());
+            vm.how = StopMethod::PowerCut;
         }
         // The SSH connection is dead, but nothing has closed it.
         guest.forget(node).await;
         journal.done(NodeStep::Stop.of(node), Some(node))?;
-        let took_ms = u64::try_from(cluster_time::to_host(begin.elapsed()).as_millis()).unwrap_or(u64::MAX);
-        all.push(Stopped { node: node.clone(), how, took_ms, why });
+        vm.took_ms = u64::try_from(cluster_time::to_host(begin.elapsed()).as_millis()).unwrap_or(u64::MAX);
+        all.push(vm);
     }
     Ok(all)
 }
 
-/// Nodes that an interrupted `stop` was shutting down, unless a later run has finished it.
-pub fn interrupted_stops(history: &History) -> Vec<NodeName> {
-    let of = |record: &&JournalRecord| match &record.entry {
-        Entry::Step { step: StepId::Node(NodeStep::Stop, node), .. } => Some(node.clone()),
-        _ => None,
-    };
-    history.pending().iter().filter_map(of).collect()
+/// Asks all `nodes` over SSH to shut down, and presses the ACPI power button of those that refuse. Returns the preliminary result
+/// for each node, without a duration.
+async fn request_shutdowns(
+    vms: &Vms,
+    guest: &dyn Guest,
+    nodes: &[NodeName],
+    on_progress: &(dyn Fn(&str) + Sync),
+) -> Result<Vec<Stopped>, PowerError> {
+    let refusals = join_all(nodes.iter().map(|node| request_shutdown(&vms.plan, guest, node))).await;
+    let mut requested = Vec::new();
+    for (node, refusal) in nodes.iter().zip(refusals) {
+        let mut how = StopMethod::Clean;
+        if let Some(why) = &refusal {
+            on_progress(&format!("{node}: {why}; pressing the ACPI power button"));
+            vms.each(vms.nodes(Some(node)), |host, domain, owner| host.shutdown(domain, owner)).await?;
+            how = StopMethod::Acpi;
+        }
+        requested.push(Stopped { node: node.clone(), how, took_ms: 0, why: refusal });
+    }
+    Ok(requested)
 }
 
-/// Waits for VMs that are still shutting down after an interrupted `stop`; libvirt shows them as running. `only`: wait for this
-/// node alone. Does not stop VMs that are not shutting down.
+/// Nodes that an interrupted `stop` was shutting down, unless a later run has finished it.
+pub fn interrupted_stops(history: &History) -> Vec<NodeName> {
+    let nodes = history.pending().into_iter().filter_map(|record| match &record.entry {
+        Entry::Step { step: StepId::Node(NodeStep::Stop, node), .. } => Some(node.clone()),
+        _ => None,
+    });
+    nodes.collect()
+}
+
+/// Waits for VMs that are still shutting down after an interrupted `stop`; libvirt shows them as running. With `only`, it waits
+/// for that node alone. Does not stop VMs that are not shutting down.
 pub(crate) async fn finish_stops(
     vms: &Vms,
     guest: &dyn Guest,
@@ -247,7 +257,8 @@ pub(crate) async fn finish_stops(
 
 /// Shuts a node down over SSH. Returns the reason if that failed. A lost connection counts as success, because the shutdown ends
 /// it.
-async fn request_shutdown(guest: &dyn Guest, node: &NodeName, has_pods: bool) -> Option<String> {
+async fn request_shutdown(plan: &Plan, guest: &dyn Guest, node: &NodeName) -> Option<String> {
+    let has_pods = plan.spec.runs(node, Component::Kubelet);
     let command = if has_pods { pods::shutdown_command() } else { "systemctl poweroff".to_owned() };
     match guest.run(node, Cmd::new(command, REQUEST_TIMEOUT)).await {
         Ok(output) if output.ok() => None,
@@ -262,3 +273,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a VM may take to shut down before its power is cut.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The time that each VM gets even after that timeout, so that a slow VM does not use up the time of the others.
+const MIN_SHUTDOWN_WAIT: Duration = Duration::from_secs(2);

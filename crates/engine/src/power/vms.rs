@@ -89,29 +89,17 @@ impl Vms {
         F: Fn(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Clone + Send + 'static,
     {
         let calls = nodes.into_iter().map(|node| {
-            let (host, owner, call) = (self.host.clone(), self.owner.clone(), call.clone());
-            async move {
-                let result = blocking(move || {
-                    let began = host_time::now();
-                    let done = call(&*host, &node.domain, &owner)?;
-                    Ok((node.name, done, Span { began, ended: host_time::now() }))
-                });
-                result.await
-            }
+            let host = self.host.clone();
+            let owner = self.owner.clone();
+            let call = call.clone();
+            blocking(move || {
+                let began = host_time::now();
+                let done = call(&*host, &node.domain, &owner)?;
+                Ok((node.name, (done, Span { began, ended: host_time::now() })))
+            })
         });
-        let mut all = BTreeMap::new();
-        let mut failed = None;
-        for result in join_all(calls).await {
-            match result {
-                Ok((node, done, span)) => drop(all.insert(node, (done, span))),
-                Err(error) => failed = failed.or(Some(error)),
-            }
-        }
-        match failed {
-            // libvirt's errors name the domain, which contains the node's name.
-            Some(error) => Err(PowerError::Host(error)),
-            None => Ok(all),
-        }
+        // libvirt's errors name the domain, which contains the node's name.
+        join_all(calls).await.into_iter().collect::<Result<_, _>>().map_err(PowerError::Host)
     }
 
     /// Host memory that each running VM uses, in bytes.
@@ -134,7 +122,9 @@ impl Vms {
     /// # Errors
     /// [`PowerError::Host`]. If the network or a pool failed, no VM was started. If a VM failed, the others were still started.
     pub async fn ensure_running(&self) -> Result<Vec<NodeName>, PowerError> {
-        let (host, owner, plan) = (self.host.clone(), self.owner.clone(), self.plan.clone());
+        let host = self.host.clone();
+        let owner = self.owner.clone();
+        let plan = self.plan.clone();
         blocking(move || ensure_pools_and_network(&*host, &plan, &owner)).await?;
         let done = self.each(self.nodes(None), |host, domain, owner| host.ensure_running(domain, owner)).await?;
         Ok(done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect())
