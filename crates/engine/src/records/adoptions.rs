@@ -7,9 +7,10 @@ use ktcw_adapters::hosts::stored_state;
 use ktcw_adapters::libvirt::Host;
 use ktcw_state::ClusterDir;
 
-/// In the cluster's directory. A cluster that was never adopted has no such file.
+/// The file in the cluster's directory that has the number. A cluster that was never adopted has no such file.
 pub(crate) const FILE: &str = "adoptions.json";
 
+/// Reads the number from the content of [`FILE`]. A missing or unreadable file counts as zero.
 pub(crate) fn parse(file: Option<&[u8]>) -> u32 {
     file.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or(0)
 }
@@ -26,12 +27,14 @@ pub(super) fn count(dir: &ClusterDir) -> u32 {
 /// fleet skips such hosts.
 pub fn ensure_not_adopted(dir: &ClusterDir, host: &dyn Host) -> Result<(), OpError> {
     let Some(fleet) = host.fleet() else { return Ok(()) };
-    let (own, owner) = (count(dir), dir.owner());
+    let own = count(dir);
+    let owner = dir.owner();
     let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &owner))?;
     if known.values().all(|adoptions| *adoptions <= own) {
         return Ok(());
     }
-    let (name, path) = (dir.name(), dir.path().display());
+    let name = dir.name();
+    let path = dir.path().display();
     Err(OpError::usage(format!("another computer has adopted cluster {name}"))
         .reason(Reason::Adopted)
         .left("The cluster was not changed.")

@@ -4,7 +4,7 @@ use crate::error::OpError;
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
 use ktcw_model::version::Releases;
-use ktcw_state::{ClusterDir, StoreError};
+use ktcw_state::ClusterDir;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -23,10 +23,10 @@ pub struct EtcdSnapshot {
     pub bytes: u64,
     /// Digest of the whole file in hex. A restore checks it before it deletes any data.
     pub sha256: String,
-    /// The versions that wrote the data; `None`: not recorded.
+    /// The versions that wrote the data, if they were recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub releases: Option<Releases>,
-    /// SHA-256 of the API servers' encryption configuration in hex. The key store has that version. `None`: not recorded.
+    /// The SHA-256 in hex of the API servers' encryption configuration, if it was recorded. The key store has that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<String>,
 }
@@ -39,7 +39,8 @@ pub fn all(dir: &ClusterDir) -> Result<Vec<EtcdSnapshot>, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
 }
 
-/// `, 2 snapshots of etcd`, for the confirmation before the directory is deleted; empty if there are none or they cannot be read.
+/// Returns a phrase such as `, 2 snapshots of etcd` for the confirmation before the directory is deleted. It is empty if there
+/// are no such snapshots, or if they cannot be read.
 pub fn count_suffix(dir: &ClusterDir) -> String {
     match dir.load_etcd_snapshots::<EtcdSnapshot>().map_or(0, |all| all.len()) {
         0 => String::new(),
@@ -53,8 +54,8 @@ pub fn count_suffix(dir: &ClusterDir) -> String {
 /// # Errors
 /// `Kind::Failed` if the directory of the snapshots cannot be listed.
 pub fn unreadable(dir: &ClusterDir) -> Result<Vec<(String, String)>, OpError> {
-    let broken = |(name, record): (String, Result<EtcdSnapshot, _>)| record.err().map(|why: StoreError| (name, why.to_string()));
-    Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(broken).collect())
+    let records = dir.load_etcd_snapshots::<EtcdSnapshot>()?;
+    Ok(records.into_iter().filter_map(|(name, record)| Some((name, record.err()?.to_string()))).collect())
 }
 
 /// The readable record of that name.
@@ -62,7 +63,7 @@ pub fn unreadable(dir: &ClusterDir) -> Result<Vec<(String, String)>, OpError> {
 /// # Errors
 /// Those of [`all`]. A missing or unreadable record is `Ok(None)`.
 pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpError> {
-    Ok(all(dir)?.into_iter().find(|one| one.name == *name))
+    Ok(all(dir)?.into_iter().find(|snapshot| snapshot.name == *name))
 }
 
 /// Whether there is a record of that name, readable or not.
@@ -75,9 +76,11 @@ pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
 
 /// Checks the SHA-256 digest that etcd appends to a snapshot.
 pub fn has_valid_checksum(bytes: &[u8]) -> bool {
-    let Some((data, sum)) = bytes.len().checked_sub(32).map(|at| bytes.split_at(at)) else { return false };
-    // The database consists of 512-byte pages; the digest follows the last one.
-    data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
+    const PAGE_BYTES: usize = 512;
+    const DIGEST_BYTES: usize = 32;
+    let Some((data, digest)) = bytes.split_last_chunk::<DIGEST_BYTES>() else { return false };
+    // The database consists of whole pages; the digest follows the last one.
+    data.len() % PAGE_BYTES == 0 && Sha256::digest(data).as_slice() == digest
 }
 
 #[cfg(test)]

@@ -27,14 +27,14 @@ pub fn is_down(history: &History) -> bool {
 /// # Errors
 /// Its record cannot be read.
 pub fn record(dir: &ClusterDir) -> Result<Option<SnapshotRecord>, OpError> {
-    let own = dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(name, _)| name == NAME).map(|(_, record)| record);
-    let own = own.transpose().map_err(|error| {
+    let golden = dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(name, _)| name == NAME).map(|(_, record)| record);
+    let golden = golden.transpose().map_err(|error| {
         let cluster = dir.name();
         OpError::from(error)
             .left("No changes were made.")
             .hint(format!("ktcw-vm snapshot list -c {cluster} shows the readable snapshots"))
     })?;
-    Ok(own.filter(|record| record.state == State::Complete))
+    Ok(golden.filter(|record| record.state == State::Complete))
 }
 
 /// Whether there is a complete golden snapshot. Adding and removing nodes renews it, but does not create the first one.

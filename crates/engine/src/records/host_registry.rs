@@ -111,7 +111,7 @@ impl Registry {
         })
     }
 
-    /// Adds the entry, or replaces that of the same name.
+    /// Adds the entry, or replaces the one with the same name.
     pub fn put(&mut self, entry: HostEntry) {
         self.hosts.retain(|other| other.name != entry.name);
         self.hosts.push(entry);
@@ -153,7 +153,9 @@ pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
             let error = OpError::from(error);
             OpError { message: format!("cannot tell which hosts cluster {name} uses: {}", error.message), ..error }
         })?;
-        placed.extend(dir.spec().placement.is_some().then_some(dir));
+        if dir.spec().placement.is_some() {
+            placed.push(dir);
+        }
     }
     Ok(placed)
 }

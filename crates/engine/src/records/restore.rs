@@ -18,9 +18,10 @@ pub struct OpenRestore {
 impl fmt::Display for OpenRestore {
     /// Says what state it may have left.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let left = match self.etcd_only {
-            true => "API servers may be stopped, and etcd members may have no data",
-            false => "VMs may be at different snapshot states",
+        let left = if self.etcd_only {
+            "API servers may be stopped, and etcd members may have no data"
+        } else {
+            "VMs may be at different snapshot states"
         };
         write!(f, "the restore of snapshot {} was interrupted: {left}", self.snapshot)
     }
@@ -44,7 +45,8 @@ pub fn open_restore(history: &History) -> Option<OpenRestore> {
 
 /// Time of the last restore of all VMs. A restore of etcd's data alone does not count.
 pub(crate) fn last_restore(history: &History) -> Option<Timestamp> {
-    let (mut last, mut etcd_only) = (None, false);
+    let mut last = None;
+    let mut etcd_only = false;
     for record in &history.records {
         match &record.entry {
             Entry::Step { step, phase: Phase::Begin, detail, .. } if *step == ClusterStep::Restore => {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// `[a-z0-9][a-z0-9._-]{0,39}`: also used in file names and in libvirt.
+/// The name of a snapshot, which matches `[a-z0-9][a-z0-9._-]{0,39}`. It is also used in file names and in libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);
@@ -25,9 +25,10 @@ impl Name {
     /// # Errors
     /// A message with the rules if `text` does not match the pattern of [`Name`].
     pub fn parse(text: &str) -> Result<Name, String> {
-        let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let first = text.chars().next().is_some_and(fits);
-        if first && text.len() <= 40 && text.chars().all(|c| fits(c) || "._-".contains(c)) {
+        let is_letter_or_digit = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let has_valid_characters =
+            text.starts_with(is_letter_or_digit) && text.chars().all(|c| is_letter_or_digit(c) || "._-".contains(c));
+        if has_valid_characters && text.len() <= 40 {
             return Ok(Name(text.to_owned()));
         }
         let shown: String = text.chars().take(40).collect();
@@ -83,11 +84,11 @@ pub struct Compatibility {
     pub image_key: String,
     /// Digest in hex of the kernel that the VMs boot: the user's, or else the image's.
     pub kernel_sha256: String,
-    /// Must match exactly. It is compared only if `qemu_of_hosts` is empty.
+    /// QEMU's version, which must match exactly. It is compared only if `qemu_of_hosts` is empty.
     pub qemu_version: String,
     /// The factor by which the VMs' clocks run slower than the host's.
     pub time_dilation: Dilation,
-    /// For a cluster on other hosts: the QEMU version of each.
+    /// The QEMU version of each host, if the cluster runs on other hosts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub qemu_of_hosts: BTreeMap<HostName, String>,
     /// Nodes in the snapshot.
@@ -120,46 +121,52 @@ impl Compatibility {
         }
     }
 
-    /// Reasons why it cannot be restored into `now`; empty: it can.
+    /// Lists the reasons why a snapshot with these values cannot be restored into `now`. There are none if it can.
     pub fn differs(&self, now: &Compatibility) -> Vec<String> {
-        let short = |text: &str| text.chars().take(12).collect::<String>();
-        let compare = |what: &str, then: &str, now: &str| {
-            (then != now).then(|| format!("{what} changed from {} to {}", short(then), short(now)))
-        };
-        let parts = [
-            compare("the image", &self.image_key, &now.image_key),
-            compare("the kernel", &self.kernel_sha256, &now.kernel_sha256),
-            compare("the time dilation", &self.time_dilation.to_string(), &now.time_dilation.to_string()),
-            compare("QEMU", &self.qemu_version, &now.qemu_version).filter(|_| self.qemu_of_hosts.is_empty()),
-        ];
-        let mut all: Vec<String> = parts.into_iter().flatten().collect();
-        let on_host =
-            |(host, then): (&HostName, &String)| compare(&format!("QEMU on {host}"), then, now.qemu_of_hosts.get(host)?);
-        all.extend(self.qemu_of_hosts.iter().filter_map(on_host));
-        let (came, went) = self.moved(now);
-        all.extend(went.iter().map(|node| format!("{node} was removed since")));
-        all.extend(came.iter().map(|node| format!("{node} was added since")));
-        all.extend((self.versions != now.versions).then(|| "it has other versions of Kubernetes or etcd".to_owned()));
-        // A changed image, kernel or node also changes the plan; do not report that twice.
-        if all.is_empty() && self.plan_sha256 != now.plan_sha256 {
-            all.push("the cluster's nodes, their sizes or their settings have changed since the snapshot".to_owned());
+        let mut reasons = Vec::new();
+        reasons.extend(describe_change("the image", &self.image_key, &now.image_key));
+        reasons.extend(describe_change("the kernel", &self.kernel_sha256, &now.kernel_sha256));
+        reasons.extend(describe_change("the time dilation", &self.time_dilation.to_string(), &now.time_dilation.to_string()));
+        if self.qemu_of_hosts.is_empty() {
+            reasons.extend(describe_change("QEMU", &self.qemu_version, &now.qemu_version));
         }
-        all
+        for (host, recorded) in &self.qemu_of_hosts {
+            if let Some(current) = now.qemu_of_hosts.get(host) {
+                reasons.extend(describe_change(&format!("QEMU on {host}"), recorded, current));
+            }
+        }
+        let (added, removed) = self.moved(now);
+        reasons.extend(removed.iter().map(|node| format!("{node} was removed since")));
+        reasons.extend(added.iter().map(|node| format!("{node} was added since")));
+        if self.versions != now.versions {
+            reasons.push("it has other versions of Kubernetes or etcd".to_owned());
+        }
+        // A changed image, kernel or node also changes the plan; do not report that twice.
+        if reasons.is_empty() && self.plan_sha256 != now.plan_sha256 {
+            reasons.push("the cluster's nodes, their sizes or their settings have changed since the snapshot".to_owned());
+        }
+        reasons
     }
 
     /// Nodes that were added since, and nodes that were removed since.
     pub(crate) fn moved(&self, now: &Compatibility) -> (Vec<NodeName>, Vec<NodeName>) {
-        let only = |there: &BTreeSet<NodeName>, here: &BTreeSet<NodeName>| there.difference(here).cloned().collect();
-        (only(&now.nodes, &self.nodes), only(&self.nodes, &now.nodes))
+        let added = now.nodes.difference(&self.nodes).cloned().collect();
+        let removed = self.nodes.difference(&now.nodes).cloned().collect();
+        (added, removed)
     }
+}
+
+/// Says how a value has changed, if it has. Digests are abbreviated.
+fn describe_change(what: &str, then: &str, now: &str) -> Option<String> {
+    (then != now).then(|| format!("{what} changed from {then:.12} to {now:.12}"))
 }
 
 /// What the cluster's directory stores about a snapshot of all VMs. Their memory and disks are kept by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
-    /// Also the name of each VM's snapshot in libvirt.
+    /// The name, which each VM's snapshot in libvirt has too.
     pub name: Name,
-    /// Stored before a save or deletion touches the VMs, so that an interrupted one is recognized.
+    /// The state is stored before a save or deletion touches the VMs, so that an interrupted one is recognized.
     pub state: State,
     /// A free-text description, if one was given.
     pub note: Option<String>,
@@ -213,8 +220,8 @@ impl SnapshotRecord {
     }
 }
 
-/// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `except`: a snapshot that
-/// is renewed automatically.
+/// Warns that the existing snapshots cannot be restored after nodes are added or removed. Returns `None` if there are none.
+/// `except` names a snapshot that is renewed automatically.
 pub(crate) fn invalidation_warning(records: &[SnapshotRecord], except: Option<&str>) -> Option<String> {
     let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
     let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();

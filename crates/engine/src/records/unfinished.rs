@@ -10,8 +10,8 @@ pub fn certificates_pending(history: &History) -> bool {
     is_pending(history, ClusterStep::RenewCertificates)
 }
 
-/// For VMs that continue from a snapshot `taken` at some time in `history`. If they lack certificates that were renewed later, reopens
-/// the renewal in `journal`, so that the next `up` installs them. Returns a message for the user in that case.
+/// Handles VMs that continue from a snapshot `taken` at some time in `history`. If they lack certificates that were renewed
+/// later, it reopens the renewal in `journal`, so that the next `up` installs them. Returns a message for the user in that case.
 ///
 /// # Errors
 /// The journal cannot be written. The next `up` may then not know that the VMs have old certificates.
@@ -21,8 +21,10 @@ pub fn reopen_later_renewal(
     journal: &Journal,
     cluster: &str,
 ) -> Result<Option<String>, JournalError> {
-    let is_renewal = |entry: &Entry| matches!(entry, Entry::Step { step, .. } if *step == ClusterStep::RenewCertificates);
-    if !certificates_pending(history) && !history.records.iter().any(|record| record.at > taken && is_renewal(&record.entry)) {
+    let mut later = history.records.iter().filter(|record| record.at > taken);
+    let was_renewed =
+        later.any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == ClusterStep::RenewCertificates));
+    if !certificates_pending(history) && !was_renewed {
         return Ok(None);
     }
     journal.begin(ClusterStep::RenewCertificates, None)?;

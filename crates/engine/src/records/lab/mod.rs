@@ -8,7 +8,7 @@ use crate::lab_format::grade::Score;
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;
-use ktcw_state::journal::{Entry, History, Journal, JournalError, JournalRecord};
+use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub struct Open {
     pub phase: Phase,
     /// Random seed that chose the targets.
     pub seed: u64,
-    /// Nodes with faults. Empty before the injection.
+    /// The nodes with faults. There are none before the injection.
     pub hit: Vec<NodeName>,
     /// When `lab start` created this record, before it saved the snapshot.
     pub begun: Timestamp,
@@ -48,7 +48,7 @@ pub struct Open {
     pub looks: u32,
     /// The most points that one `lab check` has given so far.
     pub best: u32,
-    /// When all checks passed for the first time. `None`: not yet.
+    /// When all checks passed for the first time, if they ever have.
     pub solved: Option<Timestamp>,
 }
 
@@ -57,7 +57,7 @@ pub struct Open {
 pub struct Done {
     /// The most points that one `lab check` gave in that attempt.
     pub best: u32,
-    /// Points possible.
+    /// The number of points that the lab can give.
     pub of: u32,
     /// Number of hints shown.
     pub hints: usize,
@@ -265,12 +265,13 @@ pub fn load_lab_records(dir: &ClusterDir) -> Result<LabRecords, OpError> {
 }
 
 /// Adds to an error that an open lab may be the cause, before the error's own hint.
-pub(crate) fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
-    if let (true, Ok(Some(why))) =
-        (error.kind != Kind::Interrupted, load_lab_records(dir).map(|lab_records| lab_records.blocking_lab()))
-    {
-        let then = error.hint.map_or_else(String::new, |hint| format!("; {hint}"));
-        error.hint = Some(format!("{why}, which may be the cause: {}{then}", why.hint(dir.name().as_str())));
+pub(crate) fn blame_open_lab(dir: &ClusterDir, error: OpError) -> OpError {
+    if error.kind == Kind::Interrupted {
+        return error;
+    }
+    if let Some(why) = load_lab_records(dir).ok().and_then(|lab_records| lab_records.blocking_lab()) {
+        let advice = format!("{why}, which may be the cause: {}", why.hint(dir.name().as_str()));
+        return error.prepend_hint(advice);
     }
     error
 }
@@ -302,9 +303,9 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 /// The journal cannot be written, so the step stays open.
 pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
     let own = lab.step();
-    let not_done = history.pending().into_iter().chain(history.failed());
-    let open = |record: &JournalRecord| matches!(&record.entry, Entry::Step { step, .. } if *step == own);
-    if not_done.into_iter().any(open) { journal.done(&own, None) } else { Ok(()) }
+    let mut not_done = history.pending().into_iter().chain(history.failed());
+    let is_open = not_done.any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == own));
+    if is_open { journal.done(&own, None) } else { Ok(()) }
 }
 
 #[cfg(test)]
