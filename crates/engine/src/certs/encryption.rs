@@ -37,6 +37,7 @@ impl NodeKeys {
         NodeKeys::parse(join_all(nodes.into_iter().map(read)).await.into_iter().flatten())
     }
 
+    /// Parses each node's output of [`read_command`].
     fn parse(answers: impl Iterator<Item = (NodeName, String)>) -> NodeKeys {
         let mut keys = NodeKeys { configs: BTreeMap::new(), redirected: None };
         for (node, answer) in answers {
@@ -45,12 +46,15 @@ impl NodeKeys {
                 keys.redirected = Some((node.clone(), one_line(path)));
             }
             // An API server that needs the file cannot start without it, so an empty one counts, as invalid.
-            keys.configs.extend((!config.is_empty() || path == ENCRYPTION_CONFIG).then(|| (node, Secret::new(config))));
+            if !config.is_empty() || path == ENCRYPTION_CONFIG {
+                keys.configs.insert(node, Secret::new(config));
+            }
         }
         keys
     }
 
-    /// We would undo such an edit of the unit, and the API server could then not read what it has written meanwhile.
+    /// Refuses an API server that reads its keys from another file. We would undo such an edit of its unit, and it could then not
+    /// read what it has written meanwhile.
     fn ensure_our_file_is_used(&self) -> Result<(), OpError> {
         let Some((node, path)) = &self.redirected else { return Ok(()) };
         Err(OpError::failed(format!(
@@ -68,7 +72,7 @@ impl NodeKeys {
         self.configs.is_empty() && self.redirected.is_none()
     }
 
-    /// The configuration that all nodes have. `None`: no node has answered.
+    /// The configuration that all nodes have. Returns `None` if no node has answered.
     ///
     /// # Errors
     /// `Reason::Unfinished` if the nodes differ, as in the middle of a rotation. `Reason::Damaged` if the file is invalid.
@@ -116,7 +120,7 @@ impl NodeKeys {
     /// Checks that the cluster's directory has a copy of the nodes' keys, so that a lost disk or a restore cannot take the only one.
     ///
     /// # Errors
-    /// If it has none, and those of [`NodeKeys::common`].
+    /// `Kind::Failed` if it has no such copy. Also the errors of [`NodeKeys::common`].
     pub fn ensure_stored(&self, plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
         match self.common(plan)? {
             Some(config) if keyring.encryption_version(&sha256_hex(config.expose()))?.is_none() => {
@@ -127,7 +131,7 @@ impl NodeKeys {
         }
     }
 
-    /// Checks that every node could decrypt a snapshot of etcd. `sha256`: of the configuration at the time of the snapshot.
+    /// Checks that every node could decrypt a snapshot of etcd. `sha256` is the digest of the configuration at that time.
     ///
     /// # Errors
     /// `Reason::Incompatible` names the missing keys and the file that has them. `Kind::Failed` if a node has not answered.

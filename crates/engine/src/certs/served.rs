@@ -7,7 +7,7 @@ use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::wait::{self, Readiness};
 use ktcw_pki::Keyring;
 
-/// Servers whose certificates are checked: certificate, port and CA.
+/// The servers whose certificates are checked, each with the name of its certificate, its port and its CA.
 pub(crate) const SERVERS: [(&str, u16, Ca); 3] =
     [("etcd-server", 2379, Ca::Etcd), ("kube-apiserver", 6443, Ca::Kubernetes), ("kubelet-server", 10250, Ca::Kubernetes)];
 
@@ -30,15 +30,16 @@ pub(crate) async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError
     }
 }
 
+/// Returns a message for each server that presents another certificate than the stored one, or does not answer.
 pub(crate) async fn not_served(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, OpError> {
     let timeout = plan.timers.probe_deadline();
     let mut wrong = Vec::new();
     for cert in &plan.certs {
-        let row = cert.id.split('@').next().unwrap_or_default();
-        let Some((_, port, ca)) = SERVERS.iter().find(|(of, ..)| *of == row) else { continue };
+        let name = cert.id.split('@').next().unwrap_or_default();
+        let Some((_, port, ca)) = SERVERS.iter().find(|(server, ..)| *server == name) else { continue };
         let Some(ip) = cert.node.as_ref().and_then(|node| plan.node(node)).map(|node| node.ip) else { continue };
-        let kept = item(keyring, &PkiItem::Cert { id: cert.id.clone() })?;
-        let served = cluster_time::timeout(timeout, admin(keyring, *ca)?.is_served((ip, *port).into(), kept.expose())).await;
+        let stored = item(keyring, &PkiItem::Cert { id: cert.id.clone() })?;
+        let served = cluster_time::timeout(timeout, admin(keyring, *ca)?.is_served((ip, *port).into(), stored.expose())).await;
         match served.unwrap_or_else(|late| Err(late.into())) {
             Ok(true) => {}
             Ok(false) => wrong.push(format!("{}: the server uses another certificate", cert.id)),

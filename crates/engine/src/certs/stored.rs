@@ -19,10 +19,9 @@ pub fn item(keyring: &Keyring, what: &PkiItem) -> Result<Secret, OpError> {
 /// This computer's client certificate for the servers of a CA.
 pub(crate) fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
     let id = if ca == Ca::Etcd { "etcd-admin" } else { "admin" }.to_owned();
-    let public = |what| item(keyring, &what).map(|pem| pem.expose().to_owned());
     Ok(Tls {
-        ca: public(PkiItem::CaCert { ca })?,
-        cert: public(PkiItem::Cert { id: id.clone() })?,
+        ca: item(keyring, &PkiItem::CaCert { ca })?.expose().to_owned(),
+        cert: item(keyring, &PkiItem::Cert { id: id.clone() })?.expose().to_owned(),
         key: item(keyring, &PkiItem::Key { id })?,
     })
 }

@@ -8,6 +8,9 @@ use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+const SSH_PORT: u16 = 22;
+const DNS_PORT: u16 = 53;
+
 /// A test connection that did not get through.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -26,34 +29,40 @@ pub async fn test(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Vec<Blocke
     peer.into_iter().chain(dns).collect()
 }
 
-/// Connects from `node` to another VM that this computer reaches. `None`: that works, or there is no such VM.
+/// Connects from `node` to another VM that this computer reaches. Returns `None` if that works, or if there is no such VM.
 async fn between_vms(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
-    let patience = Duration::from_secs(2);
-    let answers = |peer: NodeName| async move {
-        matches!(cluster_time::timeout(patience, guest.run(&peer, Cmd::new("true", patience))).await, Ok(Ok(_)))
-    };
-    let mut peers = plan.nodes.iter();
-    let peer = loop {
-        let peer = peers.next()?;
-        if peer.name != node.name && answers(peer.name.clone()).await {
-            break peer;
-        }
-    };
+    let peer = reachable_peer(plan, node, guest).await?;
     // The peer may also go down during the test.
-    let is_blocked = cannot_connect(guest, node, peer.ip, 22).await && answers(peer.name.clone()).await;
+    let is_blocked = cannot_connect(guest, node, peer.ip, SSH_PORT).await && answers(guest, &peer.name).await;
     let message = format!("{} cannot connect to {}, although this computer reaches both", node.name, peer.name);
     is_blocked.then(|| Blocked { is_fatal: true, message, hint: hint(&plan.network.bridge) })
+}
+
+/// The first node other than `node` that answers over SSH.
+async fn reachable_peer<'a>(plan: &'a Plan, node: &NodePlan, guest: &dyn Guest) -> Option<&'a NodePlan> {
+    for peer in &plan.nodes {
+        if peer.name != node.name && answers(guest, &peer.name).await {
+            return Some(peer);
+        }
+    }
+    None
+}
+
+async fn answers(guest: &dyn Guest, node: &NodeName) -> bool {
+    let patience = Duration::from_secs(2);
+    matches!(cluster_time::timeout(patience, guest.run(node, Cmd::new("true", patience))).await, Ok(Ok(_)))
 }
 
 /// Connects from `node` to the DNS server that libvirt runs on its host. Isolated networks and forks have none.
 async fn dns(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
     let network = node.domain.host.as_ref().map_or_else(|| plan.network.clone(), |host| plan.network.on_host(host));
-    let is_blocked = !network.isolated && !network.namespace && cannot_connect(guest, node, network.gateway, 53).await;
+    let is_blocked = !network.isolated && !network.namespace && cannot_connect(guest, node, network.gateway, DNS_PORT).await;
     let message =
         format!("{} cannot connect to the host's DNS server, so it cannot resolve names outside the cluster", node.name);
     is_blocked.then(|| Blocked { is_fatal: false, message, hint: hint(&network.bridge) })
 }
 
+/// Whether three attempts to connect from the node have failed. Returns `false` if the node itself does not answer.
 async fn cannot_connect(guest: &dyn Guest, node: &NodePlan, address: Ipv4Addr, port: u16) -> bool {
     let line =
         format!("for _ in 1 2 3; do timeout 4 bash -c ': </dev/tcp/{address}/{port}' && exit; sleep 1; done; echo blocked");

@@ -36,7 +36,7 @@ pub async fn run_inside<T: Send + 'static>(
 /// `Kind::Host` if the namespace cannot be entered. The hint names missing requirements, if there are any.
 pub fn enter(env: &Env) -> Result<(), OpError> {
     let name = &env.cluster;
-    let Some(own) = of(env) else { return Ok(()) };
+    let Some(own) = namespace_of(env) else { return Ok(()) };
     own.enter().map_err(|error| {
         let missing = netns::missing_requirements();
         let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
@@ -48,7 +48,8 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
     })
 }
 
-fn of(env: &Env) -> Option<Namespace> {
+/// The namespace of the cluster of `env`. Returns `None` if it is no fork, or cannot be opened.
+fn namespace_of(env: &Env) -> Option<Namespace> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok()?;
     Namespace::of(&dir.load_plan().ok()??.network, &env.cluster, dir.instance())
 }
@@ -58,7 +59,7 @@ fn of(env: &Env) -> Option<Namespace> {
 /// # Errors
 /// `Reason::IsFork` if the two clusters differ and either of them is a fork.
 pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
-    let fork = [wanted, entered].into_iter().find(|env| of(env).is_some());
+    let fork = [wanted, entered].into_iter().find(|env| namespace_of(env).is_some());
     match fork.filter(|_| entered.cluster != wanted.cluster) {
         None => Ok(()),
         Some(fork) => {

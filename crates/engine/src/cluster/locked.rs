@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// A cluster that no other command can change until this value is dropped.
 pub struct LockedCluster {
-    /// Loaded after the lock was taken, so it has all changes of earlier commands.
+    /// The session was loaded after the lock was taken, so it has all changes of earlier commands.
     pub session: Session,
     /// Proves the right to write to the cluster's directory.
     pub lock: Lock,
@@ -31,13 +31,13 @@ pub struct LockedCluster {
 
 impl LockedCluster {
     /// Opens and locks the cluster of `env`, and connects to all of its hosts. `verb` names the command for others who find the cluster
-    /// locked. `wrong` may refuse the operation: it is called before the lock is taken, to fail early, and again under the lock.
+    /// locked. `check` may refuse the operation: it is called before the lock is taken, to fail early, and again under the lock.
     ///
     /// # Errors
     /// Those of [`Session::open`], [`Session::lock`] and [`Env::connect_to`]. `Reason::Adopted` if another computer has taken over the
     /// cluster. The cluster is unchanged, and the lock is not kept.
-    pub fn new(env: &Env, verb: &str, wrong: impl FnMut(&Session) -> Result<(), OpError>) -> Result<LockedCluster, OpError> {
-        LockedCluster::open(env, verb, wrong, Env::connect_to)
+    pub fn new(env: &Env, verb: &str, check: impl FnMut(&Session) -> Result<(), OpError>) -> Result<LockedCluster, OpError> {
+        LockedCluster::open(env, verb, check, Env::connect_to)
     }
 
     /// Like `new`, but if another command has the lock, names it and waits for at most `timeout` of cluster time.
@@ -48,10 +48,10 @@ impl LockedCluster {
         env: &Env,
         verb: &str,
         timeout: Duration,
-        wrong: impl Fn(&Session) -> Result<(), OpError>,
+        check: impl Fn(&Session) -> Result<(), OpError>,
     ) -> Result<LockedCluster, OpError> {
         let attempt = || async {
-            match LockedCluster::new(env, verb, &wrong) {
+            match LockedCluster::new(env, verb, &check) {
                 Err(error) if error.kind == Kind::Busy => Readiness::NotYet(format!("waiting: {}", error.message)),
                 result => Readiness::Ready(result),
             }
@@ -69,18 +69,18 @@ impl LockedCluster {
     pub fn on_reachable_hosts(
         env: &Env,
         verb: &str,
-        wrong: impl FnMut(&Session) -> Result<(), OpError>,
+        check: impl FnMut(&Session) -> Result<(), OpError>,
     ) -> Result<LockedCluster, OpError> {
-        LockedCluster::open(env, verb, wrong, Env::connect_to_reachable)
+        LockedCluster::open(env, verb, check, Env::connect_to_reachable)
     }
 
     fn open(
         env: &Env,
         verb: &str,
-        wrong: impl FnMut(&Session) -> Result<(), OpError>,
+        check: impl FnMut(&Session) -> Result<(), OpError>,
         connect: impl Fn(&Env, &ClusterDir) -> Result<Arc<dyn Host>, OpError>,
     ) -> Result<LockedCluster, OpError> {
-        let (session, lock) = Session::open(env)?.lock(verb, wrong)?;
+        let (session, lock) = Session::open(env)?.lock(verb, check)?;
         let host = connect(env, &session.dir)?;
         ensure_not_adopted(&session.dir, &*host)?;
         let vms = Vms { plan: session.plan.clone(), host: host.clone(), owner: session.owner() };
@@ -104,7 +104,7 @@ impl LockedCluster {
     }
 }
 
-/// For commands with `--node`: refuses a node that the cluster does not have.
+/// Refuses a `--node` that the cluster does not have.
 ///
 /// # Errors
 /// `Reason::NotFound`, with a list of the existing nodes. `None` is always accepted.
@@ -112,7 +112,7 @@ pub fn known(session: &Session, node: Option<&NodeName>) -> Result<(), OpError> 
     node.map_or(Ok(()), |node| session.node(node).map(|_| ()))
 }
 
-/// Runs `work` until Ctrl-C, which drops it at its next wait. Finished steps are not undone. `left`: see `OpError::left`.
+/// Runs `work` until Ctrl-C, which drops it at its next wait. Finished steps are not undone. `left` says what that leaves behind.
 ///
 /// # Errors
 /// `Kind::Interrupted` on Ctrl-C. An error of `work` itself is returned inside `Ok`.

@@ -5,7 +5,7 @@ use ktcw_adapters::ksm::Ksm;
 use ktcw_adapters::libvirt::Host;
 use ktcw_model::host::ObservedNetwork;
 
-/// A fork also works without KSM, so a failure is only reported.
+/// Switches KSM on. A fork also works without it, so a failure is only reported.
 pub fn begin(env: &Env) {
     match Ksm::of_host().switch_on() {
         Ok(true) => {
@@ -16,10 +16,10 @@ pub fn begin(env: &Env) {
     }
 }
 
-/// Asks libvirt, which also knows the forks of other state directories: only their networks have no address on the host.
+/// Switches KSM off again if no fork is left. It asks libvirt, which also knows the forks of other state directories.
 pub fn end_if_unused(env: &Env, host: &dyn Host) {
-    let is_of_fork = |network: &ObservedNetwork| network.owner.is_some() && network.subnets.is_empty();
-    if !host.networks().is_ok_and(|networks| !networks.iter().any(is_of_fork)) {
+    let Ok(networks) = host.networks() else { return };
+    if networks.iter().any(belongs_to_fork) {
         return;
     }
     match Ksm::of_host().restore() {
@@ -27,4 +27,9 @@ pub fn end_if_unused(env: &Env, host: &dyn Host) {
         Ok(false) => {}
         Err(error) => env.status(&format!("could not switch off KSM: {error}")),
     }
+}
+
+/// Of all our networks, only those of forks have no address on the host.
+fn belongs_to_fork(network: &ObservedNetwork) -> bool {
+    network.owner.is_some() && network.subnets.is_empty()
 }

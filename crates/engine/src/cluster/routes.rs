@@ -13,13 +13,14 @@ pub fn disconnected(plan: &Plan) -> Option<String> {
     })
 }
 
-/// Routes that send this host's packets for the VMs elsewhere. `uri`: the cluster's libvirt; `None`: the default one.
+/// Finds a route that sends this host's packets for the VMs elsewhere. `uri` is the cluster's libvirt, or `None` for the default
+/// one.
 pub fn route(uri: Option<&str>, plan: &Plan) -> Option<RouteConflict> {
     let addresses: Vec<_> = plan.nodes.iter().map(|node| node.ip).chain([plan.network.vip]).collect();
     uri.is_none_or(is_local).then(|| route_conflict(&plan.network, &addresses)).flatten()
 }
 
-/// `route`, without blocking the runtime.
+/// Like [`route`], but does not block the runtime.
 pub(crate) async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<RouteConflict> {
     tokio::task::spawn_blocking(move || route(uri.as_deref(), &plan)).await.ok().flatten()
 }

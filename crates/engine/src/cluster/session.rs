@@ -46,20 +46,20 @@ impl Session {
         Ok(Session { env: env.clone(), dir, plan: Arc::new(plan), ssh, keyring })
     }
 
-    /// Takes the cluster's lock, unless `wrong` refuses. Then loads everything again, because the last owner of the lock may have changed
+    /// Takes the cluster's lock, unless `check` refuses. Then loads everything again, because the last owner of the lock may have changed
     /// it.
     ///
     /// # Errors
     /// `Kind::Busy` if another command holds the lock, or has changed the plan since this session was opened. Also those of [`Self::open`],
-    /// and the error of `wrong`, which is called before and after the lock is taken.
-    pub fn lock(self, verb: &str, mut wrong: impl FnMut(&Session) -> Result<(), OpError>) -> Result<(Session, Lock), OpError> {
-        wrong(&self)?;
+    /// and the error of `check`, which is called before and after the lock is taken.
+    pub fn lock(self, verb: &str, mut check: impl FnMut(&Session) -> Result<(), OpError>) -> Result<(Session, Lock), OpError> {
+        check(&self)?;
         let lock = self.dir.lock(verb)?;
         if self.dir.load_plan()?.as_ref() != Some(&*self.plan) {
             return Err(StoreError::Changed { path: self.dir.path().to_owned() }.into());
         }
         let session = Session::open(&self.env)?;
-        wrong(&session)?;
+        check(&session)?;
         Ok((session, lock))
     }
 
@@ -112,7 +112,7 @@ pub fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
         .hint(hint))
 }
 
-/// A hint for `check_same_program`.
+/// The usual hint for [`check_same_program`].
 pub const MIGRATE: &str = "to move it to this version: ktcw-vm snapshot export, then ktcw-vm snapshot import";
 
 #[cfg(test)]

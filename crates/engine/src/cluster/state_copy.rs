@@ -22,14 +22,16 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-/// In the state directory.
+/// The file in the state directory that has the recovery key.
 const KEY: &str = "recovery.key";
-/// In the cluster's directory: the public key. An adopted cluster keeps it, so the same recovery key works again.
+/// The file in the cluster's directory that has the public key. An adopted cluster keeps it, so the same recovery key works
+/// again.
 const RECIPIENT: &str = "recovery.pub";
-/// In the cluster's directory: the digest of the last copy that all hosts have received.
+/// The file in the cluster's directory that has the digest of the last copy that all hosts have received.
 const STORED_DIGEST: &str = "stored-on-hosts";
-/// Entries of the archive that are not files of the cluster.
+/// The entry of the archive that lists the cluster's hosts.
 const HOSTS: &str = "hosts.toml";
+/// The entry of the archive that says when the copy was made.
 const TIME: &str = "time";
 
 /// The content of a copy.
@@ -45,7 +47,8 @@ pub struct StateCopy {
 
 impl StateCopy {
     fn encrypt(&self, recipient: &Recipient) -> io::Result<Vec<u8>> {
-        let (hosts, time) = (self.registry.to_text().map_err(io::Error::other)?, self.stored.to_string());
+        let hosts = self.registry.to_text().map_err(io::Error::other)?;
+        let time = self.stored.to_string();
         let own = [(Path::new(HOSTS), hosts.as_bytes()), (Path::new(TIME), time.as_bytes())];
         let mut archive = tar::Builder::new(Vec::new());
         for (path, bytes) in own.into_iter().chain(self.files.iter().map(|(path, bytes)| (path.as_path(), bytes.as_slice()))) {
@@ -62,9 +65,6 @@ impl StateCopy {
     /// # Errors
     /// `Reason::WrongPassphrase` if it was encrypted for another key. `Reason::Damaged` if it is corrupt or incomplete.
     pub fn decrypt(identity: &Identity, encrypted: &[u8]) -> Result<StateCopy, OpError> {
-        let damaged = |why: &dyn std::fmt::Display| {
-            OpError::failed(format!("the cluster's stored state is damaged: {why}")).reason(Reason::Damaged)
-        };
         let archive = age::decrypt(identity, encrypted).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => {
                 OpError::usage("the cluster's stored state was encrypted with another recovery key")
@@ -73,9 +73,8 @@ impl StateCopy {
             error => damaged(&error),
         })?;
         let mut files = unpack(&archive).map_err(|error| damaged(&error))?;
-        let mut text = |name: &str| String::from_utf8_lossy(&files.remove(Path::new(name)).unwrap_or_default()).into_owned();
-        let registry = Registry::parse(&text(HOSTS)).map_err(|why| damaged(&why))?;
-        let stored = text(TIME).parse().map_err(|error| damaged(&error))?;
+        let registry = Registry::parse(&take_text(&mut files, HOSTS)).map_err(|why| damaged(&why))?;
+        let stored = take_text(&mut files, TIME).parse().map_err(|error| damaged(&error))?;
         Ok(StateCopy { stored, registry, files })
     }
 
@@ -89,7 +88,7 @@ impl StateCopy {
         self.files.insert(adoptions::FILE.into(), (self.adoptions() + 1).to_string().into_bytes());
     }
 
-    /// Changes with everything except the time.
+    /// A digest of everything in the copy except the time.
     fn digest(&self) -> String {
         let mut digest = Sha256::new_with_prefix(self.registry.to_text().unwrap_or_default());
         for (path, bytes) in &self.files {
@@ -100,10 +99,20 @@ impl StateCopy {
     }
 }
 
+fn damaged(why: &dyn std::fmt::Display) -> OpError {
+    OpError::failed(format!("the cluster's stored state is damaged: {why}")).reason(Reason::Damaged)
+}
+
+/// Removes an entry from `files`, and returns its text. The text of a missing entry is empty.
+fn take_text(files: &mut PortableFiles, name: &str) -> String {
+    String::from_utf8_lossy(&files.remove(Path::new(name)).unwrap_or_default()).into_owned()
+}
+
 fn unpack(archive: &[u8]) -> io::Result<PortableFiles> {
     let mut files = PortableFiles::new();
     for entry in tar::Archive::new(archive).entries()? {
-        let (mut entry, mut bytes) = (entry?, Vec::new());
+        let mut entry = entry?;
+        let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes)?;
         files.insert(entry.path()?.into_owned(), bytes);
     }
@@ -118,7 +127,8 @@ pub fn parse_key(text: &str) -> Result<Identity, String> {
     text.lines().find_map(|line| line.trim().parse().ok()).ok_or_else(|| "this is not a recovery key".to_owned())
 }
 
-/// The cluster's public key. For a new cluster this is that of the state directory's recovery key, which is created if necessary.
+/// Returns the cluster's public key. A new cluster gets the public half of the state directory's recovery key, which is created
+/// if necessary.
 fn ensure_recipient(env: &Env, dir: &ClusterDir) -> Result<Recipient, OpError> {
     let path = dir.path().join(RECIPIENT);
     if let Some(text) = files::if_exists(files::read_text(&path)).map_err(StoreError::from)? {
@@ -137,7 +147,8 @@ fn ensure_recipient(env: &Env, dir: &ClusterDir) -> Result<Recipient, OpError> {
 
 /// The file that `adopt` needs for the cluster of `env`, if this computer has it.
 pub fn recovery_key(env: &Env) -> Option<PathBuf> {
-    let (key, public) = (env.state_dir.join(KEY), env.state_dir.join(env.cluster.as_str()).join(RECIPIENT));
+    let key = env.state_dir.join(KEY);
+    let public = env.state_dir.join(env.cluster.as_str()).join(RECIPIENT);
     let identity = parse_key(files::read_secret(&key).ok()?.expose()).ok()?;
     (files::read_text(&public).ok()?.trim() == identity.to_public().to_string()).then_some(key)
 }
@@ -148,18 +159,21 @@ pub(crate) fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
     failures.iter().map(|why| format!("warning: a copy of the cluster's state was not updated: {why}")).collect()
 }
 
+/// Sends a new copy to all hosts, unless they have the current one. Returns the error of each host that did not receive it.
 fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, OpError> {
     let recipient = ensure_recipient(env, dir)?;
-    // Lost hosts too: another computer may have to finish their removal.
+    // Lost hosts are included, because another computer may have to finish their removal.
     let mut hosts = Registry::load(&env.state_dir)?.hosts;
     hosts.retain(|entry| host_registry::uses_host(dir, &entry.name));
     let registry = Registry { hosts, ..Registry::default() };
     let copy = StateCopy { stored: env.systems.now(), registry, files: dir.portable_files()? };
-    let (record, digest) = (dir.path().join(STORED_DIGEST), copy.digest());
+    let record = dir.path().join(STORED_DIGEST);
+    let digest = copy.digest();
     if files::read_text(&record).is_ok_and(|stored| stored == digest) {
         return Ok(Vec::new());
     }
-    let (encrypted, owner) = (copy.encrypt(&recipient).map_err(OpError::failed)?, dir.owner());
+    let encrypted = copy.encrypt(&recipient).map_err(OpError::failed)?;
+    let owner = dir.owner();
     let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &owner, copy.adoptions(), &encrypted));
     let failures: Vec<String> = results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect();
     if failures.is_empty() {
@@ -168,7 +182,8 @@ fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, 
     Ok(failures)
 }
 
-/// For the end of every command that may have changed the cluster of `env`. Does nothing for a cluster on this computer.
+/// Updates the copies at the end of a command that may have changed the cluster of `env`. Does nothing for a cluster on this
+/// computer.
 pub fn store_after_command(env: &Env) {
     let Ok(dir) = ClusterDir::open(&env.state_dir, &env.cluster) else { return };
     // Without a plan, nothing was created on the hosts.

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 /// Excludes the cluster's network from proxies in the environment, which cannot reach it. Sets both spellings of the variable, because
 /// programs differ in which one they read.
-pub fn no_proxy_variables(plan: &Plan, message: impl Fn(&str) -> Option<String>) -> [(OsString, OsString); 2] {
+pub fn no_proxy_variables(plan: &Plan, read_variable: impl Fn(&str) -> Option<String>) -> [(OsString, OsString); 2] {
     let ours = format!("{},127.0.0.1", plan.network.subnet);
     ["NO_PROXY", "no_proxy"].map(|name| {
-        let theirs =
-            [name, "NO_PROXY", "no_proxy"].into_iter().find_map(|name| message(name).filter(|message| !message.is_empty()));
-        (name.into(), theirs.map_or_else(|| ours.clone(), |theirs| format!("{theirs},{ours}")).into())
+        let existing =
+            [name, "NO_PROXY", "no_proxy"].into_iter().find_map(|name| read_variable(name).filter(|value| !value.is_empty()));
+        (name.into(), existing.map_or_else(|| ours.clone(), |existing| format!("{existing},{ours}")).into())
     })
 }
 
@@ -34,14 +34,13 @@ pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpErr
     path.sort_by_key(|dir| dir.ends_with("bin"));
     path.extend(std::env::current_exe().ok().and_then(|own| own.parent().map(Path::to_owned)));
     path.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
-    let admin = || "etcd-admin".to_owned();
     let mut all: Vec<(OsString, OsString)> = vec![
         ("PATH".into(), std::env::join_paths(path).map_err(OpError::failed)?),
         ("KUBECONFIG".into(), pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?.into()),
         ("ETCDCTL_ENDPOINTS".into(), session.plan.etcd_endpoints().join(",").into()),
         ("ETCDCTL_CACERT".into(), pki_path(session, &PkiItem::CaCert { ca: Ca::Etcd })?.into()),
-        ("ETCDCTL_CERT".into(), pki_path(session, &PkiItem::Cert { id: admin() })?.into()),
-        ("ETCDCTL_KEY".into(), pki_path(session, &PkiItem::Key { id: admin() })?.into()),
+        ("ETCDCTL_CERT".into(), pki_path(session, &PkiItem::Cert { id: "etcd-admin".to_owned() })?.into()),
+        ("ETCDCTL_KEY".into(), pki_path(session, &PkiItem::Key { id: "etcd-admin".to_owned() })?.into()),
         ("KTCW_CLUSTER".into(), session.plan.cluster.as_str().into()),
         ("KTCW_TIME_DILATION".into(), session.plan.resolved.dilation.to_string().into()),
         ("KTCW_STATE_DIR".into(), session.env.state_dir.clone().into()),
@@ -56,9 +55,9 @@ pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpErr
 /// # Errors
 /// `Kind::Failed` if the key store does not have it. `up` creates missing keys and certificates.
 pub fn pki_path(session: &Session, item: &PkiItem) -> Result<PathBuf, OpError> {
-    let missing =
-        || OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates");
-    session.keyring.path(item).ok_or_else(missing)
+    session.keyring.path(item).ok_or_else(|| {
+        OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
+    })
 }
 
 /// The user's own kubeconfig, which need not exist: the first file in `$KUBECONFIG`, or else `~/.kube/config`.

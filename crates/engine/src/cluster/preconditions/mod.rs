@@ -1,7 +1,6 @@
 //! Which command may run in which state of a cluster: one table, `refuses`, for all operations.
 //! The state comes from the journal, the open lab and the VMs. `docs/states.md` is generated from the table.
 
-use crate::cluster::preconditions;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::power::state::{ClusterPower, Power};
@@ -82,7 +81,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// As it is typed.
+    /// The command as the user types it.
     pub fn words(self) -> &'static str {
         match self {
             Command::Up => "up",
@@ -142,7 +141,7 @@ pub enum Condition {
     InterruptedImport,
     /// VMs may be at different snapshot states.
     InterruptedRestore(String),
-    /// The same, for a restore that `lab reset` started.
+    /// A restore that `lab reset` started was interrupted, so VMs may be at different snapshot states.
     InterruptedLabReset(String),
     /// etcd members may be without data.
     InterruptedEtcdRestore(String),
@@ -169,14 +168,15 @@ pub enum Condition {
     PartlyRunning(ClusterPower),
     /// VMs that `stop` or `pause` was called for by name, with their states.
     StoppedNodes {
-        /// For example `worker-0 (off)`.
+        /// Each node with its state, for example `worker-0 (off)`.
         nodes: Vec<String>,
         /// If true, `resume` is enough; otherwise the VMs need `start`.
         all_paused: bool,
     },
 }
 
-/// The table. A command that is not listed for a condition ignores it or repairs it first.
+/// Whether the condition keeps the command from running. A command that is not refused ignores the condition, or repairs it
+/// first.
 fn refuses(condition: &Condition, command: Command) -> bool {
     use Command as C;
     let command = command.equivalent();
@@ -281,7 +281,7 @@ impl ClusterState {
         if golden_record::is_down(history) {
             all.push(Condition::GoldenOnly);
         }
-        if preconditions::is_interrupted_fork(history) {
+        if is_interrupted_fork(history) {
             all.push(Condition::InterruptedFork);
         }
         if history.is_unfinished(&ClusterStep::Import.into()) {
@@ -294,7 +294,9 @@ impl ClusterState {
         let faults = ktcw_fault::journal::open(history).map_err(OpError::failed)?;
         let (injected, forgotten): (Vec<_>, Vec<_>) =
             faults.into_iter().partition(|fault| fault.is_wanted(jiff::Timestamp::now()));
-        all.extend((!injected.is_empty()).then(|| Condition::InjectedFaults(injected.iter().map(ToString::to_string).collect())));
+        if !injected.is_empty() {
+            all.push(Condition::InjectedFaults(injected.iter().map(ToString::to_string).collect()));
+        }
         all.extend(forgotten.into_iter().next().map(|fault| Condition::ActiveFault { drill: fault.drill, run: fault.run }));
         all.extend(lab_records.blocking_lab().map(Condition::OpenLab));
         Ok(ClusterState(all))
@@ -313,7 +315,7 @@ impl ClusterState {
         )
     }
 
-    /// Condition of the VMs together.
+    /// The condition that follows from the power state of all VMs together.
     pub(crate) fn vms(power: &Power) -> ClusterState {
         ClusterState(match power.summary() {
             ClusterPower::Running => Vec::new(),
@@ -333,6 +335,7 @@ impl ClusterState {
     }
 }
 
+/// The condition that an unfinished restore causes.
 fn interrupted(open: OpenRestore, lab_records: &LabRecords) -> Condition {
     match open {
         OpenRestore { snapshot, etcd_only: true } => Condition::InterruptedEtcdRestore(snapshot),
@@ -369,6 +372,7 @@ pub(crate) fn check_despite_faults(command: Command, dir: &ClusterDir) -> Result
     allowed(command, &state, dir.name().as_str())
 }
 
+/// Reads the recorded conditions that may matter for `command`.
 fn state_for(command: Command, dir: &ClusterDir) -> Result<ClusterState, OpError> {
     let history = dir.history()?;
     // An unreadable lab record must not block commands that do not depend on labs.
@@ -413,9 +417,6 @@ impl Condition {
 
     /// Describes the condition for the user, for example `cluster ktcw is partly deleted`.
     pub fn message(&self, cluster: &str) -> String {
-        let restore = |snapshot: &String, etcd_only| OpenRestore { snapshot: snapshot.clone(), etcd_only }.to_string();
-        let are =
-            |state: &dyn std::fmt::Display| format!("the VMs of cluster {cluster} are {state}; all of them must be running");
         match self {
             Condition::PartlyDeleted => format!("cluster {cluster} is partly deleted"),
             Condition::GoldenOnly => format!("cluster {cluster} was deleted except for its golden snapshot"),
@@ -423,23 +424,27 @@ impl Condition {
                 format!("fork {cluster} is incomplete")
             }
             Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
-            Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
-            Condition::InterruptedEtcdRestore(snapshot) => restore(snapshot, true),
+            Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => {
+                OpenRestore { snapshot: snapshot.clone(), etcd_only: false }.to_string()
+            }
+            Condition::InterruptedEtcdRestore(snapshot) => {
+                OpenRestore { snapshot: snapshot.clone(), etcd_only: true }.to_string()
+            }
             Condition::UnfinishedUpgrade => format!("the upgrade of cluster {cluster} is not finished"),
             Condition::UnfinishedChange(change) => format!("{change} of cluster {cluster} is not finished"),
             Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
             Condition::InjectedFaults(faults) => format!("cluster {cluster} has injected faults: {}", faults.join("; ")),
             Condition::OpenLab(open) => open.to_string(),
-            Condition::Paused => are(&ClusterPower::Paused),
-            Condition::Off => are(&ClusterPower::Off),
-            Condition::PartlyRunning(whole) => are(whole),
+            Condition::Paused => not_all_running(cluster, &ClusterPower::Paused),
+            Condition::Off => not_all_running(cluster, &ClusterPower::Off),
+            Condition::PartlyRunning(power) => not_all_running(cluster, power),
             Condition::StoppedNodes { nodes, .. } => {
                 format!("VMs of cluster {cluster} were stopped or paused by command: {}", nodes.join(", "))
             }
         }
     }
 
-    /// The hint: what to type to resolve it.
+    /// Says what to type to resolve the condition, so that `command` can run.
     pub fn solution(&self, command: Command, cluster: &str) -> Option<String> {
         let changes_nodes = matches!(command.equivalent(), Command::AddNode | Command::RemoveNode);
         Some(match self {
@@ -464,12 +469,16 @@ impl Condition {
             ),
             Condition::Paused => format!("ktcw-vm resume -c {cluster}"),
             Condition::Off => format!("ktcw-vm start -c {cluster}"),
-            Condition::PartlyRunning(whole) => format!("ktcw-vm {} -c {cluster}", whole.command_to_run()?),
+            Condition::PartlyRunning(power) => format!("ktcw-vm {} -c {cluster}", power.command_to_run()?),
             Condition::StoppedNodes { all_paused, .. } => {
                 format!("ktcw-vm {} -c {cluster}", if *all_paused { "resume" } else { "start" })
             }
         })
     }
+}
+
+fn not_all_running(cluster: &str, power: &ClusterPower) -> String {
+    format!("the VMs of cluster {cluster} are {power}; all of them must be running")
 }
 
 /// Names the commands that finish or undo an upgrade, and says what undoing it loses.
