@@ -24,13 +24,16 @@ pub(crate) fn on_each<R: IntoIterator<Item = Refusal>>(
     check: impl Fn(&Plan, &MemberFacts, &ObservedHost) -> R,
 ) -> Vec<Refusal> {
     let nothing = ObservedHost::default();
-    let of_host = |(name, member)| {
-        let refusals = check(&plan.on_host(name), member, seen.members.get(name).unwrap_or(&nothing));
-        refusals.into_iter().map(move |refusal| Refusal { message: format!("{name}: {}", refusal.message), ..refusal })
-    };
-    facts.members.iter().flat_map(of_host).collect()
+    let mut refusals = Vec::new();
+    for (name, member) in &facts.members {
+        for refusal in check(&plan.on_host(name), member, seen.members.get(name).unwrap_or(&nothing)) {
+            refusals.push(Refusal { message: format!("{name}: {}", refusal.message), ..refusal });
+        }
+    }
+    refusals
 }
 
+/// All reasons against a host of a fleet, apart from its capacity.
 pub(crate) fn refusals(plan: &Plan, member: &MemberFacts) -> Vec<Refusal> {
     let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
     system_refusals(&member.system, encrypt).into_iter().chain(version_refusal(&member.libvirt)).collect()
@@ -61,9 +64,10 @@ fn programs(missing: &[&str], family: Family, place: &str) -> Option<Refusal> {
     })
 }
 
-/// Refuses a libvirt or QEMU that is too old for the VMs' definitions. `None`: both are recent enough.
+/// Refuses a libvirt or QEMU that is too old for the VMs' definitions. Returns `None` if both are recent enough.
 pub fn version_refusal(facts: &HostFacts) -> Option<Refusal> {
-    let (libvirt, qemu) = (&facts.libvirt_version, &facts.qemu_version);
+    let libvirt = &facts.libvirt_version;
+    let qemu = &facts.qemu_version;
     let is_too_old = version_numbers(libvirt) < version_numbers(MIN_LIBVIRT) || version_numbers(qemu) < version_numbers(MIN_QEMU);
     is_too_old.then(|| Refusal {
         about: Subject::Libvirt,
@@ -74,24 +78,31 @@ pub fn version_refusal(facts: &HostFacts) -> Option<Refusal> {
 
 /// A message if the host's clock differs from this computer's by more than a second.
 pub fn clock_problem(system: &SystemFacts) -> Option<String> {
-    let (off_ms, direction) =
-        (system.clock_ahead_ms.unsigned_abs(), if system.clock_ahead_ms > 0 { "ahead of" } else { "behind" });
+    let off_ms = system.clock_ahead_ms.unsigned_abs();
+    let direction = if system.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
     (off_ms > CLOCK_TOLERANCE_MS).then(|| format!("the clock is {} s {direction} this computer's", off_ms / 1000))
 }
 
 /// What the user should know about the hosts of a fleet, although the cluster works.
 pub(crate) fn notes(facts: &HostFacts) -> Vec<String> {
-    let clock = |(name, member): (_, &MemberFacts)| Some(format!("{name}: {}; {SET_CLOCK}", clock_problem(&member.system)?));
-    let mut notes: Vec<String> = facts.members.iter().filter_map(clock).collect();
-    let versions =
-        |member: &MemberFacts| format!("libvirt {}, QEMU {}", member.libvirt.libvirt_version, member.libvirt.qemu_version);
-    let all: Vec<String> = facts.members.values().map(versions).collect();
-    if all.windows(2).any(|pair| pair[0] != pair[1]) {
-        let each: Vec<String> = facts.members.keys().zip(all).map(|(name, versions)| format!("{name}: {versions}")).collect();
-        notes
-            .push(format!("the hosts have different versions ({}); this works, because no VM changes its host", each.join("; ")));
+    let mut notes = Vec::new();
+    for (name, member) in &facts.members {
+        if let Some(problem) = clock_problem(&member.system) {
+            notes.push(format!("{name}: {problem}; {SET_CLOCK}"));
+        }
+    }
+    let versions: Vec<String> = facts.members.values().map(|member| describe_versions(&member.libvirt)).collect();
+    if versions.windows(2).any(|pair| pair[0] != pair[1]) {
+        let by_host: Vec<String> =
+            facts.members.keys().zip(versions).map(|(name, versions)| format!("{name}: {versions}")).collect();
+        let by_host = by_host.join("; ");
+        notes.push(format!("the hosts have different versions ({by_host}); this works, because no VM changes its host"));
     }
     notes
+}
+
+fn describe_versions(facts: &HostFacts) -> String {
+    format!("libvirt {}, QEMU {}", facts.libvirt_version, facts.qemu_version)
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use super::refusal::{Refusal, Subject, owned};
 use crate::error::OpError;
 use crate::records::golden_record;
 use crate::records::snapshot::SnapshotRecord;
-use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
-use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
+use ktcw_adapters::libvirt::HostFacts;
+use ktcw_model::host::{DomainState, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::{NodeStep, StepId};
@@ -23,8 +23,9 @@ const CONTROLLER_AT_REST_MIB: u32 = 1280;
 /// Estimate for a VM that was never measured, in MiB: guest memory, QEMU's own, and under TCG the translated code.
 /// Up to half of a controller's memory is a reserve for peaks. It does not count, because guests return unused memory to the host.
 pub(crate) fn resident_mib(node: &NodePlan) -> u64 {
-    let (domain, size) = (&node.domain, node.domain.memory_mib);
-    let guest = if !node.has_kubelet() { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
+    let domain = &node.domain;
+    let size = domain.memory_mib;
+    let guest = if node.has_kubelet() { size } else { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) };
     u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
 }
 
@@ -33,12 +34,12 @@ pub(crate) fn resident_mib(node: &NodePlan) -> u64 {
 pub struct Measured(BTreeMap<NodeName, u64>);
 
 impl Measured {
-    /// For VMs that continue from a snapshot.
+    /// The memory that the VMs used when the snapshot was saved. They need it again to continue from there.
     pub fn of(snapshot: &SnapshotRecord) -> Measured {
         Measured(snapshot.resident_mib.clone())
     }
 
-    /// For VMs that boot: what `stop` has measured. VMs that are new, or have crashed, have no measurement.
+    /// The memory that `stop` has measured, for VMs that boot again. VMs that are new, or have crashed, have no measurement.
     pub fn at_stop(history: &History) -> Measured {
         let mut measured = BTreeMap::new();
         for record in &history.records {
@@ -52,7 +53,7 @@ impl Measured {
         Measured(measured)
     }
 
-    /// For the next `up` of a cluster.
+    /// The measurements that apply to the next `up` of a cluster.
     ///
     /// # Errors
     /// `Kind::Failed` if the journal or the snapshot records cannot be read. Missing measurements are no error.
@@ -70,7 +71,7 @@ impl Measured {
     }
 }
 
-/// `only`: the node to start; `None`: all VMs that are off.
+/// Refuses to start VMs for which a host has too little free memory: the VM of `only`, or else all that are off.
 pub(crate) fn refusal(
     plan: &Plan,
     facts: &HostFacts,
@@ -80,16 +81,12 @@ pub(crate) fn refusal(
     only: Option<&NodePlan>,
 ) -> Option<Refusal> {
     if !facts.members.is_empty() {
-        let of_host =
-            |plan: &Plan, member: &MemberFacts, seen: &ObservedHost| refusal(plan, &member.libvirt, seen, owner, measured, only);
-        return hosts::on_each(plan, facts, seen, of_host).into_iter().next();
+        let refusals =
+            hosts::on_each(plan, facts, seen, |plan, member, seen| refusal(plan, &member.libvirt, seen, owner, measured, only));
+        return refusals.into_iter().next();
     }
-    let ours = |domain: &ObservedDomain| owned(owner, domain.owner.as_ref());
-    // A paused VM still occupies its memory.
-    let has_memory = |state| !matches!(state, DomainState::ShutOff | DomainState::Crashed);
-    let runs = |name: &str| seen.domains.iter().any(|d| d.name == name && has_memory(d.state) && ours(d));
-    let wanted = |node: &NodePlan| only.is_none_or(|only| only.name == node.name);
-    let new: Vec<_> = plan.nodes.iter().filter(|node| wanted(node) && !runs(&node.domain.name)).collect();
+    let wanted = plan.nodes.iter().filter(|node| only.is_none_or(|only| only.name == node.name));
+    let new: Vec<&NodePlan> = wanted.filter(|node| !occupies_memory(node, seen, owner)).collect();
     let need: u64 = new.iter().map(|node| measured.need_mib(node)).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
         about: Subject::Memory,
@@ -101,5 +98,13 @@ pub(crate) fn refusal(
         ),
         hint: "free some memory, or use fewer VMs (--etcd, --workers) or smaller ones (--controller-mem, --worker-mem)"
             .to_owned(),
+    })
+}
+
+/// Whether the node's VM already has its memory. A paused VM does too.
+fn occupies_memory(node: &NodePlan, seen: &ObservedHost, owner: Option<&Owner>) -> bool {
+    seen.domains.iter().any(|domain| {
+        let is_off = matches!(domain.state, DomainState::ShutOff | DomainState::Crashed);
+        domain.name == node.domain.name && !is_off && owned(owner, domain.owner.as_ref())
     })
 }

@@ -21,14 +21,15 @@ use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
 use refusal::owned;
 pub use refusal::{Refusal, Subject};
 use snapshot_space::{SpaceEstimate, at_most};
+use std::path::Path;
 
 /// Expected growth of a root overlay on the first day: journals, container layers.
 const ROOT_GROWTH_MIB: u64 = 1024;
 /// Kept free on the host, because a full disk pauses every VM.
 const DISK_RESERVE_MIB: u64 = 1024;
 
-/// All reasons against the cluster. VMs that already run and volumes that exist need no further resources.
-/// `base_mib`: size of the base image if it still has to be uploaded.
+/// Returns all reasons why the hosts cannot run the cluster. VMs that already run and volumes that exist need no further
+/// resources. `base_mib` is the size of the base image, in case it still has to be uploaded.
 pub fn judge(
     plan: &Plan,
     facts: &HostFacts,
@@ -44,11 +45,11 @@ pub fn judge(
             [hosts::refusals(plan, member), capacity].concat()
         });
     }
-    all_refusals(plan, facts, seen, owner, measured, None, disk(plan, seen, owner, base_mib, free_disk_mib))
+    all_refusals(plan, facts, seen, owner, measured, None, disk_refusal(plan, seen, owner, base_mib, free_disk_mib))
 }
 
-/// Like `judge`, without the disk space check, for VMs that already have disks. `only`: the node to start; `None`: all VMs that
-/// are off.
+/// Like `judge`, without the disk space check, for VMs that already have disks. It judges the start of the node `only`, or else
+/// of all VMs that are off.
 pub fn judge_start(
     plan: &Plan,
     facts: &HostFacts,
@@ -80,12 +81,12 @@ fn all_refusals(
     refusals.extend(no_faketime(facts).filter(|_| plan.nodes.iter().any(|node| !node.domain.dilation.is_none())));
     refusals.extend(memory::refusal(plan, facts, seen, owner, measured, only));
     refusals.extend(disk);
-    refusals.extend(names(plan, seen, owner));
-    refusals.extend(ranges(plan, seen));
+    refusals.extend(name_refusals(plan, seen, owner));
+    refusals.extend(subnet_refusals(plan, seen));
     refusals
 }
 
-/// VMs on another host are behind its NAT, so SSH from here cannot reach them.
+/// Refuses a libvirt on another host. Its VMs are behind its NAT, so SSH from here cannot reach them.
 fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
     (!is_local(&facts.uri)).then(|| Refusal {
         about: Subject::Libvirt,
@@ -94,7 +95,8 @@ fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
     })
 }
 
-/// Found early: otherwise creating the network would fail after the directory and keys were created.
+/// Refuses a user session of libvirt. Without this check, creating the network would fail only after the directory and keys were
+/// created.
 fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
     (!facts.bridges).then(|| Refusal {
         about: Subject::Libvirt,
@@ -126,10 +128,12 @@ pub fn golden(
 ) -> Option<String> {
     if !seen.members.is_empty() {
         // The free space of a host is known here once it has a pool.
-        let of_host = |(host, seen)| Some(format!("host {host}: {}", golden(&plan.on_host(host), seen, owner, base_mib, None)?));
-        return seen.members.iter().find_map(of_host);
+        return seen.members.iter().find_map(|(host, seen)| {
+            let warning = golden(&plan.on_host(host), seen, owner, base_mib, None)?;
+            Some(format!("host {host}: {warning}"))
+        });
     }
-    let Disks { need, free, .. } = disks(plan, seen, owner, base_mib, free_disk_mib)?;
+    let DiskDemand { need, free, .. } = disk_demand(plan, seen, owner, base_mib, free_disk_mib)?;
     let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
     let all = need + memory_mib + growth_mib;
     (need <= free && all > free).then(|| {
@@ -141,47 +145,67 @@ pub fn golden(
 }
 
 /// Maximum size of the disks that still have to be created, in MiB.
-struct Disks {
+struct DiskDemand {
     base: u64,
     vms: u64,
-    /// Both, and the reserve. 0 if no disk has to be created.
+    /// The sum of both and the reserve, or 0 if no disk has to be created.
     need: u64,
     free: u64,
 }
 
-/// `None`: the free space is unknown.
-fn disks(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
-    let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name);
-    let (own, images) = (pool(&plan.storage.pool), pool(&plan.storage.image_pool));
-    let has = |pool: Option<&ObservedPool>, volume: &str| pool.is_some_and(|p| p.volumes.iter().any(|v| v.name == volume));
+/// Adds up the space for the disks that do not exist yet. Returns `None` if the free space is unknown.
+fn disk_demand(
+    plan: &Plan,
+    seen: &ObservedHost,
+    owner: Option<&Owner>,
+    base_mib: u64,
+    free_disk_mib: Option<u64>,
+) -> Option<DiskDemand> {
+    let own_pool = seen.pools.iter().find(|pool| pool.name == plan.storage.pool);
+    let image_pool = seen.pools.iter().find(|pool| pool.name == plan.storage.image_pool);
+    let free = own_pool.or(image_pool).and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(free_disk_mib)?;
+
     // After a host reboot, pools are inactive and libvirt does not list their volumes. But a defined VM proves that its disks and
     // the base image exist, because they are created first.
-    let is_inactive = |pool: Option<&ObservedPool>| pool.is_some_and(|pool| !pool.active);
-    let defined = |node: &NodePlan| {
-        let mut domains = seen.domains.iter().filter(|domain| owned(owner, domain.owner.as_ref()));
-        domains.any(|domain| domain.name == node.domain.name)
-    };
-    let free = own.or(images).and_then(|p| p.available).map(|bytes| bytes >> 20).or(free_disk_mib)?;
-    let base_exists = has(images, &plan.storage.base_volume) || (is_inactive(images) && plan.nodes.iter().any(defined));
-    let base = if base_exists { 0 } else { base_mib };
-    let hidden = is_inactive(own) && own.is_some_and(|own| owned(owner, own.owner.as_ref()));
-    let new = plan.nodes.iter().filter(|node| !(hidden && defined(node))).flat_map(|node| &node.domain.disks);
-    let vms: u64 = new
-        .filter(|disk| !has(own, &disk.volume))
-        .map(|disk| match disk.kind {
-            DiskKind::Root { .. } => ROOT_GROWTH_MIB,
-            DiskKind::Etcd { size_gib } => u64::from(size_gib) << 10,
-            // It is sparse, and the allowance for the root disk includes the first data of pods.
-            DiskKind::Volumes { .. } => 0,
-            DiskKind::Seed => 1,
-        })
-        .sum();
+    let hides_base = image_pool.is_some_and(|pool| !pool.active) && plan.nodes.iter().any(|node| is_defined(node, seen, owner));
+    let hides_disks = own_pool.is_some_and(|pool| !pool.active && owned(owner, pool.owner.as_ref()));
+
+    let base = if has_volume(image_pool, &plan.storage.base_volume) || hides_base { 0 } else { base_mib };
+    let nodes = plan.nodes.iter().filter(|node| !(hides_disks && is_defined(node, seen, owner)));
+    let new_disks = nodes.flat_map(|node| &node.domain.disks).filter(|disk| !has_volume(own_pool, &disk.volume));
+    let vms: u64 = new_disks.map(|disk| expected_mib(&disk.kind)).sum();
     let total = base + vms;
-    Some(Disks { base, vms, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
+    Some(DiskDemand { base, vms, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
 }
 
-fn disk(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
-    let Disks { base, vms, need, free } = disks(plan, seen, owner, base_mib, free_disk_mib)?;
+fn has_volume(pool: Option<&ObservedPool>, name: &str) -> bool {
+    pool.is_some_and(|pool| pool.volumes.iter().any(|volume| volume.name == name))
+}
+
+/// Whether the cluster already has the node's VM.
+fn is_defined(node: &NodePlan, seen: &ObservedHost, owner: Option<&Owner>) -> bool {
+    seen.domains.iter().any(|domain| owned(owner, domain.owner.as_ref()) && domain.name == node.domain.name)
+}
+
+/// The space that a new disk is expected to take on the host.
+fn expected_mib(kind: &DiskKind) -> u64 {
+    match *kind {
+        DiskKind::Root { .. } => ROOT_GROWTH_MIB,
+        DiskKind::Etcd { size_gib } => u64::from(size_gib) << 10,
+        // It is sparse, and the allowance for the root disk includes the first data of pods.
+        DiskKind::Volumes { .. } => 0,
+        DiskKind::Seed => 1,
+    }
+}
+
+fn disk_refusal(
+    plan: &Plan,
+    seen: &ObservedHost,
+    owner: Option<&Owner>,
+    base_mib: u64,
+    free_disk_mib: Option<u64>,
+) -> Option<Refusal> {
+    let DiskDemand { base, vms, need, free } = disk_demand(plan, seen, owner, base_mib, free_disk_mib)?;
     (need > free).then(|| Refusal {
         about: Subject::Disk,
         message: format!(
@@ -192,44 +216,24 @@ fn disk(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64, 
     })
 }
 
-/// Domains, networks and pools with this cluster's names that belong to another state directory or were not created by ktcw-vm.
-fn names(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>) -> Vec<Refusal> {
+/// Refuses the VMs, networks and pools with this cluster's names that belong to another state directory, or were not created by
+/// ktcw-vm.
+fn name_refusals(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>) -> Vec<Refusal> {
     let mut refusals = Vec::new();
-    let mut check = |kind: &'static str, name: &str, theirs: &Option<Owner>| {
-        let ours = theirs.as_ref().is_some_and(|theirs| owner.is_some_and(|m| m.instance == theirs.instance));
-        if ours {
-            return;
-        }
-        let (message, hint) = match theirs {
-            Some(theirs) => (
-                format!("{kind} {name} belongs to cluster {} in another state directory: {}", theirs.cluster, theirs.state_dir),
-                format!(
-                    "use that cluster (--state-dir {1}) or another name (-c {0}-2); if the directory no longer exists: ktcw-vm down -c {0} \
-                     --state-dir {1}",
-                    plan.cluster,
-                    std::path::Path::new(&theirs.state_dir).parent().unwrap_or(std::path::Path::new("/")).display()
-                ),
-            ),
-            None => (
-                format!("{kind} {name} already exists and was not created by ktcw-vm"),
-                format!("use another cluster name: -c {}-2", plan.cluster),
-            ),
-        };
-        refusals.push(Refusal { about: Subject::Name, message, hint });
-    };
     for domain in &seen.domains {
         if plan.nodes.iter().any(|node| node.domain.name == domain.name || node.uuid == domain.uuid) {
-            check("VM", &domain.name, &domain.owner);
+            refusals.extend(foreign_object(plan, owner, &format!("VM {}", domain.name), domain.owner.as_ref()));
         }
     }
-    for network in seen.networks.iter().filter(|n| n.name == plan.network.name || n.uuid == plan.network.uuid) {
-        check("network", &network.name, &network.owner);
+    for network in seen.networks.iter().filter(|network| network.name == plan.network.name || network.uuid == plan.network.uuid) {
+        refusals.extend(foreign_object(plan, owner, &format!("network {}", network.name), network.owner.as_ref()));
     }
-    for pool in seen.pools.iter().filter(|p| p.name == plan.storage.pool || p.uuid == plan.storage.pool_uuid) {
-        check("pool", &pool.name, &pool.owner);
+    for pool in seen.pools.iter().filter(|pool| pool.name == plan.storage.pool || pool.uuid == plan.storage.pool_uuid) {
+        refusals.extend(foreign_object(plan, owner, &format!("pool {}", pool.name), pool.owner.as_ref()));
     }
     // All clusters share the image pool, so it has no ownership mark. It is ours only if both its name and its UUID match.
-    let (name, uuid) = (&plan.storage.image_pool, plan.storage.image_pool_uuid);
+    let name = &plan.storage.image_pool;
+    let uuid = plan.storage.image_pool_uuid;
     for pool in seen.pools.iter().filter(|pool| (pool.name == *name) != (pool.uuid == uuid)) {
         refusals.push(Refusal {
             about: Subject::Name,
@@ -240,12 +244,37 @@ fn names(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>) -> Vec<Refusal
     refusals
 }
 
-fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
-    let overlaps = |a: &ipnet::Ipv4Net, b: &ipnet::Ipv4Net| a.contains(b) || b.contains(a);
+/// Refuses an `object` in libvirt that has a planned name or UUID, unless its `mark` shows that it belongs to this cluster.
+fn foreign_object(plan: &Plan, owner: Option<&Owner>, object: &str, mark: Option<&Owner>) -> Option<Refusal> {
+    let cluster = &plan.cluster;
+    let Some(theirs) = mark else {
+        return Some(Refusal {
+            about: Subject::Name,
+            message: format!("{object} already exists and was not created by ktcw-vm"),
+            hint: format!("use another cluster name: -c {cluster}-2"),
+        });
+    };
+    if owner.is_some_and(|owner| owner.instance == theirs.instance) {
+        return None;
+    }
+    let state_dir = Path::new(&theirs.state_dir).parent().unwrap_or(Path::new("/")).display();
+    Some(Refusal {
+        about: Subject::Name,
+        message: format!("{object} belongs to cluster {} in another state directory: {}", theirs.cluster, theirs.state_dir),
+        hint: format!(
+            "use that cluster (--state-dir {state_dir}) or another name (-c {cluster}-2); if the directory no longer exists: \
+             ktcw-vm down -c {cluster} --state-dir {state_dir}"
+        ),
+    })
+}
+
+/// Refuses each other libvirt network that overlaps the cluster's subnet.
+fn subnet_refusals(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
+    let wanted = &plan.network.subnet;
     // A fork's network is in its own namespace, so its addresses cannot conflict.
     let others = seen.networks.iter().filter(|network| network.name != plan.network.name && !plan.network.namespace);
     others
-        .filter(|network| network.subnets.iter().any(|subnet| overlaps(subnet, &plan.network.subnet)))
+        .filter(|network| network.subnets.iter().any(|subnet| subnet.contains(wanted) || wanted.contains(subnet)))
         .map(|network| Refusal {
             about: Subject::Subnet,
             message: format!("{} is already used by libvirt network {}", plan.network.subnet, network.name),

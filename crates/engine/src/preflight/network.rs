@@ -10,7 +10,8 @@ use ktcw_model::host::{ObservedHost, ObservedNetwork};
 use ktcw_model::plan::Plan;
 use std::sync::Arc;
 
-/// WireGuard's port and addresses are derived from the third number of the subnet. libvirt does not show which clusters are encrypted.
+/// Refuses an encrypted cluster whose subnet has the same third number as that of another cluster. WireGuard's port and addresses
+/// are derived from that number, and libvirt does not show which clusters are encrypted.
 fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refusal> {
     plan.network.overlay.as_ref().filter(|overlay| overlay.encrypt)?;
     let third = |subnet: &Ipv4Net| subnet.network().octets()[2];
@@ -23,7 +24,8 @@ fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refus
     })
 }
 
-/// `existing`: the cluster exists, so its subnet is fixed and routes matter. Also sends notes about other hosts.
+/// Checks the network of a cluster. An `existing` one has a fixed subnet, so only routes matter. Also sends notes about other
+/// hosts.
 pub async fn refusal(facts: &HostFacts, seen: &ObservedHost, plan: &Plan, existing: bool, events: &Events) -> Option<Refusal> {
     preflight::hosts::notes(facts).into_iter().for_each(|text| events.note(text));
     if !existing {

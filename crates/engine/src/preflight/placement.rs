@@ -8,7 +8,7 @@ use crate::records::host_registry::{self, Registry};
 use ktcw_adapters::hosts::links::{self, HostEndpoint};
 use ktcw_adapters::hosts::{HostEntry, Shell};
 use ktcw_adapters::libvirt::{Fleet, Host as _};
-use ktcw_model::host::{DomainState, ObservedDomain, ObservedHost, Owner};
+use ktcw_model::host::{DomainState, ObservedHost, Owner};
 use ktcw_model::plan::Accel;
 use ktcw_model::plan::overlay::overlay_mtu;
 use ktcw_model::spec::{ClusterSpec, HostName, MAX_HOSTS, Placement, RawSpec, Role, Strategy, Unallocated};
@@ -30,9 +30,9 @@ pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<
             if raw.encrypt.is_some_and(|encrypt| encrypt != placement.encrypt) {
                 return Err(cannot_change(dir, &format!("--encrypt cannot be changed (currently {})", placement.encrypt)));
             }
-            // With `whole`, the names were only candidates.
+            // With `--place whole`, the named hosts were only candidates.
             if raw.hosts.is_some() && raw.place != Some(Strategy::Whole) {
-                extend(env, dir, placement, &named(raw)?)?;
+                extend(env, dir, placement, &named_hosts(raw)?)?;
             }
         }
         _ if !is_requested && raw.encrypt == Some(true) => {
@@ -82,7 +82,8 @@ fn cannot_change(dir: &ClusterDir, why: &str) -> OpError {
         .hint(format!("use another name with -c, or delete the cluster: ktcw-vm down -c {}", dir.name()))
 }
 
-fn named(raw: &RawSpec) -> Result<Vec<HostName>, OpError> {
+/// Parses the names in `--hosts`.
+fn named_hosts(raw: &RawSpec) -> Result<Vec<HostName>, OpError> {
     let mut names = Vec::new();
     for text in raw.hosts.iter().flatten() {
         let name = HostName::parse(text).map_err(|why| invalid(format!("--hosts: {why}")))?;
@@ -105,10 +106,10 @@ fn available<'a>(registry: &'a Registry, name: &HostName) -> Result<&'a HostEntr
 }
 
 fn add_host(placement: &mut Placement, entry: &HostEntry) -> Result<(), OpError> {
-    match placement.add_host(&entry.name, entry.zone()) {
-        true => Ok(()),
-        false => Err(invalid(format!("a cluster can use at most {MAX_HOSTS} hosts")).hint("choose them with --hosts")),
+    if !placement.add_host(&entry.name, entry.zone()) {
+        return Err(invalid(format!("a cluster can use at most {MAX_HOSTS} hosts")).hint("choose them with --hosts"));
     }
+    Ok(())
 }
 
 /// Adds the new ones of `wanted` to an existing cluster. Refuses a list that lacks one of its hosts.
@@ -159,23 +160,22 @@ pub fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name: &HostN
     add_host(placement, entry)
 }
 
+/// Chooses the hosts of a new cluster, and derives the VMs' MTU from the path between them. No node is placed yet.
 fn for_new_cluster(env: &Env, raw: &RawSpec, spec: &ClusterSpec) -> Result<Placement, OpError> {
-    let (registry, encrypt) = (Registry::load(&env.state_dir)?, raw.encrypt == Some(true));
+    let registry = Registry::load(&env.state_dir)?;
+    let encrypt = raw.encrypt == Some(true);
     let mut entries: Vec<&HostEntry> = match raw.hosts {
-        Some(_) => named(raw)?.iter().map(|name| available(&registry, name)).collect::<Result<_, _>>()?,
+        Some(_) => named_hosts(raw)?.iter().map(|name| available(&registry, name)).collect::<Result<_, _>>()?,
         None => registry.hosts.iter().filter(|entry| !entry.drained).collect(),
     };
     if entries.is_empty() {
         return Err(invalid("there is no host to place the cluster on").hint("ktcw-vm host add --help"));
     }
-    let fleet_of = |entries: &[&HostEntry]| {
-        entries.iter().map(|entry| env.member(entry)).collect::<Result<_, _>>().map(|members| Fleet::new(members, Vec::new()))
-    };
     if raw.place == Some(Strategy::Whole) {
-        let best = roomiest(env, &fleet_of(&entries)?, spec)?;
+        let best = roomiest(env, &fleet_of(env, &entries)?, spec)?;
         entries.retain(|entry| entry.name == best);
     }
-    let fleet = fleet_of(&entries)?;
+    let fleet = fleet_of(env, &entries)?;
     let own = fleet.own_endpoint()?;
     preflight::refuse(own.as_ref().and_then(|_| preflight::hosts::own_programs(encrypt)).as_slice())?;
     let endpoints: Vec<_> = fleet.members().iter().map(|member| member.endpoint()).chain(own).collect();
@@ -191,10 +191,16 @@ fn for_new_cluster(env: &Env, raw: &RawSpec, spec: &ClusterSpec) -> Result<Place
     Ok(placement)
 }
 
+fn fleet_of(env: &Env, entries: &[&HostEntry]) -> Result<Fleet, OpError> {
+    let members = entries.iter().map(|entry| env.member(entry)).collect::<Result<_, _>>()?;
+    Ok(Fleet::new(members, Vec::new()))
+}
+
 /// The reachable host with the most unallocated memory. One that has the cluster's memory free right now comes first.
 fn roomiest(env: &Env, candidates: &Fleet, spec: &ClusterSpec) -> Result<HostName, OpError> {
     let reachable = candidates.reachable();
-    let (facts, unallocated) = (reachable.facts()?, unallocated(env, &reachable)?);
+    let facts = reachable.facts()?;
+    let unallocated = unallocated(env, &reachable)?;
     let memory = |role| u64::from(spec.vms.memory_mib(role)) * spec.nodes_of(role).len() as u64;
     let need = memory(Role::Controller) + memory(Role::Worker);
     // `max_by_key` returns the last of equal items.
@@ -225,8 +231,8 @@ pub fn unallocated(env: &Env, fleet: &Fleet) -> Result<Unallocated, OpError> {
 
 /// Counts running VMs, stopped ones of ktcw-vm, which will come back, and those that another `up` is about to create.
 fn allocated_mib(host: &HostName, seen: &ObservedHost, clusters: &[ClusterSpec]) -> u64 {
-    let counts = |domain: &&ObservedDomain| domain.owner.is_some() || domain.state != DomainState::ShutOff;
-    let defined: u64 = seen.domains.iter().filter(counts).map(|domain| domain.memory_mib).sum();
+    let counted = seen.domains.iter().filter(|domain| domain.owner.is_some() || domain.state != DomainState::ShutOff);
+    let defined: u64 = counted.map(|domain| domain.memory_mib).sum();
     let planned = clusters.iter().flat_map(|spec| {
         let nodes = spec.placement.iter().flat_map(|placement| placement.nodes_on(host));
         let missing = nodes.filter(|node| seen.domains.iter().all(|domain| domain.name != format!("{}-{node}", spec.name)));
@@ -237,8 +243,8 @@ fn allocated_mib(host: &HostName, seen: &ObservedHost, clusters: &[ClusterSpec])
 
 /// Whether a host has VMs, a network or a pool of the cluster.
 pub fn has_parts_of(seen: &ObservedHost, owner: &Owner) -> bool {
-    let (domains, networks) =
-        (seen.domains.iter().map(|domain| &domain.owner), seen.networks.iter().map(|network| &network.owner));
+    let domains = seen.domains.iter().map(|domain| &domain.owner);
+    let networks = seen.networks.iter().map(|network| &network.owner);
     domains.chain(networks).chain(seen.pools.iter().map(|pool| &pool.owner)).flatten().any(|theirs| owner.owns(theirs))
 }
 

@@ -7,7 +7,7 @@ use std::fmt;
 /// A reason why the cluster cannot run on this host, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// Printed as a label before the message.
+    /// The part of the host, which is printed as a label before the message.
     pub about: Subject,
     /// What is wrong. For a cluster on other hosts, it starts with the host's name.
     pub message: String,
@@ -68,7 +68,7 @@ impl fmt::Display for Refusal {
 }
 
 /// Whether an object in libvirt with the mark `theirs` belongs to the cluster. A cluster that does not exist yet has no `owner`.
-pub(super) fn owned(owner: Option<&Owner>, theirs: Option<&Owner>) -> bool {
+pub(crate) fn owned(owner: Option<&Owner>, theirs: Option<&Owner>) -> bool {
     owner.is_some_and(|owner| theirs.is_some_and(|theirs| owner.owns(theirs)))
 }
 
@@ -79,7 +79,7 @@ pub struct Finding {
     pub what: &'static str,
     /// Whether the check passed. If not, `optional` says whether that matters for `up`.
     pub ok: bool,
-    /// Not needed for `up`.
+    /// `up` works even if the check fails.
     pub optional: bool,
     /// What the check found, whether it passed or not.
     pub message: String,

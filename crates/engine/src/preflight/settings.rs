@@ -32,10 +32,16 @@ pub struct SettingsFiles {
 /// Maximum size of one file in bytes. All files of a node are part of its cloud-init data.
 const LIMIT: u64 = 256 << 10;
 
+/// The table of the config file that describes registries, which is also the field of its problems.
+const REGISTRIES_TABLE: &str = "registries";
+
+/// How long a registry may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Where containerd looks for the configuration of each registry.
 const REGISTRIES: &str = "/etc/containerd/certs.d";
 
-/// Read at containerd's start.
+/// The drop-in with the proxy for pulls. containerd reads it when it starts.
 const PULL_PROXY: &str = "/etc/systemd/system/containerd.service.d/proxy.conf";
 
 /// Reads the files that `raw` names and adds them to `spec`. Tables that `raw` does not have keep their files.
@@ -53,7 +59,7 @@ pub fn read_files(raw: &RawSpec, spec: &mut ClusterSpec) -> Result<SettingsFiles
         }
     }
     if let Some(registries) = &raw.registries {
-        tables.push("registries");
+        tables.push(REGISTRIES_TABLE);
         reader.registries(registries);
     }
     if let Some(proxy) = &raw.pull_proxy {
@@ -94,14 +100,7 @@ pub(crate) fn check_registries(urls: &[String]) -> Result<(), OpError> {
         let host = mirror_host(url).unwrap_or_default();
         let port = if url.starts_with("https") { ":443" } else { ":80" };
         let address = if host.contains(':') { host.to_owned() } else { format!("{host}{port}") };
-        let connected = address.to_socket_addrs().and_then(|found| {
-            let mut result = Err(io::Error::other("no address found"));
-            for address in found {
-                result = result.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(5)));
-            }
-            result
-        });
-        if let Err(error) = connected {
+        if let Err(error) = connect(&address) {
             return Err(OpError::usage(format!("registries: cannot connect to {url}: {error}"))
                 .reason(Reason::Unreachable)
                 .left("No changes were made.")
@@ -111,6 +110,16 @@ pub(crate) fn check_registries(urls: &[String]) -> Result<(), OpError> {
     Ok(())
 }
 
+/// Connects to the first address of `host:port` that answers. The error is that of the last attempt.
+fn connect(host_and_port: &str) -> io::Result<TcpStream> {
+    let mut result = Err(io::Error::other("no address found"));
+    for address in host_and_port.to_socket_addrs()? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    result
+}
+
+/// Stores a text under its digest, and returns the digest.
 fn add(contents: &mut Contents, text: String) -> String {
     // Reading from memory does not fail.
     let sha256 = digest::sha256(text.as_bytes()).unwrap_or_default();
@@ -118,6 +127,7 @@ fn add(contents: &mut Contents, text: String) -> String {
     sha256
 }
 
+/// Collects the files for the nodes, and all problems with them.
 #[derive(Default)]
 struct Reader {
     files: Vec<UserFile>,
@@ -155,87 +165,98 @@ impl Reader {
         }
     }
 
-    /// A `hosts.toml` and the CA certificates for each registry.
+    /// Adds a `hosts.toml` and the CA certificates for each registry.
     fn registries(&mut self, registries: &BTreeMap<String, RawRegistry>) {
-        const FIELD: &str = "registries";
         let mut access = BTreeMap::new();
         for (name, registry) in registries {
             if name != "*" && !is_host(name) {
-                self.reject(
-                    FIELD,
-                    format!("{name:?} is not a registry; accepted: a host such as docker.io or 10.1.2.3:5000, or *"),
-                );
+                let message = format!("{name:?} is not a registry; accepted: a host such as docker.io or 10.1.2.3:5000, or *");
+                self.reject(REGISTRIES_TABLE, message);
                 continue;
             }
-            let ca = registry.ca.as_ref().and_then(|path| {
-                let text = self.read(FIELD, path)?;
-                let is_pem = text.contains("-----BEGIN CERTIFICATE-----");
-                if !is_pem {
-                    self.reject(FIELD, format!("{}: no PEM certificate in this file", path.display()));
-                }
-                let target = format!("{}/ca.pem", directory(name));
-                is_pem.then(|| self.put(FIELD, target.clone(), text)).map(|()| target)
-            });
-            let login = match (&registry.username, &registry.password_file) {
-                (Some(_), Some(_)) if name == "*" => {
-                    self.reject(FIELD, "* cannot have a username and password: they would be sent to every registry".to_owned());
-                    None
-                }
-                (Some(user), Some(path)) => self
-                    .read(FIELD, path)
-                    .map(|password| BASE64.encode(format!("{user}:{}", password.trim_end_matches(['\r', '\n'])))),
-                (None, None) => None,
-                _ => {
-                    self.reject(FIELD, format!("{name}: username and password-file are needed together"));
-                    None
-                }
-            };
+            let ca = self.registry_ca(name, registry);
+            let login = self.registry_login(name, registry);
             access.insert(name.as_str(), Access { ca, login });
         }
         for (name, registry) in registries {
             for mirror in registry.mirrors.iter().filter(|mirror| mirror_host(mirror).is_none()) {
-                self.reject(
-                    FIELD,
-                    format!("{mirror:?} is not the URL of a mirror; accepted: for example https://mirror.example:5000"),
-                );
+                let message = format!("{mirror:?} is not the URL of a mirror; accepted: for example https://mirror.example:5000");
+                self.reject(REGISTRIES_TABLE, message);
             }
             let text = hosts(name, &registry.mirrors, &access);
             if name == "*" {
                 self.for_all = Some(text.clone());
             }
-            self.put(FIELD, format!("{}/hosts.toml", directory(name)), text);
+            self.put(REGISTRIES_TABLE, format!("{}/hosts.toml", directory(name)), text);
         }
     }
 
+    /// Adds the CA certificates of a registry, if it has any, and returns their path on the nodes.
+    fn registry_ca(&mut self, name: &str, registry: &RawRegistry) -> Option<String> {
+        let path = registry.ca.as_ref()?;
+        let text = self.read(REGISTRIES_TABLE, path)?;
+        if !text.contains("-----BEGIN CERTIFICATE-----") {
+            self.reject(REGISTRIES_TABLE, format!("{}: no PEM certificate in this file", path.display()));
+            return None;
+        }
+        let target = format!("{}/ca.pem", directory(name));
+        self.put(REGISTRIES_TABLE, target.clone(), text);
+        Some(target)
+    }
+
+    /// Reads the password of a registry, if it has one, and encodes it with the user name for HTTP basic authentication.
+    fn registry_login(&mut self, name: &str, registry: &RawRegistry) -> Option<String> {
+        let problem = match (&registry.username, &registry.password_file) {
+            (None, None) => return None,
+            (Some(_), Some(_)) if name == "*" => {
+                "* cannot have a username and password: they would be sent to every registry".to_owned()
+            }
+            (Some(user), Some(path)) => {
+                let password = self.read(REGISTRIES_TABLE, path)?;
+                return Some(BASE64.encode(format!("{user}:{}", password.trim_end_matches(['\r', '\n']))));
+            }
+            _ => format!("{name}: username and password-file are needed together"),
+        };
+        self.reject(REGISTRIES_TABLE, problem);
+        None
+    }
+
+    /// Adds the systemd drop-in that makes containerd pull through a proxy.
     fn pull_proxy(&mut self, proxy: &RawPullProxy) {
-        let plain = |text: &str| text.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\$`".contains(c));
         if proxy.url.is_empty() && proxy.exclude.is_empty() {
             return;
         }
-        let url = proxy
-            .url
-            .split_once("://")
-            .is_some_and(|(scheme, rest)| ["http", "https", "socks5"].contains(&scheme) && !rest.is_empty() && plain(rest));
-        if !url {
-            // Without the value, which may contain a password.
+        if !is_proxy_url(&proxy.url) {
+            // The message omits the value, which may contain a password.
             self.reject(
                 "pull-proxy",
                 "url is not the URL of a proxy; accepted: for example http://proxy.example:3128".to_owned(),
             );
         }
-        for host in proxy.exclude.iter().filter(|host| host.is_empty() || !plain(host) || host.contains(',')) {
+        for host in proxy.exclude.iter().filter(|host| host.is_empty() || !is_plain(host) || host.contains(',')) {
             self.reject(
                 "pull-proxy",
                 format!("{host:?} is not valid; accepted: a name, a domain such as .example, or a network"),
             );
         }
-        let (url, exclude) = (&proxy.url, proxy.exclude.join(","));
+        let url = &proxy.url;
+        let exclude = proxy.exclude.join(",");
         let text = format!(
             "[Service]\nEnvironment=\"HTTP_PROXY={url}\"\nEnvironment=\"HTTPS_PROXY={url}\"\nEnvironment=\"NO_PROXY={exclude}\"\n"
         );
         // systemd expands %, which an encoded password contains.
         self.put("pull-proxy", PULL_PROXY.to_owned(), text.replace('%', "%%"));
     }
+}
+
+/// Whether the text can stand between double quotes in a systemd unit without escapes.
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\$`".contains(c))
+}
+
+fn is_proxy_url(url: &str) -> bool {
+    let Some((scheme, rest)) = url.split_once("://") else { return false };
+    ["http", "https", "socks5"].contains(&scheme) && !rest.is_empty() && is_plain(rest)
 }
 
 /// How to reach a registry or mirror.
@@ -254,8 +275,8 @@ fn directory(name: &str) -> String {
 /// Whether this is a host name or IPv4 address, with or without a port.
 fn is_host(name: &str) -> bool {
     let (host, port) = name.split_once(':').unwrap_or((name, "1"));
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || ".-".contains(c);
-    host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(plain) && port.parse::<u16>().is_ok()
+    let has_valid_characters = host.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || ".-".contains(c));
+    host.starts_with(|c: char| c.is_ascii_alphanumeric()) && has_valid_characters && port.parse::<u16>().is_ok()
 }
 
 /// Host and port in the URL of a mirror. A path may follow.
@@ -269,45 +290,51 @@ fn mirror_host(url: &str) -> Option<&str> {
 ///
 /// containerd sends the `Authorization` header to the registry and to its token server, but not to the hosts that they redirect to.
 fn hosts(name: &str, mirrors: &[String], access: &BTreeMap<&str, Access>) -> String {
-    let of = |host: &str, header: &str| {
-        let own = access.get(host);
-        let ca = own.and_then(|own| own.ca.as_ref()).or_else(|| access.get("*")?.ca.as_ref());
-        let mut lines = ca.map_or_else(String::new, |ca| format!("ca = \"{ca}\"\n"));
-        if let Some(login) = own.and_then(|own| own.login.as_ref()) {
-            // Writing to a String does not fail.
-            let _ = write!(lines, "[{header}]\nAuthorization = \"Basic {login}\"\n");
-        }
-        lines
-    };
-    let mut text = of(name, "header");
+    let mut text = access_lines(access, name, "header");
     for url in mirrors {
-        let own = of(mirror_host(url).unwrap_or_default(), &format!("host.\"{url}\".header"));
+        let own = access_lines(access, mirror_host(url).unwrap_or_default(), &format!("host.\"{url}\".header"));
         let _ = write!(text, "\n[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n{own}");
     }
     text
 }
 
-/// Lets each component of a product parse its arguments, and returns an error for each one that rejects them. `programs`: their directory.
-///
-/// Flags are parsed before `--version` takes effect, so the program ends right after that.
+/// The lines of a `hosts.toml` with the CA and the login of `host`. The login goes into the table `header`. A host without a CA
+/// of its own gets the one for all registries.
+fn access_lines(access: &BTreeMap<&str, Access>, host: &str, header: &str) -> String {
+    let own = access.get(host);
+    let ca = own.and_then(|own| own.ca.as_ref()).or_else(|| access.get("*")?.ca.as_ref());
+    let mut lines = ca.map_or_else(String::new, |ca| format!("ca = \"{ca}\"\n"));
+    if let Some(login) = own.and_then(|own| own.login.as_ref()) {
+        // Writing to a String does not fail.
+        let _ = write!(lines, "[{header}]\nAuthorization = \"Basic {login}\"\n");
+    }
+    lines
+}
+
+/// Lets each component of a product parse its arguments, and returns an error for each one that rejects them. `programs` is the
+/// directory of the components' programs.
 pub fn rejected_args(spec: &ClusterSpec, product: Product, programs: &Path) -> Vec<OpError> {
-    let check = |(component, args): (&Component, &Vec<String>)| {
-        let (name, table) = (component.program(), component.table());
-        let program = programs.join(name);
-        // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
-        let last = if *component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
-        let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
-        let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
-        let reason = reason(&String::from_utf8_lossy(&output.stderr));
-        if output.status.success() || reason.contains("/dev/null/missing") {
-            return Ok(());
-        }
-        Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
-            .reason(Reason::InvalidSettings)
-            .left("No changes were made.")
-            .hint(format!("{} --help lists them", program.display())))
-    };
-    spec.settings.args.iter().filter(|(component, _)| component.product() == product).map(check).filter_map(Result::err).collect()
+    let of_product = spec.settings.args.iter().filter(|(component, _)| component.product() == product);
+    of_product.filter_map(|(component, args)| check_args(*component, args, programs).err()).collect()
+}
+
+/// Runs a component with `args`. It parses its flags before `--version` takes effect, so it ends right after that.
+fn check_args(component: Component, args: &[String], programs: &Path) -> Result<(), OpError> {
+    let name = component.program();
+    let table = component.table();
+    let program = programs.join(name);
+    // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
+    let last = if component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
+    let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
+    let reason = reason(&String::from_utf8_lossy(&output.stderr));
+    if output.status.success() || reason.contains("/dev/null/missing") {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
+        .reason(Reason::InvalidSettings)
+        .left("No changes were made.")
+        .hint(format!("{} --help lists them", program.display())))
 }
 
 /// The reason in a component's output: after `Error: `, or in the field `err` of a log line.

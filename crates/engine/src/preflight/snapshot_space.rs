@@ -18,7 +18,7 @@ pub(crate) struct SpaceEstimate {
     pub growth_mib: u64,
 }
 
-/// Upper bound, for VMs whose memory use is unknown.
+/// The upper bound, for VMs whose memory use is unknown.
 pub(crate) fn at_most(plan: &Plan) -> SpaceEstimate {
     estimate(plan, &BTreeMap::new())
 }
@@ -36,8 +36,8 @@ pub(crate) fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) ->
     SpaceEstimate { memory_mib, growth_mib: GROWTH_MIB * plan.nodes.len() as u64 }
 }
 
-/// `Err` says what is needed and what is free. For an inactive pool `free_disk_mib` of the host counts. If neither is known, saving is
-/// allowed.
+/// Checks that each host has room for a snapshot. The error is a message that says what is needed and what is free. For an
+/// inactive pool, the host's `free_disk_mib` counts. If neither is known, saving is allowed.
 pub(crate) fn check_disk_space(
     plan: &Plan,
     seen: &ObservedHost,

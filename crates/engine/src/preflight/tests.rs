@@ -54,7 +54,7 @@ fn transcript(refusals: &[Refusal]) -> String {
 
 /// The space that the base image and the VMs still need, in MiB, with an image of 700 MiB.
 fn to_create(plan: &Plan, seen: &ObservedHost, owner: &Owner) -> (u64, u64) {
-    let Disks { base, vms, .. } = disks(plan, seen, Some(owner), 700, PLENTY).expect("the free space is known");
+    let DiskDemand { base, vms, .. } = disk_demand(plan, seen, Some(owner), 700, PLENTY).expect("the free space is known");
     (base, vms)
 }
 

@@ -15,13 +15,15 @@ use std::time::Duration;
 
 /// The factor that a control plane node needs if it has a reference core to itself. `up` would succeed with less; drills need the rest.
 const FACTOR_PER_NODE: f64 = 3.8;
-/// The same if it is the only controller. It has no elections to lose, and drills of applications put little load on it.
+/// The factor that a control plane node needs if it is the only controller. It has no elections to lose, and drills of
+/// applications put little load on it.
 const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 /// The CPU time that such a node needs until the cluster is verified.
 const START_PER_NODE: Duration = Duration::from_secs(130);
 /// The load of a worker, or of a controller with only etcd, relative to that of a control plane node.
 const SMALL_NODE: f64 = 0.5;
-/// The same for a pod of an add-on that is not a default one. With KVM, each takes less than a twentieth of its worker's CPU time.
+/// The relative load of a pod of an add-on that is not a default one. With KVM, each takes less than a twentieth of its worker's
+/// CPU time.
 const ADDON_POD: f64 = 0.05;
 /// The cluster time in which `up` only waits for timers, such as elections and readiness probes.
 const WAITING: Duration = Duration::from_secs(10);
@@ -34,14 +36,15 @@ const GROWTH_TOLERANCE: f64 = 1.5;
 #[derive(Debug, Clone, Copy)]
 struct LoadedHost {
     cpus: Cpus,
-    /// In control plane nodes.
+    /// The load, in units of one control plane node.
     load: f64,
     factor_per_node: f64,
 }
 
 impl LoadedHost {
     fn new(spec: &ClusterSpec, host: Option<&HostName>, cpus: Cpus) -> LoadedHost {
-        let (nodes, control_planes) = (nodes_on(spec, host), spec.control_plane_nodes());
+        let nodes = nodes_on(spec, host);
+        let control_planes = spec.control_plane_nodes();
         let of_nodes: f64 = nodes.iter().map(|node| if control_planes.contains(node) { 1.0 } else { SMALL_NODE }).sum();
         let kubelets = spec.kubelet_nodes().iter().filter(|node| nodes.contains(node)).count();
         let installed = addons::optional().filter(|addon| spec.settings.has_addon(addon.name));
@@ -68,7 +71,7 @@ fn factor_per_node(spec: &ClusterSpec) -> f64 {
     if spec.etcd == 1 { FACTOR_OF_LONE_CONTROLLER } else { FACTOR_PER_NODE }
 }
 
-/// `host`: `None` if one computer runs all nodes.
+/// The nodes that run on `host`. With `None`, one computer runs all nodes.
 fn nodes_on(spec: &ClusterSpec, host: Option<&HostName>) -> Vec<NodeName> {
     let runs_here = |node: &NodeName| host.is_none() || host == spec.placement.as_ref().and_then(|placed| placed.nodes.get(node));
     spec.controllers().into_iter().chain(spec.nodes_of(Role::Worker)).filter(runs_here).collect()
@@ -107,7 +110,7 @@ pub fn estimate_start(plan: &Plan, events: &Events) {
     }
 }
 
-/// For a plan that adds nodes to a cluster: measures the hosts, and returns a warning if the cluster outgrows its factor.
+/// Measures the hosts of a plan that adds nodes to a cluster, and returns a warning if the cluster outgrows its factor.
 pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts) -> Result<Option<String>, OpError> {
     if plan.resolved.accel != Accel::Tcg {
         return Ok(None);
@@ -126,15 +129,16 @@ pub fn review_forks(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, startin
     if plan.resolved.accel != Accel::Tcg || clusters < 2 {
         return Ok(None);
     }
-    Ok(fork_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, clusters))
+    Ok(concurrency_warning(slowest_host(&plan.spec, facts)?, plan.resolved.dilation, clusters))
 }
 
-/// `clusters`: how many of this size will run at once.
-fn fork_warning(host: LoadedHost, dilation: Dilation, clusters: usize) -> Option<String> {
+/// Warns if the factor is too small for this many `clusters` of the same size at once.
+fn concurrency_warning(host: LoadedHost, dilation: Dilation, clusters: usize) -> Option<String> {
     let load = format!("{} of this size, unless you pause some with ktcw-vm pause", counted(clusters, "cluster"));
     growth_warning(LoadedHost { load: host.load * clusters as f64, ..host }, dilation, &load)
 }
 
+/// Warns if the host needs a clearly larger factor than `dilation`. `load` describes what it has to run.
 fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<String> {
     (host.needed_factor() > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
         let remedy = match host.sufficient_dilation() {
@@ -147,7 +151,7 @@ fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<St
     })
 }
 
-/// Measures all hosts at once, because they may be VMs that share their CPUs.
+/// Finds the host on which a node runs slowest. It measures all hosts at once, because they may be VMs that share their CPUs.
 fn slowest_host(spec: &ClusterSpec, facts: &HostFacts) -> Result<LoadedHost, OpError> {
     let measure = |host, shell| Ok(LoadedHost::new(spec, host, Cpus::measure(shell, nodes_on(spec, host).len())?));
     let hosts = std::thread::scope(|scope| {
@@ -161,6 +165,7 @@ fn slowest_host(spec: &ClusterSpec, facts: &HostFacts) -> Result<LoadedHost, OpE
     slowest.map_or_else(|| measure(None, &Shell::Local), Ok)
 }
 
+/// The factor that the user has asked for, or else the one that the host needs.
 fn decide(spec: &ClusterSpec, host: LoadedHost) -> Dilation {
     spec.time_dilation.unwrap_or_else(|| Dilation::at_least(host.needed_factor()))
 }
@@ -273,7 +278,7 @@ mod tests {
     fn forks_get_a_warning_unless_the_host_has_room_for_all_of_them() {
         let warning = |cores, factor: u64, clusters| {
             let host = LoadedHost::new(&spec(3, 2), None, Cpus { cores, speed: 1.0 });
-            fork_warning(host, factor.try_into().expect("a factor"), clusters)
+            concurrency_warning(host, factor.try_into().expect("a factor"), clusters)
         };
         assert!(warning(2, 8, 2).is_some_and(|text| text.ends_with("--time-dilation 16")));
         assert_eq!([warning(2, 16, 2), warning(8, 4, 2)], [None, None]);

@@ -17,19 +17,11 @@ pub(crate) fn kernel_ref(spec: &ClusterSpec) -> Result<Option<KernelRef>, OpErro
 /// All problems with the files of `--kernel` and `--initrd`, judged by their first bytes.
 pub fn kernel_problems(kernel: Option<&Path>, initrd: Option<&Path>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut read = |field: &'static str, path: &Path| {
-        let mut head = Vec::new();
-        let read = input_file::open(path).and_then(|file| file.take(0x206).read_to_end(&mut head));
-        if let Err(error) = &read {
-            problems.push(Problem { field, message: format!("{}: {error}", path.display()) });
-        }
-        read.is_ok().then_some(head)
-    };
-    let head = kernel.and_then(|path| Some((path, read("kernel", path)?)));
+    let head = kernel.and_then(|path| read_head("kernel", path, &mut problems));
     if let Some(path) = initrd {
-        read("initrd", path);
+        read_head("initrd", path, &mut problems);
     }
-    if let Some((path, head)) = head
+    if let (Some(path), Some(head)) = (kernel, head)
         && !is_vmlinux(&head)
         && !is_bzimage(&head)
     {
@@ -39,33 +31,42 @@ pub fn kernel_problems(kernel: Option<&Path>, initrd: Option<&Path>) -> Vec<Prob
     problems
 }
 
+/// Reads as much of a file as is needed to recognize a kernel. If that fails, adds a problem with the option `field`.
+fn read_head(field: &'static str, path: &Path, problems: &mut Vec<Problem>) -> Option<Vec<u8>> {
+    const HEAD_BYTES: u64 = 0x206;
+    let mut head = Vec::new();
+    if let Err(error) = input_file::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head)) {
+        problems.push(Problem { field, message: format!("{}: {error}", path.display()) });
+        return None;
+    }
+    Some(head)
+}
+
 /// Checks that `--kernel` and `--initrd` for an existing cluster are the files that it was created with.
 pub(crate) fn same_kernel(old: &Plan, spec: &ClusterSpec) -> Result<(), OpError> {
-    let (Some(was), Some(kernel)) = (&old.resolved.kernel, &spec.kernel) else { return Ok(()) };
-    let changed = |flag: &str, path: &Path| {
-        OpError::usage(format!(
-            "--{flag}: {} differs from the file that cluster {} was created with",
-            path.display(),
-            old.cluster
-        ))
-        .hint(format!("omit --{flag}; or, to recreate the cluster with this file: ktcw-vm down -c {} first", old.cluster))
-    };
-    if file_digest(&kernel.path)? != was.sha256 {
-        return Err(changed("kernel", &kernel.path));
+    let (Some(recorded), Some(kernel)) = (&old.resolved.kernel, &spec.kernel) else { return Ok(()) };
+    if file_digest(&kernel.path)? != recorded.sha256 {
+        return Err(other_file(old, "kernel", &kernel.path));
     }
-    match (&kernel.initrd, &was.initrd_sha256) {
-        (Some(initrd), Some(digest)) if file_digest(initrd)? != *digest => Err(changed("initrd", initrd)),
+    match (&kernel.initrd, &recorded.initrd_sha256) {
+        (Some(initrd), Some(digest)) if file_digest(initrd)? != *digest => Err(other_file(old, "initrd", initrd)),
         _ => Ok(()),
     }
 }
 
-/// ELF, 64-bit, little-endian, ET_EXEC, EM_X86_64 (elf(5)). Kernels are linked like this; programs today are almost always
-/// ET_DYN.
+fn other_file(old: &Plan, flag: &str, path: &Path) -> OpError {
+    let cluster = &old.cluster;
+    OpError::usage(format!("--{flag}: {} differs from the file that cluster {cluster} was created with", path.display()))
+        .hint(format!("omit --{flag}; or, to recreate the cluster with this file: ktcw-vm down -c {cluster} first"))
+}
+
+/// Whether the file is ELF, 64-bit, little-endian, ET_EXEC and EM_X86_64 (elf(5)). Kernels are linked like this; programs today
+/// are almost always ET_DYN.
 fn is_vmlinux(head: &[u8]) -> bool {
     head.starts_with(b"\x7fELF\x02\x01") && head.get(16..20) == Some(&[2, 0, 62, 0])
 }
 
-/// "HdrS" at 0x202: the Linux/x86 boot protocol.
+/// Whether the file has the signature of the Linux/x86 boot protocol.
 fn is_bzimage(head: &[u8]) -> bool {
     head.get(0x202..0x206) == Some(b"HdrS")
 }
@@ -75,8 +76,7 @@ fn is_bzimage(head: &[u8]) -> bool {
 /// # Errors
 /// `Kind::Failed`, with the path, if the file cannot be opened or read.
 pub fn file_digest(path: &Path) -> Result<String, OpError> {
-    let failed = |error: std::io::Error| OpError::failed(format!("{}: {error}", path.display()));
-    input_file::open(path).and_then(digest::sha256).map_err(failed)
+    input_file::open(path).and_then(digest::sha256).map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
 }
 
 #[cfg(test)]

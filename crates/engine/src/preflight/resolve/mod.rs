@@ -30,7 +30,7 @@ pub struct Files {
     pub(crate) base: PathBuf,
     pub(crate) kernel: PathBuf,
     pub(crate) initrd: Option<PathBuf>,
-    /// Directory of the memory images. `None`: new VMs boot.
+    /// The directory of the memory images. Without one, new VMs boot.
     pub(crate) memory_images: Option<PathBuf>,
 }
 
@@ -40,17 +40,15 @@ pub(crate) fn ensure_image(events: &Events) -> Result<Image, OpError> {
     if let Some(image) = ktcw_image::find(&cache)? {
         return Ok(image);
     }
-    let mut on_progress = |event: ktcw_image::ImageEvent| {
-        let status = progress::line(&event);
-        progress::report(events, &status);
-    };
+    let mut on_progress = |event: ktcw_image::ImageEvent| progress::report(events, &progress::line(&event));
     Ok(ktcw_image::build(&build_options(cache), &mut on_progress)?)
 }
 
-/// The image that an existing cluster was created from. `None`: it is not on this host, and not needed because libvirt has its
-/// volumes.
+/// Finds the image that an existing cluster was created from, or builds it again. Returns `None` if it is not on this host, and
+/// not needed because libvirt has its volumes.
 pub(crate) fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Result<Option<Image>, OpError> {
-    let (cache, key) = (ktcw_image::cache_dir(), &old.resolved.image.key);
+    let cache = ktcw_image::cache_dir();
+    let key = &old.resolved.image.key;
     let kept = ktcw_image::find_key(&cache, key);
     if let Ok(Some(image)) = kept {
         return Ok(Some(image));
@@ -64,7 +62,8 @@ pub(crate) fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Re
     if image.key == *key {
         return Ok(Some(image));
     }
-    let (old_key, new_key) = (ktcw_image::short(key), ktcw_image::short(&image.key));
+    let old_key = ktcw_image::short(key);
+    let new_key = ktcw_image::short(&image.key);
     Err(OpError::host(format!(
         "cluster {} uses image {old_key}, which is missing, and this version of ktcw-vm can only build {new_key}",
         old.cluster
@@ -78,49 +77,44 @@ fn uploaded(storage: &StoragePlan, seen: &ObservedHost) -> bool {
     if !seen.members.is_empty() {
         return seen.members.values().all(|seen| uploaded(storage, seen));
     }
-    let (name, uuid) = (&storage.image_pool, storage.image_pool_uuid);
+    let name = &storage.image_pool;
+    let uuid = storage.image_pool_uuid;
     if seen.pools.iter().any(|pool| pool.name == *name && pool.uuid == uuid && !pool.active) {
         return true;
     }
     let needed = [Some(&storage.base_volume), Some(&storage.kernel_volume), storage.initrd_volume.as_ref()];
-    needed.into_iter().flatten().all(|volume| has(seen, storage, volume))
+    needed.into_iter().flatten().all(|volume| has_image_volume(seen, storage, volume))
 }
 
-fn has(seen: &ObservedHost, storage: &StoragePlan, volume: &str) -> bool {
+fn has_image_volume(seen: &ObservedHost, storage: &StoragePlan, volume: &str) -> bool {
     let pool = seen.pools.iter().find(|pool| pool.name == storage.image_pool);
-    pool.is_some_and(|pool| pool.volumes.iter().any(|one| one.name == volume))
+    pool.is_some_and(|pool| pool.volumes.iter().any(|existing| existing.name == volume))
 }
 
 /// Refusal if the image for a new cluster is damaged. If the image still has to be uploaded and was modified since its build,
 /// this verifies its checksum, which takes a second or two.
 pub(crate) fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &ObservedHost) -> Option<Refusal> {
-    let refusal = |error: &ImageError| Refusal {
-        about: Subject::Image,
-        message: chain(error),
-        hint: error.hint().unwrap_or_else(|| "to see the images: ktcw-vm image list".to_owned()),
-    };
     match found {
-        Err(error) => Some(refusal(error)),
-        Ok(Some(image)) if !has(seen, storage, &storage.base_volume) && ktcw_image::modified_since_build(image) => {
-            ktcw_image::verify_image(image).err().as_ref().map(refusal)
+        Err(error) => Some(image_refusal(error)),
+        Ok(Some(image)) if !has_image_volume(seen, storage, &storage.base_volume) && ktcw_image::modified_since_build(image) => {
+            ktcw_image::verify_image(image).err().as_ref().map(image_refusal)
         }
         Ok(_) => None,
     }
 }
 
+fn image_refusal(error: &ImageError) -> Refusal {
+    let hint = error.hint().unwrap_or_else(|| "to see the images: ktcw-vm image list".to_owned());
+    Refusal { about: Subject::Image, message: chain(error), hint }
+}
+
 /// The plan's reference to an image, with the digests that uploads are checked against.
 pub(crate) fn image_ref(image: &Image) -> Result<ImageRef, OpError> {
-    let recorded = |name: &str| {
-        let record = image.files.get(name).map(|record| record.sha256.clone());
-        record.ok_or_else(|| {
-            OpError::failed(format!("the image record does not contain {name}")).hint("ktcw-vm image build --force")
-        })
-    };
     Ok(ImageRef {
         key: image.key.clone(),
         disk_sha256: image.disk_sha256.clone(),
-        kernel_sha256: recorded("vmlinuz")?,
-        initrd_sha256: recorded("initrd.img")?,
+        kernel_sha256: recorded_digest(image, "vmlinuz")?,
+        initrd_sha256: recorded_digest(image, "initrd.img")?,
         versions: Versions {
             kubernetes: image.versions.kubernetes.clone(),
             etcd: image.versions.etcd.clone(),
@@ -131,6 +125,13 @@ pub(crate) fn image_ref(image: &Image) -> Result<ImageRef, OpError> {
             debian: image.versions.debian.clone(),
         },
     })
+}
+
+fn recorded_digest(image: &Image, file: &str) -> Result<String, OpError> {
+    match image.files.get(file) {
+        Some(record) => Ok(record.sha256.clone()),
+        None => Err(OpError::failed(format!("the image record does not contain {file}")).hint("ktcw-vm image build --force")),
+    }
 }
 
 /// The files from which the image volumes are created. Empty paths without an image, because then nothing is uploaded.
@@ -153,7 +154,7 @@ pub fn files(spec: &ClusterSpec, image: Option<&Image>) -> Files {
     }
 }
 
-/// The same files for an existing cluster; `None` if its image is no longer in the cache, or damaged.
+/// Returns the [`files`] of an existing cluster, or `None` if its image is damaged or no longer in the cache.
 pub fn cached_files(plan: &Plan) -> Option<Files> {
     let image = ktcw_image::find_key(&ktcw_image::cache_dir(), &plan.resolved.image.key).ok().flatten()?;
     Some(files(&plan.spec, Some(&image)))
@@ -193,13 +194,12 @@ pub(crate) fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events
 /// (`Reason::Unreachable`). A guest that does not boot is a verdict, not an error.
 pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<Verdict, OpError> {
     let status = |text: &str| {
-        let (step, status) = ("kvm".to_owned(), text.to_owned());
-        events.send(Event::StepStatus { stage: Stage::Preflight, step, node: None, status });
+        events.send(Event::StepStatus { stage: Stage::Preflight, step: "kvm".to_owned(), node: None, status: text.to_owned() });
     };
     Ok(accel::probe(facts, &boot(spec, files), &ktcw_image::cache_dir(), &status)?)
 }
 
-/// The acceleration for the user's choice, given the result of the KVM probe. `listed`: libvirt lists KVM.
+/// The acceleration for the user's choice, given the result of the KVM probe. `listed` says whether libvirt lists KVM.
 ///
 /// # Errors
 /// A refusal if the user demands KVM and the probe has found it unusable. `AccelChoice::Auto` falls back to TCG instead.
@@ -264,16 +264,19 @@ fn subnet_error(error: SubnetError) -> OpError {
 /// itself works, so this is no reason to refuse it.
 fn unreachable_networks(spec: &ClusterSpec, routes: &[HostRoute]) -> Vec<String> {
     let [pods, services] = reserved(spec);
-    let of = |range: Ipv4Net, flag: &'static str| {
-        routes.iter().filter(move |route| range.contains(&route.net)).map(move |HostRoute { net, interface }| {
-            format!("VMs will not be able to reach {net} ({interface} of this host), because it is part of {flag} {range}")
-        })
-    };
-    of(pods, "--pod-cidr").chain(of(services, "--service-cidr")).collect()
+    let mut warnings = Vec::new();
+    for (range, flag) in [(pods, "--pod-cidr"), (services, "--service-cidr")] {
+        for HostRoute { net, interface } in routes.iter().filter(|route| range.contains(&route.net)) {
+            warnings.push(format!(
+                "VMs will not be able to reach {net} ({interface} of this host), because it is part of {flag} {range}"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Preliminary values for a new cluster, for `preflight`, which runs before the image is built. Also returns the reasons against
-/// its subnet and acceleration. `image`: the image, if it is already built.
+/// its subnet and acceleration. `image` is `None` if it is not built yet.
 pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: Option<&Image>) -> (Resolved, Vec<Refusal>) {
     let mut refusals = Vec::new();
     let kvm = Accel::Kvm { cpu: CpuModel::HostPassthrough };
@@ -352,27 +355,27 @@ pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[ObservedNetwork]
         };
         notes.push(format!("libvirt was not queried, so {unknown}"));
     }
-    let accel = match (spec.accel, host, &found) {
-        (AccelChoice::Tcg, _, _) => Accel::Tcg,
-        (_, Some((facts, _)), Some(image)) => {
-            let files = files(spec, Some(image));
-            match accel::cached_verdict(facts, &boot(spec, &files), &ktcw_image::cache_dir()) {
-                None => untested_kvm(spec.accel, &mut notes),
-                Some(verdict) => choose_accel(spec.accel, &verdict, facts.kvm_listed).unwrap_or_else(|refusal| {
-                    notes.push(format!("`up` will refuse --accel kvm: {}", refusal.message));
-                    Accel::Kvm { cpu: CpuModel::HostPassthrough }
-                }),
-            }
-        }
-        _ => untested_kvm(spec.accel, &mut notes),
-    };
+    let accel = estimate_accel(spec, host.map(|(facts, _)| facts), found.as_ref(), &mut notes);
     if accel == Accel::Tcg && spec.time_dilation.is_none() {
         notes.push("`up` measures the speed of the host, and may choose another time dilation".to_owned());
     }
-    Ok((
-        Resolved { subnet, dilation: dilation::assume(spec, &accel), accel, image, kernel: kernel_ref(spec)?, fork_of: None },
-        notes,
-    ))
+    let dilation = dilation::assume(spec, &accel);
+    Ok((Resolved { subnet, dilation, accel, image, kernel: kernel_ref(spec)?, fork_of: None }, notes))
+}
+
+/// Predicts the acceleration from the result of an earlier KVM probe, and adds a note if `up` may decide otherwise.
+fn estimate_accel(spec: &ClusterSpec, facts: Option<&HostFacts>, image: Option<&Image>, notes: &mut Vec<String>) -> Accel {
+    if spec.accel == AccelChoice::Tcg {
+        return Accel::Tcg;
+    }
+    let (Some(facts), Some(image)) = (facts, image) else { return untested_kvm(spec.accel, notes) };
+    let Some(verdict) = accel::cached_verdict(facts, &boot(spec, &files(spec, Some(image))), &ktcw_image::cache_dir()) else {
+        return untested_kvm(spec.accel, notes);
+    };
+    choose_accel(spec.accel, &verdict, facts.kvm_listed).unwrap_or_else(|refusal| {
+        notes.push(format!("`up` will refuse --accel kvm: {}", refusal.message));
+        Accel::Kvm { cpu: CpuModel::HostPassthrough }
+    })
 }
 
 /// Ranges for pods and services, which must not overlap the subnet of the VMs.
@@ -380,6 +383,7 @@ fn reserved(spec: &ClusterSpec) -> [ipnet::Ipv4Net; 2] {
     [spec.network.pod_cidr, spec.network.service_cidr]
 }
 
+/// Assumes that KVM works, and adds a note about what `up` does if it does not.
 fn untested_kvm(choice: AccelChoice, notes: &mut Vec<String>) -> Accel {
     let otherwise =
         if choice == AccelChoice::Kvm { "fails if it does not boot" } else { "falls back to TCG if it does not boot" };
@@ -394,12 +398,12 @@ pub fn recorded(old: &Plan) -> Resolved {
 
 /// Reference to an image that is not built yet: pinned versions, zeros as digests.
 fn unknown_image() -> ImageRef {
-    let unknown = || "0".repeat(64);
+    let unknown = "0".repeat(64);
     ImageRef {
-        key: unknown(),
-        disk_sha256: unknown(),
-        kernel_sha256: unknown(),
-        initrd_sha256: unknown(),
+        key: unknown.clone(),
+        disk_sha256: unknown.clone(),
+        kernel_sha256: unknown.clone(),
+        initrd_sha256: unknown,
         versions: planned_versions(),
     }
 }
