@@ -21,6 +21,7 @@ pub mod records;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 pub mod snapshot;
+mod stage_timer;
 pub mod user_files;
 
 pub use env::{Env, Frontend};

@@ -9,8 +9,9 @@ use ktcw_model::step::NodeStep;
 use ktcw_state::{ClusterDir, Lock};
 
 impl Run {
-    /// Returns `error` with what was undone. If that fails, the removal stays unfinished, as `error` already says.
-    /// `before`: the specification that `plan` has replaced.
+    /// If `error` has interrupted a drain, lets the node accept pods again and keeps it in the specification. Returns `error`
+    /// with what was undone. If that fails, the removal stays unfinished, as `error` already says. `before` is the specification
+    /// that `plan` has replaced.
     pub(super) async fn undo_unfinished_drain(
         &self,
         dir: &mut ClusterDir,
@@ -21,7 +22,8 @@ impl Run {
     ) -> OpError {
         let kept = plan.spec.with_leaving_worker_kept().or((!before.membership.is_changing()).then_some(before));
         let (Some(leaving), Some(spec)) = (&plan.leaving, kept) else { return error };
-        let (node, cluster) = (&leaving.name, &plan.cluster);
+        let node = &leaving.name;
+        let cluster = &plan.cluster;
         let step = NodeStep::Drain.of(node);
         if !dir.history().is_ok_and(|history| history.is_unfinished(&step)) {
             return error;

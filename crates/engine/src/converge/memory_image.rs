@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The guest's init program during a capture.
 const INIT: &str = "/usr/local/sbin/ktcw-memory-image";
 /// What `INIT` prints on the console.
 const READY: &str = "ktcw: ready for the memory image";
@@ -30,13 +31,16 @@ const SNAPSHOT: &str = "memory-image";
 /// The seed during a capture has no secrets, but includes the sector that `INIT` polls.
 const BLANK_SEED_BYTES: usize = 64 << 10;
 
+/// How many lines of the console are searched for [`READY`].
+const CONSOLE_LINES: usize = 100;
+
 /// The files of one memory image, one for each writable disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct MemoryImage(PathBuf);
 
 impl MemoryImage {
     /// The name is a digest of everything that the saved memory depends on, and the dilation, to which the guest has calibrated
-    /// its clocks. `host`: see `describe_host`.
+    /// its clocks. `host` comes from [`describe_host`].
     fn of(dir: &Path, host: &str, storage: &StoragePlan, domain: &DomainPlan) -> MemoryImage {
         let DomainPlan { memory_mib, cpus, accel, dilation, cmdline, .. } = domain;
         let StoragePlan { base_volume, kernel_volume, initrd_volume, .. } = storage;
@@ -68,7 +72,8 @@ impl MemoryImage {
     }
 }
 
-/// The versions decide the machine type. A captured root disk contains `base_path`.
+/// Describes everything about a host on which saved memory depends. The versions decide the machine type, and a captured root
+/// disk contains `base_path`.
 fn describe_host(facts: &HostFacts, cpuinfo: &str, base_path: &str) -> String {
     let first_cpu = cpuinfo.lines().take_while(|line| !line.is_empty());
     let cpu: String = first_cpu.filter(|line| ["model", "flags", "microcode"].iter().any(|key| line.starts_with(key))).collect();
@@ -77,10 +82,11 @@ fn describe_host(facts: &HostFacts, cpuinfo: &str, base_path: &str) -> String {
 
 /// Nodes that have neither a VM nor a disk with data.
 pub(crate) fn new_nodes<'a>(plan: &'a Plan, seen: &Inventory) -> Vec<&'a NodePlan> {
-    let has_data = |node: &NodePlan| node.domain.writable_disks().any(|disk| seen.volumes.contains(&disk.volume));
-    plan.nodes.iter().filter(|node| seen.node(&node.name).domain.is_none() && !has_data(node)).collect()
+    let without_vm = plan.nodes.iter().filter(|node| seen.node(&node.name).domain.is_none());
+    without_vm.filter(|node| !node.domain.writable_disks().any(|disk| seen.volumes.contains(&disk.volume))).collect()
 }
 
+/// Creates the VMs of a plan's new nodes from memory images.
 pub(crate) struct MemoryStart<'a> {
     pub plan: &'a Arc<Plan>,
     pub world: &'a Arc<World>,
@@ -100,41 +106,54 @@ impl MemoryStart<'_> {
 
     /// Creates `nodes` from the memory images in `dir`, and first captures those that are missing.
     pub(crate) async fn create(&self, nodes: &[&NodePlan], dir: &Path) -> Result<(), OpError> {
-        let (host, storage) = (self.world.host.clone(), &self.plan.storage);
+        let host = self.world.host.clone();
         let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let describe = |facts: &HostFacts, cpuinfo: &str, seen: &ObservedHost| {
-            let base = seen.pools.iter().flat_map(|pool| &pool.volumes).find(|volume| volume.name == storage.base_volume);
-            describe_host(facts, cpuinfo, base.map_or("", |base| &base.path))
-        };
-        // Equal hosts share their images. libvirt tells the network device the MTU, so that is in the memory too.
+        // Equal hosts share their images.
         let mut groups: BTreeMap<MemoryImage, Vec<&NodePlan>> = BTreeMap::new();
         for node in nodes {
-            let member = node.domain.host.as_ref().and_then(|host| facts.members.get(host).zip(seen.members.get(host)));
-            let host = match member.zip(self.plan.network.overlay.as_ref()) {
-                Some(((member, seen), overlay)) => {
-                    format!("{} {}", describe(&member.libvirt, &member.system.cpuinfo, seen), overlay.mtu)
-                }
-                None => describe(&facts, &cpuinfo, &seen),
-            };
-            groups.entry(MemoryImage::of(dir, &host, storage, &node.domain)).or_default().push(node);
+            let host = self.describe_host_of(node, &facts, &seen, &cpuinfo);
+            groups.entry(MemoryImage::of(dir, &host, &self.plan.storage, &node.domain)).or_default().push(node);
         }
+        join_all(groups.iter().map(|(image, nodes)| self.create_from(image, nodes))).await.into_iter().collect()
+    }
 
-        let create_group = async |(image, nodes): (MemoryImage, Vec<&NodePlan>)| {
-            let Some(first) = nodes.first() else { return Ok(()) };
-            let files = || first.domain.writable_disks().map(|disk| image.file(disk));
-            if files().all(|file| file.exists())
-                || self.attempt(first, "capture memory image", self.capture(first, &image)).await?
-            {
-                let loads = join_all(nodes.iter().map(|node| self.attempt(node, "load memory image", self.load(node, &image))));
-                if loads.await.into_iter().collect::<Result<Vec<bool>, OpError>>()?.contains(&false) {
-                    // The next `up` captures a new one.
-                    files().for_each(|file| drop(fs::remove_file(file)));
-                }
+    /// Describes the node's host, which is a member of the fleet or this computer. `own_cpuinfo` is this computer's.
+    fn describe_host_of(&self, node: &NodePlan, facts: &HostFacts, seen: &ObservedHost, own_cpuinfo: &str) -> String {
+        let member = node.domain.host.as_ref().and_then(|host| facts.members.get(host).zip(seen.members.get(host)));
+        match member.zip(self.plan.network.overlay.as_ref()) {
+            // libvirt tells the network device the MTU, so that is in the memory too.
+            Some(((member, seen), overlay)) => {
+                format!("{} {}", describe_host(&member.libvirt, &member.system.cpuinfo, self.base_path(seen)), overlay.mtu)
             }
-            Ok(())
-        };
-        join_all(groups.into_iter().map(create_group)).await.into_iter().collect()
+            None => describe_host(facts, own_cpuinfo, self.base_path(seen)),
+        }
+    }
+
+    /// The path of the base volume on a host, or an empty string if the host does not have it.
+    fn base_path<'s>(&self, seen: &'s ObservedHost) -> &'s str {
+        let mut volumes = seen.pools.iter().flat_map(|pool| &pool.volumes);
+        volumes.find(|volume| volume.name == self.plan.storage.base_volume).map_or("", |base| &base.path)
+    }
+
+    /// Creates the VMs of nodes that share an image. If the image is missing, the first node's VM captures it.
+    async fn create_from(&self, image: &MemoryImage, nodes: &[&NodePlan]) -> Result<(), OpError> {
+        let Some(first) = nodes.first() else { return Ok(()) };
+        let files: Vec<PathBuf> = first.domain.writable_disks().map(|disk| image.file(disk)).collect();
+        let has_image = files.iter().all(|file| file.exists())
+            || self.attempt(first, "capture memory image", self.capture(first, image)).await?;
+        if !has_image {
+            return Ok(());
+        }
+        let loads = join_all(nodes.iter().map(|node| self.attempt(node, "load memory image", self.load(node, image)))).await;
+        let loaded: Vec<bool> = loads.into_iter().collect::<Result<_, _>>()?;
+        if loaded.contains(&false) {
+            // The next `up` captures a new image.
+            for file in files {
+                let _ = fs::remove_file(file);
+            }
+        }
+        Ok(())
     }
 
     /// Runs `work` as a journaled step. Returns `false` if it failed and was cleaned up.
@@ -144,7 +163,9 @@ impl MemoryStart<'_> {
         what: &str,
         work: impl Future<Output = Result<(), OpError>>,
     ) -> Result<bool, OpError> {
-        let (name, stage, began) = (&node.name, Stage::Vms, host_time::now());
+        let name = &node.name;
+        let stage = Stage::Vms;
+        let began = host_time::now();
         self.journal.begin(NodeStep::Memory.of(name), Some(name))?;
         let result = work.await;
         let step = match &result {
@@ -160,12 +181,13 @@ impl MemoryStart<'_> {
         Ok(result.is_ok())
     }
 
-    /// Borrows the node's own VM, so that `down` finds whatever an interruption leaves.
+    /// Boots a VM until its init program is ready, and saves it as `image`. It borrows the node's own VM, so that `down` finds
+    /// whatever an interruption leaves.
     async fn capture(&self, node: &NodePlan, image: &MemoryImage) -> Result<(), OpError> {
         self.events.note(format!("{}: capturing a memory image, from which VMs of this size start", node.name));
         self.on_vm(node, |vm| vm.boot_for_capture()).await?;
         let is_ready = || async {
-            match self.on_vm(node, |vm| vm.host.console_tail(vm.storage, &vm.node.domain, 100)).await {
+            match self.on_vm(node, |vm| vm.host.console_tail(vm.storage, &vm.node.domain, CONSOLE_LINES)).await {
                 Ok(console) if console.contains("Kernel panic") => {
                     Readiness::Ready(Err(OpError::failed("the guest kernel panicked")))
                 }
@@ -181,16 +203,20 @@ impl MemoryStart<'_> {
     }
 
     async fn load(&self, node: &NodePlan, image: &MemoryImage) -> Result<(), OpError> {
-        let (seed, image) = (self.world.seed(self.plan, node).map_err(OpError::failed)?, image.clone());
+        let seed = self.world.seed(self.plan, node).map_err(OpError::failed)?;
+        let image = image.clone();
         Ok(self.on_vm(node, move |vm| vm.load(&image, &seed)).await?)
     }
 
+    /// Makes blocking libvirt calls for a node on another thread.
     async fn on_vm<T: Send + 'static>(
         &self,
         node: &NodePlan,
         call: impl FnOnce(&Vm<'_>) -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, HostError> {
-        let (world, plan, node) = (self.world.clone(), self.plan.clone(), node.clone());
+        let world = self.world.clone();
+        let plan = self.plan.clone();
+        let node = node.clone();
         blocking(move || call(&Vm { host: &*world.host, owner: &world.owner, storage: &plan.storage, node: &node })).await
     }
 }

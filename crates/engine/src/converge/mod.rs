@@ -6,7 +6,6 @@ pub(crate) mod resize;
 mod run;
 mod user_changes;
 
-pub(crate) use run::StageTimer;
 pub use run::ensure_ssh;
 pub use user_changes::report_copies;
 
@@ -26,6 +25,7 @@ use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::golden::{self, SaveOutcome};
 use crate::snapshot::vms::SnapshotContext;
+use crate::stage_timer::StageTimer;
 use ktcw_adapters::kube::ImageSet;
 use ktcw_adapters::libvirt::{Host, blocking};
 use ktcw_adapters::ssh::reseed::reseed;
@@ -48,11 +48,12 @@ pub struct ConvergeRequest {
     pub dir: ClusterDir,
     /// The lock of `dir`. It is released when the operation ends.
     pub lock: Lock,
-    /// Applied in order; the last one is the goal. Each is stored before its first step. Never empty.
+    /// The plans, which are applied in order; the last one is the goal. Each is stored before its first step. There is at least
+    /// one.
     pub plans: Vec<Arc<Plan>>,
     /// The cluster's libvirt, or the fleet of its hosts.
     pub host: Arc<dyn Host>,
-    /// The source files of the plan's image volumes. `None`: they are not on this host, and are not needed if the volumes exist.
+    /// The source files of the plan's image volumes, if this host has them. They are not needed if the volumes exist.
     pub files: Option<resolve::Files>,
     /// Selects the preconditions, and names the run in the journal. Only `Up` resizes VMs.
     pub command: Command,
@@ -69,14 +70,20 @@ pub(crate) struct Convergence<'a> {
     request: ConvergeRequest,
     run: Run,
     events: &'a Events,
-    /// Only `start` continues while a host is unreachable.
+    /// Why a host is unreachable. Only `start` continues in that case.
     outage: Option<HostError>,
-    /// The last plan that was applied, with its clients unless a node has joined or left.
-    reached: Option<(Arc<Plan>, Option<Arc<World>>)>,
+    reached: Option<Reached>,
     /// The specification that the current plan has replaced.
     replaced: ClusterSpec,
     /// A control plane node was off at the start, so its encryption keys are still unknown.
     has_unread_keys: bool,
+}
+
+/// The last plan that was applied.
+struct Reached {
+    plan: Arc<Plan>,
+    /// The plan's clients. After a node has joined or left, new ones are needed.
+    world: Option<Arc<World>>,
 }
 
 impl<'a> Convergence<'a> {
@@ -102,27 +109,23 @@ impl<'a> Convergence<'a> {
             stop: env.frontend.interrupted(),
             applied: apply::Applied::default(),
         };
-        let (journal, history, on_progress) = (&*run.journal, &run.history, &|text: &str| events.note(text));
         let mut has_unread_keys = false;
         if let Some((old, new)) = change {
             let vms = &Vms { plan: old.clone(), host: run.host.clone(), owner: dir.owner() };
-            let has_snapshots = snapshot::unfinished(history) || !dir.load_snapshots::<SnapshotRecord>()?.is_empty();
-            if has_snapshots && outage.is_none() && !has_lost_host(dir) {
-                snapshot::remove_incomplete(&SnapshotContext { vms, dir, lock, journal, on_progress }).await?;
+            // Cleaning up snapshots needs every VM.
+            if has_snapshots(dir, &run.history)? && outage.is_none() && !has_lost_host(dir) {
+                let context = SnapshotContext { vms, dir, lock, journal: &run.journal, on_progress: &|text| events.note(text) };
+                snapshot::remove_incomplete(&context).await?;
             }
-            if !power::interrupted_stops(history).is_empty() {
-                let names: Vec<NodeName> = old.nodes.iter().map(|node| node.name.clone()).collect();
-                let guests = env.systems.nodes(old, &dir.ssh(&names)?)?;
-                power::finish_stops(vms, &*guests, (journal, history), only.as_ref(), on_progress).await?;
-            }
+            finish_interrupted_stops(&run, dir, vms, events).await?;
             has_unread_keys = run.adopt_keys(&request, vms, events).await?;
             run.keep_edited_credentials(dir, old, new, events)?;
-            unfinished::journal_new_nodes(journal, history, old, new)?;
-            resize::journal_resized_nodes(journal, std::iter::once(old).chain(plans), new)?;
+            unfinished::journal_new_nodes(&run.journal, &run.history, old, new)?;
+            resize::journal_resized_nodes(&run.journal, std::iter::once(old).chain(plans), new)?;
         }
-        // Before the new settings are stored: afterwards, nothing else would show that nodes still have the old ones.
+        // This must precede storing the new settings: afterwards, nothing else would show that nodes still have the old ones.
         if changes_settings {
-            journal.begin(ClusterStep::ChangeSettings, None)?;
+            run.journal.begin(ClusterStep::ChangeSettings, None)?;
         }
         Ok(Convergence { replaced: dir.spec().clone(), request, run, events, outage, reached: None, has_unread_keys })
     }
@@ -138,19 +141,21 @@ impl<'a> Convergence<'a> {
         dir.save_target(lock, plan)?;
         let timer = StageTimer::begin(self.events, Stage::Keys);
         let (world, created) = self.run.world(dir, lock, plan)?;
-        timer.done(created);
+        timer.finish_with(created);
         Ok(world)
     }
 
+    /// Runs the steps of one plan. If that completes a change of membership, stores the settled plan.
     pub(crate) async fn apply(&mut self, plan: &Arc<Plan>, world: Arc<World>) -> Result<(), OpError> {
         let ConvergeRequest { dir, lock, only, .. } = &mut self.request;
         if let Err(error) = self.run.apply_plan(dir, plan, world.clone(), self.events).await {
             let error = self.run.undo_unfinished_drain(dir, lock, plan, self.replaced.clone(), error).await;
             return Err(blame_open_lab(dir, error));
         }
-        self.reached = Some(match plan.spec.membership.is_changing() && only.is_none() {
-            true => (Arc::new(dir.finish_membership_change(lock, plan)?), None),
-            false => (plan.clone(), Some(world)),
+        self.reached = Some(if plan.spec.membership.is_changing() && only.is_none() {
+            Reached { plan: Arc::new(dir.finish_membership_change(lock, plan)?), world: None }
+        } else {
+            Reached { plan: plan.clone(), world: Some(world) }
         });
         Ok(())
     }
@@ -158,11 +163,15 @@ impl<'a> Convergence<'a> {
     /// Resizes VMs, and closes the changes that have now reached every node.
     pub(crate) async fn finish(self) -> Result<Converged<'a>, OpError> {
         let Convergence { request, mut run, events, outage, reached, has_unread_keys, .. } = self;
-        let (dir, (plan, world)) = (&request.dir, reached.ok_or_else(|| OpError::failed("no plan to apply"))?);
+        let dir = &request.dir;
+        let Reached { plan, world } = reached.ok_or_else(|| OpError::failed("no plan to apply"))?;
         if let Some(outage) = outage.filter(|_| run.only.is_none()) {
             return Err(OpError::from(outage).left("The VMs on the other hosts are running."));
         }
-        let world = world.map_or_else(|| run.world(dir, &request.lock, &plan).map(|(world, _)| world), Ok)?;
+        let world = match world {
+            Some(world) => world,
+            None => run.world(dir, &request.lock, &plan)?.0,
+        };
         if run.only.is_none() {
             if request.command == Command::Up {
                 run.resize_nodes(dir, &plan, &world, events).await?;
@@ -193,26 +202,32 @@ pub(crate) struct Converged<'a> {
 impl Converged<'_> {
     /// Waits for a stable result even if nothing was changed: a controller may just be restarting.
     pub(crate) async fn verify(&mut self) -> Result<(), OpError> {
-        let (plan, power) = (&self.vms.plan, self.vms.power().await?.summary());
+        let plan = &self.vms.plan;
+        let power = self.vms.power().await?.summary();
         if self.run.only.is_some() && power != ClusterPower::Running {
             self.events.note(format!("skipping verification: not all VMs are running ({power})"));
         } else if self.request.verify {
             let timer = StageTimer::begin(self.events, Stage::Verify);
             let verifying = health::await_healthy(plan, &self.world.keyring, &*self.world.guest, Since::default(), self.events);
             self.report = Some(or_stop(plan, self.run.stop.clone(), verifying).await??);
-            timer.done(false);
+            timer.finish();
         }
         Ok(())
     }
 
+    /// Saves the golden snapshot if it was requested and verification has passed. Returns the outcome of the whole operation.
     pub(crate) async fn snapshot(mut self) -> Result<ApplyOutcome, OpError> {
-        let (events, mut golden) = (self.events, None);
+        let events = self.events;
+        let mut golden = None;
         if self.request.golden && self.report.as_ref().is_some_and(|report| report.verdict() == Verdict::Pass) {
-            let (began, timer) = (host_time::now(), StageTimer::begin(events, Stage::Golden));
-            let (dir, lock, journal) = (&self.request.dir, &self.request.lock, &*self.run.journal);
+            let began = host_time::now();
+            let timer = StageTimer::begin(events, Stage::Golden);
+            let dir = &self.request.dir;
+            let lock = &self.request.lock;
+            let journal = &*self.run.journal;
             let context = SnapshotContext { vms: &self.vms, dir, lock, journal, on_progress: &|text| events.note(text) };
             let outcome = golden::keep(&context, &self.world.keyring, &*self.world.guest, &self.run.host, events).await?;
-            timer.done(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
+            timer.finish_with(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
             if let SaveOutcome::Attempted { saved, healthy } = outcome {
                 golden = saved.map(|record| Golden::Kept { took: began.elapsed(), bytes: record.bytes });
                 // Pausing the VMs for the snapshot changed the cluster, so the earlier result no longer counts.
@@ -230,23 +245,44 @@ impl Converged<'_> {
     }
 }
 
-/// Also returns why a host is unreachable. That is an error during a change that concerns every node.
+/// Returns the hosts to work on, and why one of them is unreachable, if so. During a change that concerns every node, an
+/// unreachable host is an error.
 async fn reach_hosts(request: &ConvergeRequest, history: &History) -> Result<(Arc<dyn Host>, Option<HostError>), OpError> {
     let Some(fleet) = request.host.fleet().cloned() else { return Ok((request.host.clone(), None)) };
     let is_changing = request.dir.spec().membership.is_changing()
         || unfinished::settings_pending(history)
         || unfinished::certificates_pending(history);
     let complete = Arc::new(fleet.complete());
-    match (is_changing && request.only.is_none(), blocking(move || fleet.check_reachable()).await.err()) {
-        (false, outage) => Ok((request.host.clone(), outage)),
-        // A host may also fail later.
-        (true, None) => Ok((complete, None)),
-        (true, Some(outage)) => {
+    let needs_all_hosts = is_changing && request.only.is_none();
+    let outage = blocking(move || fleet.check_reachable()).await.err();
+    if !needs_all_hosts {
+        return Ok((request.host.clone(), outage));
+    }
+    match outage {
+        // The complete fleet also reports a host that fails later.
+        None => Ok((complete, None)),
+        Some(outage) => {
             Err(OpError::from(outage).left("An interrupted change needs all hosts. `start --node` starts single VMs."))
         }
     }
 }
 
+/// Whether the cluster has a snapshot of its VMs, complete or not.
+fn has_snapshots(dir: &ClusterDir, history: &History) -> Result<bool, OpError> {
+    Ok(snapshot::unfinished(history) || !dir.load_snapshots::<SnapshotRecord>()?.is_empty())
+}
+
+/// Waits for the VMs that an interrupted `stop` has left shutting down.
+async fn finish_interrupted_stops(run: &Run, dir: &ClusterDir, vms: &Vms, events: &Events) -> Result<(), OpError> {
+    if power::interrupted_stops(&run.history).is_empty() {
+        return Ok(());
+    }
+    let names: Vec<NodeName> = vms.plan.nodes.iter().map(|node| node.name.clone()).collect();
+    let guests = run.env.systems.nodes(&vms.plan, &dir.ssh(&names)?)?;
+    Ok(power::finish_stops(vms, &*guests, (&run.journal, &run.history), run.only.as_ref(), &|text| events.note(text)).await?)
+}
+
+/// Closes the journal entries of the changes that have now reached every node: certificates, settings, new nodes and clocks.
 async fn close_changes(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) -> Result<(), OpError> {
     let history = dir.history()?;
     let renewed = unfinished::certificates_pending(&history);
@@ -273,18 +309,19 @@ async fn close_changes(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) 
     Ok(())
 }
 
+/// Brings the pull policies for the user's loaded images, and for those of setups, in line with the plan.
 async fn update_pull_policies(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) -> Result<(), OpError> {
-    let (archives, api) = (dir.load_images()?.unwrap_or_else(Vec::new), || crate::env::api(plan, &world.keyring));
+    let archives = dir.load_images()?.unwrap_or_else(Vec::new);
     if !archives.is_empty() {
-        pull_policy::ensure(&api()?, plan, ImageSet::Loaded, &archives).await?;
+        pull_policy::ensure(&crate::env::api(plan, &world.keyring)?, plan, ImageSet::Loaded, &archives).await?;
     }
     if run.changes_settings && plan.spec.settings.keep_pull_policy {
-        pull_policy::ensure(&api()?, plan, ImageSet::Setup, &[]).await?;
+        pull_policy::ensure(&crate::env::api(plan, &world.keyring)?, plan, ImageSet::Setup, &[]).await?;
     }
     Ok(())
 }
 
-/// Its nodes never answer again, so work on every node has to wait until they are replaced.
+/// Whether a host is marked as lost. Its nodes never answer again, so work on every node has to wait until they are replaced.
 fn has_lost_host(dir: &ClusterDir) -> bool {
     dir.spec().lost_hosts().next().is_some()
 }

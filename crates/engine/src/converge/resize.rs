@@ -11,7 +11,7 @@ use crate::records::unfinished;
 use ktcw_adapters::kube::Pods;
 use ktcw_adapters::libvirt::{HostFacts, blocking};
 use ktcw_model::event::{Events, Stage};
-use ktcw_model::host::ObservedHost;
+use ktcw_model::host::{Done, HostError, ObservedHost};
 use ktcw_model::plan::{DiskPlan, DomainPlan, NodePlan, Plan};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, Role};
@@ -24,21 +24,26 @@ use std::sync::Arc;
 /// Whether a VM can get the new definition without being recreated: only its size differs, and no disk shrinks.
 pub(crate) fn is_resizable(old: &DomainPlan, new: &DomainPlan) -> bool {
     let resized = DomainPlan { memory_mib: new.memory_mib, cpus: new.cpus, disks: new.disks.clone(), ..old.clone() };
-    let disks = old.disks.iter().zip(&new.disks).all(|(old, new)| match (old.kind.growable_size(), new.kind.growable_size()) {
-        (Some(before), Some(after)) => before <= after && old.volume == new.volume,
-        _ => old == new,
-    });
-    resized == *new && disks && old.disks.len() == new.disks.len()
+    let disks_fit =
+        old.disks.len() == new.disks.len() && old.disks.iter().zip(&new.disks).all(|(old, new)| is_same_or_grown(old, new));
+    resized == *new && disks_fit
 }
 
-/// Nodes of both plans whose VMs have another size.
+fn is_same_or_grown(old: &DiskPlan, new: &DiskPlan) -> bool {
+    match (old.kind.growable_size(), new.kind.growable_size()) {
+        (Some(before), Some(after)) => before <= after && old.volume == new.volume,
+        _ => old == new,
+    }
+}
+
+/// The nodes whose VMs differ between the plans, each with its old and its new plan.
 fn resized<'a>(old: &'a Plan, new: &'a Plan) -> impl Iterator<Item = (&'a NodePlan, &'a NodePlan)> {
     let pairs = new.nodes.iter().filter_map(|node| Some((old.node(&node.name)?, node)));
     pairs.filter(|(before, after)| before.domain != after.domain)
 }
 
-/// Records the nodes in the journal before the new plan is stored, so that an interrupted run can be continued. `earlier`: the stored plan
-/// and those that add controllers first.
+/// Records the nodes in the journal before the new plan is stored, so that an interrupted run can be continued. `earlier` has the
+/// stored plan and those that add controllers first.
 pub(super) fn journal_resized_nodes<'a>(
     journal: &Journal,
     earlier: impl Iterator<Item = &'a Arc<Plan>>,
@@ -52,27 +57,27 @@ pub(super) fn journal_resized_nodes<'a>(
 /// Whether a VM already has its planned size: after an interruption, or because the user went back to the old one.
 fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
     let domain = seen.domains.iter().find(|domain| domain.name == node.domain.name);
-    let same = domain.is_some_and(|domain| {
+    let has_memory_and_cpus = domain.is_some_and(|domain| {
         domain.memory_mib == u64::from(node.domain.memory_mib) && domain.cpus == u32::from(node.domain.cpus)
     });
-    let volumes = seen.pools.iter().filter(|pool| pool.name == plan.storage.pool).flat_map(|pool| &pool.volumes);
-    let small = |disk: &DiskPlan| {
-        disk.kind
-            .growable_size()
-            .is_some_and(|bytes| volumes.clone().any(|volume| volume.name == disk.volume && volume.capacity < bytes))
-    };
-    same && !node.domain.disks.iter().any(small)
+    has_memory_and_cpus && !node.domain.disks.iter().any(|disk| must_grow(disk, plan, seen))
 }
 
-/// The reason if this host has too little memory for the larger VMs.
+/// Whether the disk exists, and is smaller than planned.
+fn must_grow(disk: &DiskPlan, plan: &Plan, seen: &ObservedHost) -> bool {
+    let Some(bytes) = disk.kind.growable_size() else { return false };
+    let mut volumes = seen.pools.iter().filter(|pool| pool.name == plan.storage.pool).flat_map(|pool| &pool.volumes);
+    volumes.any(|volume| volume.name == disk.volume && volume.capacity < bytes)
+}
+
+/// Refuses the change if a host has too little memory for the larger VMs.
 pub(crate) fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
     if !facts.members.is_empty() {
         let refusals =
             hosts::on_each(new, facts, &ObservedHost::default(), |new, member, _| memory_refusal(old, new, &member.libvirt));
         return refusals.into_iter().next();
     }
-    let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(after).saturating_sub(resident_mib(before));
-    let need: u64 = resized(old, new).map(more).sum();
+    let need: u64 = resized(old, new).map(|(before, after)| resident_mib(after).saturating_sub(resident_mib(before))).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
         about: Subject::Memory,
         message: format!("the larger VMs need {need} MiB more, but the host has only {} MiB free", facts.free_memory_mib),
@@ -110,6 +115,7 @@ impl Run {
         Ok(())
     }
 
+    /// Drains a node, shuts its VM down, gives it the new size, and starts it again.
     async fn resize(
         &mut self,
         dir: &ClusterDir,
@@ -125,13 +131,8 @@ impl Run {
         // Drain only if the pods have somewhere to go.
         if node.has_kubelet() && plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, name)) {
             // Pods without a controller restart with the VM.
-            let drain = ApplyStep {
-                id: NodeStep::Drain.of(name),
-                stage: Stage::Workers,
-                node: Some(name.clone()),
-                action: Action::Drain { awaited: true, force: false, pods: Pods::Managed },
-                after: Vec::new(),
-            };
+            let action = Action::Drain { awaited: true, force: false, pods: Pods::Managed };
+            let drain = ApplyStep::for_node(NodeStep::Drain, name, Stage::Workers, action);
             if let Err(error) = self.run_steps(plan, vec![drain], world, events).await {
                 allow_pods(name, world).await?;
                 let hint = format!("to continue once its pods can move: ktcw-vm up -c {}", plan.cluster);
@@ -142,20 +143,27 @@ impl Run {
         let vms = Vms { plan: plan.clone(), host: self.host.clone(), owner: world.owner.clone() };
         let on_progress = |text: &str| events.note(text);
         power::stop(&vms, &*world.guest, (&self.journal, &dir.history()?), Some(name), &on_progress).await?;
-        let (host, owner, storage, own) = (self.host.clone(), world.owner.clone(), plan.storage.clone(), node.clone());
-        blocking(move || {
-            for disk in &own.domain.disks {
-                if let Some(bytes) = disk.kind.growable_size() {
-                    host.grow_disk(&storage, &disk.volume, bytes, &owner)?;
-                }
-            }
-            host.ensure_domain(&own.domain, &storage, &own.name, &owner)
-        })
-        .await?;
+        self.redefine_vm(plan, node.clone(), world).await?;
         let inventory = self.observe(plan, world).await?;
         self.run_steps(plan, apply::steps(plan, &inventory), world, events).await?;
         // The boot has installed the files for the new size.
         Ok(apply::replace_files(plan, &*world.guest, name, &[], &on_progress).await?)
+    }
+
+    /// Grows the disks of a VM that is off, and gives it its planned memory and CPUs.
+    async fn redefine_vm(&self, plan: &Plan, node: NodePlan, world: &World) -> Result<Done, HostError> {
+        let host = self.host.clone();
+        let owner = world.owner.clone();
+        let storage = plan.storage.clone();
+        blocking(move || {
+            for disk in &node.domain.disks {
+                if let Some(bytes) = disk.kind.growable_size() {
+                    host.grow_disk(&storage, &disk.volume, bytes, &owner)?;
+                }
+            }
+            host.ensure_domain(&node.domain, &storage, &node.name, &owner)
+        })
+        .await
     }
 }
 

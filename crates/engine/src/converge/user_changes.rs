@@ -15,10 +15,12 @@ use ktcw_state::ClusterDir;
 use std::path::PathBuf;
 
 impl Run {
-    /// Adopts the encryption keys of the running nodes. `vms`: with the plan that they were created from. Returns whether a control plane
-    /// node was not running.
+    /// Adopts the encryption keys of the running nodes. `vms` must have the plan that they were created from. Returns whether a
+    /// control plane node was not running, so that its keys are still unknown.
     pub(super) async fn adopt_keys(&self, request: &ConvergeRequest, vms: &Vms, events: &Events) -> Result<bool, OpError> {
-        let (dir, plan, power) = (&request.dir, &vms.plan, vms.power().await?);
+        let dir = &request.dir;
+        let plan = &vms.plan;
+        let power = vms.power().await?;
         let names: Vec<_> = plan.nodes.iter().map(|node| node.name.clone()).collect();
         // Keys are missing if `up` was interrupted before it created the VMs.
         let Some(ssh) = dir.ssh(&names).ok().filter(|_| power.runs()) else { return Ok(true) };
@@ -41,19 +43,20 @@ impl Run {
         if !dir.pki().exists() {
             return Ok(());
         }
-        let (keyring, now) = (Keyring::load(&dir.pki(), &old.certs, &old.kubeconfigs)?, self.env.systems.now());
+        let keyring = Keyring::load(&dir.pki(), &old.certs, &old.kubeconfigs)?;
+        let now = self.env.systems.now();
         report_copies(keyring.keep_edited_kubeconfigs(&old.kubeconfigs)?, events);
         // New settings may need certificates with other names. Once they are stored, the old ones would look like edits.
         if self.changes_settings && !settings_pending(&self.history) {
             let renamed = keyring.with_other_names(&new.certs, now);
-            let replaced: Vec<_> = old.certs.iter().filter(|cert| renamed.iter().any(|it| it.id == cert.id)).cloned().collect();
+            let replaced: Vec<_> = old.certs.iter().filter(|cert| renamed.iter().any(|new| new.id == cert.id)).cloned().collect();
             report_copies(keyring.keep_edited_certs(&replaced, now)?, events);
         }
         Ok(())
     }
 }
 
-/// Tells the user about the copies of edited files in the cluster's directory, each a file and its copy.
+/// Tells the user about the copies of edited files in the cluster's directory. Each pair is a file and its copy.
 pub fn report_copies(kept: Vec<(PathBuf, PathBuf)>, events: &Events) {
     for (file, copy) in kept {
         events.note(format!("{} was edited; your version is kept as {}", file.display(), copy.display()));

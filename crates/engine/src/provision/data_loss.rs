@@ -13,23 +13,25 @@ use ktcw_model::spec::{ClusterName, NodeName};
 /// # Errors
 /// Without `--force`: `Reason::WouldLoseData` if the node has persistent volumes or pods that no controller recreates, and `Kind::Failed`
 /// if the API cannot tell. Those of [`Session::api`] also apply with `--force`.
-pub async fn check(session: &Session, args: &RemoveRequest) -> Result<(), OpError> {
-    let (env, plan, node) = (&session.env, &session.plan, &args.node);
+pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpError> {
+    let Session { env, plan, .. } = session;
+    let node = &request.node;
     let api = session.api()?;
     let data = match retry_read(|| api.data_on(node)).await {
         Ok(data) => data,
-        Err(error) if args.force => {
+        Err(error) if request.force => {
             env.status(&format!("could not list the data on {node}, which will be deleted: {error}"));
             return Ok(());
         }
         Err(error) => {
-            let (cluster, force) = (&plan.cluster, force_command(node, &plan.cluster));
+            let cluster = &plan.cluster;
+            let force = force_command(node, &plan.cluster);
             return Err(OpError::failed(format!("could not list the pods and data on {node}: {error}"))
                 .left("No changes were made.")
                 .hint(format!("to repair the API: ktcw-vm up -c {cluster}; to remove the node anyway: {force}")));
         }
     };
-    if let Some(refusal) = refusal(node, &plan.cluster, &data).filter(|_| !args.force) {
+    if let Some(refusal) = refusal(node, &plan.cluster, &data).filter(|_| !request.force) {
         return Err(refusal);
     }
     if let Some(notice) = notice(node, &data) {
@@ -42,7 +44,8 @@ fn force_command(node: &NodeName, cluster: &ClusterName) -> String {
     format!("ktcw-vm node remove {node} -c {cluster} --force")
 }
 
-/// `None`: nothing on the node is irreplaceable. Temporary volumes do not count, because controllers recreate their pods.
+/// Refuses the removal if something on the node is irreplaceable. Temporary volumes do not count, because controllers recreate
+/// their pods.
 fn refusal(node: &NodeName, cluster: &ClusterName, data: &NodeData) -> Option<OpError> {
     if data.bare_pods.is_empty() && data.volumes.is_empty() {
         return None;
@@ -56,7 +59,7 @@ fn notice(node: &NodeName, data: &NodeData) -> Option<String> {
     (*data != NodeData::default()).then(|| format!("deleted with {node}:{}", data_list(data)))
 }
 
-/// One indented line for each item.
+/// Lists the data with one indented line for each item.
 fn data_list(data: &NodeData) -> String {
     let volumes = data.volumes.iter().map(|volume| format!("data of {volume}"));
     let pods = data.bare_pods.iter().map(|pod| format!("pod {pod} (no controller recreates it)"));

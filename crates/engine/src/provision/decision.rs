@@ -5,7 +5,7 @@
 pub(crate) struct Found {
     /// Without a stored plan, no VM was created yet.
     pub has_plan: bool,
-    /// Shut down with `down --keep-golden`.
+    /// The cluster was shut down with `down --keep-golden`.
     pub is_golden_only: bool,
     pub is_fork: bool,
     /// Why the golden snapshot does not give the requested cluster.

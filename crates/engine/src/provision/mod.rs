@@ -22,7 +22,7 @@ pub mod teardown;
 pub(crate) use prepare::CheckedPlan;
 pub use request::{UpRequest, existing, request};
 
-/// Does the work of `up`: creates, updates, restores or recreates the cluster so that it matches the request. `existing`: the cluster that
+/// Does the work of `up`: creates, updates, restores or recreates the cluster so that it matches the request. `existing` is the cluster that
 /// the request is based on, with its lock.
 ///
 /// # Errors

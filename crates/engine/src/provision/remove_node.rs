@@ -42,7 +42,8 @@ pub struct Removal {
 /// [`data_loss::check`]. Then those of [`remove`].
 pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<ApplyOutcome, OpError> {
     let session = Session::open(env)?;
-    let (next, host) = (spec_without(&session, &request)?, env.connect_to(&session.dir)?);
+    let next = spec_without(&session, &request)?;
+    let host = env.connect_to(&session.dir)?;
     DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
     if session.plan.spec.runs(&request.node, Component::Kubelet) && !request.force {
         data_loss::check(&session, &request).await?;
@@ -61,19 +62,20 @@ pub fn is_leaving(dir: &ClusterDir, node: &NodeName) -> bool {
 /// # Errors
 /// `Reason::NotFound` for an unknown node, and `Reason::NotRemovable` for the only etcd member or control plane. `Reason::Incompatible` if
 /// another version of ktcw-vm created the cluster.
-pub fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSpec, OpError> {
+pub fn spec_without(session: &Session, request: &RemoveRequest) -> Result<ClusterSpec, OpError> {
     check_same_program(&session.plan, MIGRATE)?;
-    let (stored, node) = (session.dir.spec(), &args.node);
+    let stored = session.dir.spec();
+    let node = &request.node;
     if let Some(leaving) = stored.membership.leaving.as_ref().filter(|leaving| leaving.node == *node) {
         let mut again = stored.clone();
-        again.membership.leaving = Some(ktcw_model::spec::Leaving { force: leaving.force || args.force, ..leaving.clone() });
+        again.membership.leaving = Some(ktcw_model::spec::Leaving { force: leaving.force || request.force, ..leaving.clone() });
         return Ok(again);
     }
     let settled = if stored.membership.joining.as_ref() == Some(node) { stored.clone() } else { stored.settled() };
     if !settled.nodes_of(node.role()).contains(node) {
         session.node(node)?;
     }
-    settled.without(node, args.force).map_err(|why| {
+    settled.without(node, request.force).map_err(|why| {
         OpError::usage(format!("{node} cannot be removed: {why}"))
             .reason(Reason::NotRemovable)
             .hint(format!("to delete the whole cluster: ktcw-vm down -c {}", stored.name))
@@ -86,52 +88,53 @@ pub fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSp
 /// `Reason::WouldLoseQuorum`, before any change, if the node is an etcd member and too few members answer for a quorum before or after its
 /// removal. `force` does not override that. Then those of [`converge`].
 pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<ApplyOutcome, OpError> {
-    let Removal { request: args, session, host, lock, next } = removal;
+    let Removal { request, session, host, lock, next } = removal;
     let dir = session.dir.clone();
-    if args.node.role() == Role::Controller && !is_leaving(&dir, &args.node) {
+    if request.node.role() == Role::Controller && !is_leaving(&dir, &request.node) {
         // Ask etcd, not libvirt: a running VM whose etcd does not answer has no vote.
         let (_, silent) = members(&session.plan, &session.keyring, &*session.guests()?).await;
-        check_quorum(&session.plan, &args.node, &silent)?;
+        check_quorum(&session.plan, &request.node, &silent)?;
     }
     let resolved = &session.plan.resolved;
     let plans = dir.spec().steps_to(&next).iter().map(|spec| Arc::new(plan(spec, resolved))).collect();
     let files = resolve::cached_files(&session.plan);
     let golden = golden_record::is_kept(&dir);
-    let request =
-        ConvergeRequest { dir, lock, plans, host, files, command: Command::RemoveNode, only: None, verify: args.verify, golden };
+    let verify = request.verify;
+    let request = ConvergeRequest { dir, lock, plans, host, files, command: Command::RemoveNode, only: None, verify, golden };
     converge(env, request, events).await
 }
 
-/// Fails unless etcd has quorum now and still has it after the removal. A joining member that does not answer has no vote yet.
+/// Fails unless etcd has quorum now and still has it after the removal. `silent` lists the members that do not answer, each with
+/// the reason.
 fn check_quorum(plan: &Plan, node: &NodeName, silent: &[(NodeName, String)]) -> Result<(), OpError> {
-    let joining = |member: &NodeName| plan.spec.membership.joining.as_ref() == Some(member);
-    let votes = |member: &&NodeName| !joining(member) || !silent.iter().any(|(other, _)| other == *member);
-    let members: Vec<&NodeName> = plan.controllers().map(|member| &member.name).filter(votes).collect();
-    let refused = |why: String| {
-        OpError::failed(format!("{node} cannot be removed: {why}"))
-            .reason(Reason::WouldLoseQuorum)
-            .left("No changes were made.")
-            .hint(format!(
-                "to see details: ktcw-vm verify -c {0}; to start members that are off: ktcw-vm up -c {0}",
-                plan.cluster
-            ))
-    };
+    let Some(shortage) = quorum_shortage(plan, node, silent) else { return Ok(()) };
+    let reasons: Vec<String> = silent.iter().map(|(member, why)| format!("{member}: {why}")).collect();
+    let cluster = &plan.cluster;
+    Err(OpError::failed(format!("{node} cannot be removed: {shortage} ({})", reasons.join("; ")))
+        .reason(Reason::WouldLoseQuorum)
+        .left("No changes were made.")
+        .hint(format!("to see details: ktcw-vm verify -c {cluster}; to start members that are off: ktcw-vm up -c {cluster}")))
+}
+
+/// Says how many members answer and how many are needed, if they are too few now or without `leaving`.
+fn quorum_shortage(plan: &Plan, leaving: &NodeName, silent: &[(NodeName, String)]) -> Option<String> {
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    let why = || silent.iter().map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join("; ");
-    let healthy: Vec<&&NodeName> = members.iter().filter(|member| answers(member)).collect();
-    let needed_now = quorum(members.len());
-    if healthy.len() < needed_now {
-        let count = format!("only {} of {} etcd members answer; quorum is {needed_now}", healthy.len(), members.len());
-        return Err(refused(format!("{count} ({})", why())));
+    let joining = plan.spec.membership.joining.as_ref();
+    let mut voters: Vec<&NodeName> = plan.controllers().map(|member| &member.name).collect();
+    // A joining member that does not answer has no vote yet.
+    voters.retain(|member| Some(*member) != joining || answers(member));
+
+    let answering = voters.iter().filter(|member| answers(member)).count();
+    let needed = quorum(voters.len());
+    if answering < needed {
+        return Some(format!("only {answering} of {} etcd members answer; quorum is {needed}", voters.len()));
     }
-    let left = healthy.iter().filter(|member| ***member != node).count();
-    let remaining = members.iter().filter(|member| **member != node).count();
-    let needed = quorum(remaining);
-    if left < needed {
-        let count = format!("only {left} of the {remaining} remaining etcd members answer; quorum is {needed}");
-        return Err(refused(format!("{count} ({})", why())));
-    }
-    Ok(())
+
+    voters.retain(|member| *member != leaving);
+    let answering = voters.iter().filter(|member| answers(member)).count();
+    let needed = quorum(voters.len());
+    (answering < needed)
+        .then(|| format!("only {answering} of the {} remaining etcd members answer; quorum is {needed}", voters.len()))
 }
 
 #[cfg(test)]

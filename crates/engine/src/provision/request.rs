@@ -29,9 +29,9 @@ pub struct UpRequest<'a> {
     pub golden: bool,
     /// `--kernel` was given. For an existing cluster it must be the same file.
     pub has_kernel_flag: bool,
-    /// `--preflight`: stop after the capacity checks.
+    /// Stop after the capacity checks, as `--preflight` asks.
     pub preflight_only: bool,
-    /// New files of the settings.
+    /// The contents of the files that the new settings name.
     pub files: &'a SettingsFiles,
 }
 

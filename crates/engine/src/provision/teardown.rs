@@ -16,27 +16,28 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The entries that `kubeconfig --merge` added to the user's kubeconfig. They are recognized by the cluster's CA.
-pub(crate) struct Context<'a> {
+pub(crate) struct KubeconfigContext<'a> {
     path: &'a Path,
     name: ClusterName,
     ca: String,
 }
 
-impl Context<'_> {
-    /// `None`: the kubeconfig or the cluster's CA does not exist.
-    pub(crate) fn find<'a>(kubeconfig: Option<&'a Path>, dir: &ClusterDir) -> Option<Context<'a>> {
+impl KubeconfigContext<'_> {
+    /// Returns `None` if the kubeconfig or the cluster's CA does not exist.
+    pub(crate) fn find<'a>(kubeconfig: Option<&'a Path>, dir: &ClusterDir) -> Option<KubeconfigContext<'a>> {
         let ca = std::fs::read_to_string(Keyring::ca_cert(&dir.pki(), Ca::Kubernetes)).ok()?;
-        Some(Context { path: kubeconfig.filter(|path| path.exists())?, name: dir.name().clone(), ca })
+        Some(KubeconfigContext { path: kubeconfig.filter(|path| path.exists())?, name: dir.name().clone(), ca })
     }
 
-    /// Returns whether the file had such entries. Idempotent.
+    /// Removes the entries, and returns whether the file had any. Idempotent.
     fn remove(&self) -> Result<bool, StoreError> {
-        let without = |text: &str| kubeconfig::remove(text, &self.name, &self.ca).map_err(|error| error.to_string());
-        shared::edit(self.path, without)
+        shared::edit(self.path, |text| kubeconfig::remove(text, &self.name, &self.ca).map_err(|error| error.to_string()))
     }
 
+    /// Tells the user the result of [`Self::remove`].
     fn report(&self, removed: Result<bool, StoreError>, on_progress: &(impl Fn(&str) + ?Sized)) {
-        let (name, path) = (&self.name, self.path.display());
+        let name = &self.name;
+        let path = self.path.display();
         match removed {
             Ok(true) => on_progress(&format!("removed context ktcw-{name} from {path}")),
             Ok(false) => {}
@@ -77,10 +78,10 @@ pub async fn remove(
     if let Some(journal) = journal {
         ignore_disk_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
     }
-    // Before the directory: without the CA, a later `down` could not recognize the context. If the user's file cannot be changed,
-    // the cluster is deleted anyway.
-    let context = Context::find(kubeconfig, &dir);
-    let mut context_removed = context.as_ref().map(Context::remove);
+    // The context goes before the directory: without the CA, a later `down` could not recognize it. If the user's file cannot be
+    // changed, the cluster is deleted anyway.
+    let context = KubeconfigContext::find(kubeconfig, &dir);
+    let mut context_removed = context.as_ref().map(KubeconfigContext::remove);
     dir.remove(lock)?;
     if let (Some(context), Some(Err(error))) = (&context, &context_removed)
         && error.is_full()
@@ -127,7 +128,7 @@ mod tests {
         let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
         let admin = plan.kubeconfigs.iter().find(|one| one.id == "admin").expect("planned");
         let (name, key) = (&plan.cluster, Secret::new("KEY"));
-        let remove = |ca: &str| Context { path: &path, name: name.clone(), ca: ca.to_owned() }.remove();
+        let remove = |ca: &str| KubeconfigContext { path: &path, name: name.clone(), ca: ca.to_owned() }.remove();
         let credentials = kubeconfig::Credentials { ca: "CA", cert: "CERT", key: &key };
         let merged = kubeconfig::merge("", admin, credentials, true).expect("merged");
         std::fs::write(&path, merged.expose()).expect("written");
@@ -164,12 +165,15 @@ mod tests {
         let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", jiff::Timestamp::now()).expect("made");
         let path = place.path().join("config");
         std::fs::write(&path, "").expect("written");
-        assert!(Context::find(Some(&path), &dir).is_none(), "interrupted before it had a CA");
+        assert!(KubeconfigContext::find(Some(&path), &dir).is_none(), "interrupted before it had a CA");
         let ca = Keyring::ca_cert(&dir.pki(), Ca::Kubernetes);
         std::fs::create_dir_all(ca.parent().expect("a directory")).expect("made");
         std::fs::write(&ca, "CA").expect("written");
-        assert!(Context::find(Some(&path), &dir).is_some());
-        assert!(Context::find(Some(&place.path().join("none")), &dir).is_none() && Context::find(None, &dir).is_none());
+        assert!(KubeconfigContext::find(Some(&path), &dir).is_some());
+        assert!(
+            KubeconfigContext::find(Some(&place.path().join("none")), &dir).is_none()
+                && KubeconfigContext::find(None, &dir).is_none()
+        );
     }
 
     #[test]
@@ -177,7 +181,7 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let path = place.path().join("config");
         std::fs::write(&path, "not a kubeconfig").expect("written");
-        let context = Context { path: &path, name: ClusterName::parse("lab").expect("a name"), ca: "CA".to_owned() };
+        let context = KubeconfigContext { path: &path, name: ClusterName::parse("lab").expect("a name"), ca: "CA".to_owned() };
         let messages = std::cell::RefCell::new(Vec::new());
         context.report(context.remove(), &|text: &str| messages.borrow_mut().push(text.to_owned()));
         let text = messages.into_inner().join("\n");

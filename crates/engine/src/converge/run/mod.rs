@@ -1,11 +1,11 @@
 //! Applies one plan: creates its keys, observes the cluster, runs the missing steps, and explains their failures.
 
-use crate::apply::{self, ApplyError, World};
+use crate::apply::{self, ApplyError, FailedStep, Inventory, StepError, World};
 use crate::certs::encryption::NodeKeys;
 use crate::cluster::routes::route_of;
 use crate::cluster::state_copy;
 use crate::converge::memory_image::{self, MemoryStart};
-use crate::env::Env;
+use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
 use crate::images::addons;
 use crate::power::state::Power;
@@ -16,18 +16,16 @@ use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::libvirt::{Host, blocking};
 use ktcw_adapters::ssh::client::keys;
 use ktcw_health::vms::explain_state;
-use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::event::{Events, Stage};
 use ktcw_model::host::DomainState;
 use ktcw_model::host::HostError;
-use ktcw_model::host_time;
-use ktcw_model::plan::Plan;
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use ktcw_pki::{Keyring, Lifetimes};
 use ktcw_state::journal::{History, Journal};
 use ktcw_state::{ClusterDir, Lock, SshKey, SshKeys};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// State shared by all plans of a request.
 pub(super) struct Run {
@@ -39,7 +37,7 @@ pub(super) struct Run {
     pub host: Arc<dyn Host>,
     pub files: Option<resolve::Files>,
     pub only: Option<NodeName>,
-    pub stop: tokio::sync::watch::Receiver<bool>,
+    pub stop: Stop,
     pub applied: apply::Applied,
 }
 
@@ -78,67 +76,30 @@ impl Run {
     ) -> Result<(), OpError> {
         events.note("checking the current state of the cluster");
         self.prepare_hosts(dir, plan, &world, events).await?;
-        let journal = self.journal.clone();
-        let from_memory = MemoryStart { plan, world: &world, journal: &journal, events };
-        from_memory.discard_unfinished(&dir.history()?).await?;
-        let mut inventory = self.observe(plan, &world).await?;
-        // Pools are inactive after a host reboot, and an inactive pool hides its disks: activate it and observe again. A new
-        // cluster has no disks yet.
-        if !inventory.pools_active && !self.history.records.is_empty() {
-            let pools = apply::steps(plan, &inventory).into_iter().filter(|step| step.action == apply::Action::Pools).collect();
-            self.run_steps(plan, pools, &world, events).await?;
-            inventory = self.observe(plan, &world).await?;
-        }
-        if let Some(images) = self.files.as_ref().and_then(|files| files.memory_images.clone())
-            && self.only.is_none()
-            && !memory_image::new_nodes(plan, &inventory).is_empty()
-        {
-            let on_host =
-                apply::steps(plan, &inventory).into_iter().filter(|step| step.stage == Stage::Network && step.node.is_none());
-            self.run_steps(plan, on_host.collect(), &world, events).await?;
-            // Only now is it certain that the pool is active and lists its disks.
-            let new_nodes = memory_image::new_nodes(plan, &self.observe(plan, &world).await?);
-            or_stop(plan, self.stop.clone(), from_memory.create(&new_nodes, &images)).await??;
-            inventory = self.observe(plan, &world).await?;
-        }
+        MemoryStart { plan, world: &world, journal: &self.journal, events }.discard_unfinished(&dir.history()?).await?;
+        let mut inventory = self.observe_with_active_pools(plan, &world, events).await?;
+        self.start_new_nodes_from_memory(plan, &world, &mut inventory, events).await?;
+
         let mut steps = apply::steps(plan, &inventory);
         apply::mark_finished_steps(&self.journal, &self.history, &steps)?;
         if let Some(node) = &self.only {
             steps = apply::only(plan, &inventory, steps, node);
         }
-        let uploads = |step: &apply::ApplyStep| matches!(step.action, apply::Action::BaseVolume | apply::Action::KernelVolumes);
-        if self.files.is_none() && steps.iter().any(uploads) {
+        let must_upload =
+            steps.iter().any(|step| matches!(step.action, apply::Action::BaseVolume | apply::Action::KernelVolumes));
+        if must_upload && self.files.is_none() {
             return Err(OpError::failed("the image of this cluster is missing, both in libvirt and on this host")
                 .hint(format!("to build it: ktcw-vm up -c {}", plan.cluster)));
         }
         if self.changes_files(plan) {
-            if let Some(first) = apply::steps_before_change(plan, &inventory, &steps) {
-                self.run_steps(plan, first, &world, events).await?;
-                let before = std::mem::replace(&mut inventory, self.observe(plan, &world).await?);
-                for node in
-                    plan.nodes.iter().map(|node| &node.name).filter(|node| !before.node(node).ssh && inventory.node(node).ssh)
-                {
-                    // The boot has installed the new files, so only its copies of edited ones are left to report.
-                    apply::replace_files(plan, &*world.guest, node, &[], &|text| events.note(text)).await?;
-                }
-                ensure_keys_are_adopted(plan, &world, &inventory).await?;
+            if let Some(start_steps) = apply::steps_before_change(plan, &inventory, &steps) {
+                self.run_steps(plan, start_steps, &world, events).await?;
+                inventory = self.observe_started_nodes(plan, &world, &inventory, events).await?;
             }
-            let observing = apply::observe_files(plan, &*world.guest, &world.keyring, &mut inventory);
-            let observed = or_stop(plan, self.stop.clone(), observing).await?;
-            // A node that gives no answer may have outdated files.
-            let unknown: Vec<String> = plan
-                .nodes
-                .iter()
-                .filter(|node| inventory.node(&node.name).ssh && !observed.contains(&node.name))
-                .map(|node| node.name.to_string())
-                .collect();
-            if !unknown.is_empty() {
-                return Err(OpError::failed(format!("could not read the files on {}", unknown.join(", ")))
-                    .left("Changes up to this point were kept.")
-                    .hint(format!("to continue: ktcw-vm up -c {}", plan.cluster)));
-            }
+            self.observe_files(plan, &world, &mut inventory).await?;
             steps = apply::steps(plan, &inventory);
         }
+
         if steps.is_empty() {
             events.note(format!("cluster {} is up to date", plan.cluster));
         }
@@ -149,8 +110,84 @@ impl Run {
         Ok(())
     }
 
-    /// For a cluster on other hosts. libvirt does not show whether they are connected to each other and to this computer, and nodes cannot
-    /// be observed before they are. The hosts also get a copy of new keys before any VM uses them.
+    /// Observes the cluster. Pools are inactive after a host reboot, and an inactive pool hides its disks, so this activates them
+    /// and observes again. A new cluster has no disks yet.
+    async fn observe_with_active_pools(
+        &mut self,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<Inventory, OpError> {
+        let inventory = self.observe(plan, world).await?;
+        if inventory.pools_active || self.history.records.is_empty() {
+            return Ok(inventory);
+        }
+        let mut steps = apply::steps(plan, &inventory);
+        steps.retain(|step| step.action == apply::Action::Pools);
+        self.run_steps(plan, steps, world, events).await?;
+        self.observe(plan, world).await
+    }
+
+    /// Creates the VMs of new nodes from memory images, if there are any, and updates `inventory`.
+    async fn start_new_nodes_from_memory(
+        &mut self,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        inventory: &mut Inventory,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let Some(images) = self.files.as_ref().and_then(|files| files.memory_images.clone()) else { return Ok(()) };
+        if self.only.is_some() || memory_image::new_nodes(plan, inventory).is_empty() {
+            return Ok(());
+        }
+        let mut host_steps = apply::steps(plan, inventory);
+        host_steps.retain(|step| step.stage == Stage::Network && step.node.is_none());
+        self.run_steps(plan, host_steps, world, events).await?;
+        // Only now is it certain that the pool is active and lists its disks.
+        let new_nodes = memory_image::new_nodes(plan, &self.observe(plan, world).await?);
+        let from_memory = MemoryStart { plan, world, journal: &self.journal, events };
+        or_stop(plan, self.stop.clone(), from_memory.create(&new_nodes, &images)).await??;
+        *inventory = self.observe(plan, world).await?;
+        Ok(())
+    }
+
+    /// Observes the cluster again after the nodes that were off in `before` have been started. Reports their edited files, and
+    /// checks their encryption keys.
+    async fn observe_started_nodes(
+        &self,
+        plan: &Arc<Plan>,
+        world: &World,
+        before: &Inventory,
+        events: &Events,
+    ) -> Result<Inventory, OpError> {
+        let inventory = self.observe(plan, world).await?;
+        for NodePlan { name, .. } in &plan.nodes {
+            if !before.node(name).ssh && inventory.node(name).ssh {
+                // The boot has installed the new files, so only its copies of edited ones are left to report.
+                apply::replace_files(plan, &*world.guest, name, &[], &|text| events.note(text)).await?;
+            }
+        }
+        ensure_keys_are_adopted(plan, world, &inventory).await?;
+        Ok(inventory)
+    }
+
+    /// Adds the outdated files of each node to `inventory`. Fails if a node that is up gives no answer, because it may have some.
+    async fn observe_files(&self, plan: &Plan, world: &World, inventory: &mut Inventory) -> Result<(), OpError> {
+        let observing = apply::observe_files(plan, &*world.guest, &world.keyring, inventory);
+        let answered = or_stop(plan, self.stop.clone(), observing).await?;
+        let silent = plan.nodes.iter().filter(|node| inventory.node(&node.name).ssh && !answered.contains(&node.name));
+        let silent: Vec<String> = silent.map(|node| node.name.to_string()).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        Err(OpError::failed(format!("could not read the files on {}", silent.join(", ")))
+            .left("Changes up to this point were kept.")
+            .hint(format!("to continue: ktcw-vm up -c {}", plan.cluster)))
+    }
+
+    /// Creates the network and the pools of a cluster on other hosts. libvirt does not show whether the hosts are connected to
+    /// each other and to this computer, and nodes cannot be observed before they are. The hosts also get a copy of new keys
+    /// before any VM uses them.
     async fn prepare_hosts(
         &mut self,
         dir: &ClusterDir,
@@ -159,12 +196,14 @@ impl Run {
         events: &Events,
     ) -> Result<(), OpError> {
         let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
-        let (hosts, own) = (fleet.clone(), dir.clone());
+        let hosts = fleet.clone();
+        let own = dir.clone();
         tokio::task::spawn_blocking(move || ensure_not_adopted(&own, &hosts)).await.map_err(OpError::failed)??;
-        let mut steps = apply::steps(plan, &apply::Inventory::default());
+        let mut steps = apply::steps(plan, &Inventory::default());
         steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
         self.run_steps(plan, steps, world, events).await?;
-        let (env, dir) = (self.env.clone(), dir.clone());
+        let env = self.env.clone();
+        let dir = dir.clone();
         // The command stores the state again when it ends, and reports failures then.
         tokio::task::spawn_blocking(move || state_copy::store(&env, &dir, &fleet)).await.map_err(OpError::failed)?;
         Ok(())
@@ -177,10 +216,11 @@ impl Run {
         self.only.is_none() && changes
     }
 
-    pub(crate) async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<apply::Inventory, OpError> {
+    pub(crate) async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<Inventory, OpError> {
         Ok(or_stop(plan, self.stop.clone(), apply::observe(plan, world)).await??)
     }
 
+    /// Runs the steps and counts their changes. If they fail, looks for the cause on the host, and returns an error for the user.
     pub(crate) async fn run_steps(
         &mut self,
         plan: &Arc<Plan>,
@@ -188,7 +228,8 @@ impl Run {
         world: &Arc<World>,
         events: &Events,
     ) -> Result<(), OpError> {
-        let (journal, stop) = (self.journal.clone(), self.stop.clone());
+        let journal = self.journal.clone();
+        let stop = self.stop.clone();
         let ran = apply::run(plan.clone(), steps, world.clone(), journal, events.clone(), stop).await;
         match ran {
             Ok(more) => self.applied.changed += more.changed,
@@ -202,8 +243,9 @@ impl Run {
     }
 }
 
-/// For nodes that were off when the command began. Their keys must be in order, and a joining controller must not get other ones.
-async fn ensure_keys_are_adopted(plan: &Plan, world: &World, inventory: &apply::Inventory) -> Result<(), OpError> {
+/// Checks the encryption keys of the nodes that were off when the command began. Their keys must be in order, and a joining
+/// controller must not get other ones.
+async fn ensure_keys_are_adopted(plan: &Plan, world: &World, inventory: &Inventory) -> Result<(), OpError> {
     let joining = plan.spec.membership.joining.as_ref();
     let keys = NodeKeys::read(plan, &*world.guest, |node| Some(node) != joining && inventory.node(node).ssh).await;
     let changed = keys.changed(plan, &world.keyring).map_err(|error| error.left("The nodes were started."))?;
@@ -215,57 +257,58 @@ async fn ensure_keys_are_adopted(plan: &Plan, world: &World, inventory: &apply::
     }
 }
 
-/// The error for the user, after a look at the host. A step that waits for a VM only sees that it does not answer; only libvirt
-/// knows that QEMU paused it because the host's disk is full.
+/// Returns the error for the user, after a look at the host. A step that waits for a VM only sees that it does not answer; only
+/// libvirt knows that QEMU paused it because the host's disk is full.
 async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) -> OpError {
     let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
-    let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
-    let names_outage =
-        failures.iter().any(|failure| matches!(failure.error, apply::StepError::Host(HostError::HostUnreachable { .. })));
+    let timed_out = failures.iter().any(|failure| matches!(failure.error, StepError::TimedOut(_)));
+    let names_outage = failures.iter().any(|failure| matches!(failure.error, StepError::Host(HostError::HostUnreachable { .. })));
     let awaited_addons = failures.iter().any(|failure| failure.step == ClusterStep::Workloads);
-    let blames_settings = failures.iter().any(|failure| match failure.error {
-        apply::StepError::Unit { .. } => !plan.spec.settings.args.is_empty(),
-        apply::StepError::Debian { .. } => true,
-        _ => false,
-    });
+    let blames_settings = failures.iter().any(|failure| may_be_caused_by_settings(plan, failure));
     let mut explained = explain(plan, error);
     if blames_settings {
-        explained.hint =
-            explained.hint.map(|hint| format!("if a setting is the cause, correct it and repeat `up --config`; {hint}"));
+        explained = explained.prepend_hint("if a setting is the cause, correct it and repeat `up --config`".to_owned());
     }
     if awaited_addons {
-        let reset = format!("if you have changed that add-on: ktcw-vm addon reset NAME -c {}", plan.cluster);
-        explained.hint = explained.hint.map(|hint| format!("{reset}; {hint}"));
+        explained =
+            explained.prepend_hint(format!("if you have changed that add-on: ktcw-vm addon reset NAME -c {}", plan.cluster));
     }
     match blocking(move || host.observe()).await {
         Ok(seen) => {
             let power = Power::of(plan, &seen);
-            if let Some(advice) = apply::slow_host::advice(plan).filter(|_| timed_out && power.not_running().next().is_none()) {
-                explained.hint = explained.hint.map(|hint| format!("{advice}; {hint}"));
+            let all_run = power.not_running().next().is_none();
+            if let Some(advice) = apply::slow_host::advice(plan).filter(|_| timed_out && all_run) {
+                explained = explained.prepend_hint(advice);
             }
             prepend_paused(plan, &power, explained)
         }
         // A lost host explains why its VMs do not answer.
-        Err(outage @ HostError::HostUnreachable { .. }) if !names_outage => {
-            let cause = OpError::from(outage);
-            let hint = cause.hint.into_iter().chain(explained.hint).collect::<Vec<_>>().join("; ");
-            OpError {
-                message: format!("{}\n{}", cause.message, explained.message),
-                hint: Some(hint),
-                left: explained.left,
-                ..cause
-            }
-        }
+        Err(outage @ HostError::HostUnreachable { .. }) if !names_outage => prepend_outage(outage, explained),
         // Report the original failure, not this one.
         Err(_) => explained,
     }
+}
+
+fn may_be_caused_by_settings(plan: &Plan, failure: &FailedStep) -> bool {
+    match failure.error {
+        StepError::Unit { .. } => !plan.spec.settings.args.is_empty(),
+        StepError::Debian { .. } => true,
+        _ => false,
+    }
+}
+
+/// Puts an unreachable host before the error. The result has the kind and the reason of the outage.
+fn prepend_outage(outage: HostError, error: OpError) -> OpError {
+    let cause = OpError::from(outage);
+    let hint = cause.hint.into_iter().chain(error.hint).collect::<Vec<_>>().join("; ");
+    OpError { message: format!("{}\n{}", cause.message, error.message), hint: Some(hint), left: error.left, ..cause }
 }
 
 /// Puts a route that leads past the cluster's bridge before the error.
 fn prepend_route_conflict(conflict: Option<RouteConflict>, mut error: OpError) -> OpError {
     if let Some(RouteConflict { message, hint, .. }) = conflict {
         error.message = format!("{message}\n{}", error.message);
-        error.hint = Some(error.hint.map_or_else(|| hint.clone(), |next| format!("{hint}; {next}")));
+        error = error.prepend_hint(hint);
     }
     error
 }
@@ -278,7 +321,7 @@ fn prepend_paused(plan: &Plan, power: &Power, mut error: OpError) -> OpError {
         power.0.iter().filter(|(_, state)| *state == Some(full)).map(|(node, _)| format!("{node}: {why}\n")).collect();
     if !stuck.is_empty() {
         error.message = format!("{}{}", stuck.concat(), error.message);
-        error.hint = Some(error.hint.map_or_else(|| next.clone(), |hint| format!("{next}; {hint}")));
+        error = error.prepend_hint(next);
     }
     error
 }
@@ -296,8 +339,8 @@ pub fn ensure_ssh(dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(SshKeys
     })?)
 }
 
-/// Creates missing keys and certificates, and checks all of them before a VM boots with them. `changes_settings`: certificates may need
-/// other names.
+/// Creates missing keys and certificates, and checks all of them before a VM boots with them. With `changes_settings`, first
+/// renews the certificates that need other names. Also returns the number of new files.
 fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff::Timestamp) -> Result<(Keyring, usize), OpError> {
     if changes_settings {
         let mut keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?;
@@ -315,31 +358,10 @@ fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff:
 }
 
 /// On Ctrl-C, cancels work that is safe to drop. Steps handle Ctrl-C themselves, because they change the cluster.
-pub(super) async fn or_stop<T>(
-    plan: &Plan,
-    mut stop: tokio::sync::watch::Receiver<bool>,
-    reading: impl Future<Output = T>,
-) -> Result<T, OpError> {
+pub(super) async fn or_stop<T>(plan: &Plan, mut stop: Stop, reading: impl Future<Output = T>) -> Result<T, OpError> {
     tokio::select! {
         result = reading => Ok(result),
         _ = stop.wait_for(|stop| *stop) => Err(explain(plan, ApplyError::Interrupted { done: 0, left: 0 })),
-    }
-}
-
-/// Sends the start and end events of a stage that has no steps.
-pub(crate) struct StageTimer {
-    events: Events,
-    stage: Stage,
-    begin: Instant,
-}
-
-impl StageTimer {
-    pub(crate) fn begin(events: &Events, stage: Stage) -> Self {
-        events.send(Event::StageStarted { stage });
-        Self { events: events.clone(), stage, begin: host_time::now() }
-    }
-    pub(crate) fn done(&self, changed: bool) {
-        self.events.send(Event::StageFinished { stage: self.stage, elapsed: self.begin.elapsed(), changed });
     }
 }
 

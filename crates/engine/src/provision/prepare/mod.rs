@@ -7,7 +7,7 @@ use crate::apply::remove::Removed;
 use crate::cluster::preconditions;
 use crate::cluster::preconditions::Command;
 use crate::cluster::tools::users_kubeconfig;
-use crate::converge::{ConvergeRequest, StageTimer, resize};
+use crate::converge::{ConvergeRequest, resize};
 use crate::env::{Env, Frontend};
 use crate::error::OpError;
 use crate::error::reason::Reason;
@@ -16,6 +16,7 @@ use crate::images::containers::LoadedArchive;
 use crate::images::{addons, progress, versions};
 use crate::power::Vms;
 use crate::preflight::memory::Measured;
+use crate::preflight::refusal::owned;
 use crate::preflight::settings::Contents;
 use crate::preflight::{Refusal, network, refuse, resolve, settings};
 use crate::records::adoptions::ensure_not_adopted;
@@ -24,6 +25,7 @@ use crate::records::golden_record;
 use crate::records::snapshot::SnapshotRecord;
 use crate::snapshot::golden;
 use crate::snapshot::lookup::node_change_warning;
+use crate::stage_timer::StageTimer;
 use crate::{apply, preflight, snapshot};
 use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
 use ktcw_model::cluster_time;
@@ -45,30 +47,34 @@ pub(super) struct Preparation<'a> {
     existing: Option<(ClusterDir, Lock)>,
     host: Arc<dyn Host>,
     facts: HostFacts,
-    /// Without the old cluster, if that will be deleted.
+    /// What the host has, without the old cluster if that will be deleted.
     seen: ObservedHost,
     /// The stored plan, unless that cluster will be deleted.
     old: Option<Plan>,
+    /// The golden snapshot, if the cluster is shut down to it.
     golden: Option<SnapshotRecord>,
     /// All etcd disks are gone: bootstrap a new etcd cluster with every member.
     bootstrap_etcd: bool,
     refusals: Vec<Refusal>,
     timer: StageTimer,
     pub decision: Decision,
-    /// For a new cluster, its image and acceleration are only estimates.
+    /// The plan for the request. For a new cluster, its image and acceleration are only estimates.
     pub draft: Arc<Plan>,
 }
 
 impl<'a> Preparation<'a> {
+    /// Looks at the host and the existing cluster, decides whether to create, update, restore or recreate, and drafts the plan.
     pub(crate) async fn resolve(
         env: &'a Env,
         request: &'a UpRequest<'a>,
         existing: Option<(ClusterDir, Lock)>,
         events: &'a Events,
     ) -> Result<Self, OpError> {
-        let (spec, dir) = (request.spec, existing.as_ref().map(|(dir, _)| dir));
+        let spec = request.spec;
+        let dir = existing.as_ref().map(|(dir, _)| dir);
         let host = connect(env, spec, dir)?;
-        let (timer, observer) = (StageTimer::begin(events, Stage::Preflight), host.clone());
+        let timer = StageTimer::begin(events, Stage::Preflight);
+        let observer = host.clone();
         let (facts, mut seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
         let mut old = dir.map(ClusterDir::load_plan).transpose()?.flatten();
         let (found, golden) = match dir.zip(old.as_ref()) {
@@ -77,11 +83,15 @@ impl<'a> Preparation<'a> {
         };
         let decision = decide(found);
         if let (Decision::Recreate { .. }, Some(dir)) = (&decision, dir) {
-            (old, seen) = (None, without_cluster(seen, &dir.owner()));
+            old = None;
+            seen = without_cluster(seen, &dir.owner());
         }
         let (resolved, refusals) = match &old {
             Some(old) => (resolve::recorded(old), Vec::new()),
-            None => resolve::draft(spec, &facts, &seen, ktcw_image::find(&ktcw_image::cache_dir()).ok().flatten().as_ref()),
+            None => {
+                let image = ktcw_image::find(&ktcw_image::cache_dir()).ok().flatten();
+                resolve::draft(spec, &facts, &seen, image.as_ref())
+            }
         };
         cluster_time::set_dilation(resolved.dilation);
         let draft = plan(spec, &resolved);
@@ -127,23 +137,27 @@ impl<'a> Preparation<'a> {
 
     /// Checks the request and the host, and asks the user before a cluster is recreated or outgrows its time dilation.
     pub(crate) async fn preflight(&self) -> Result<(), OpError> {
-        let checks = async {
-            self.check_change()?;
-            refuse(&self.host_refusals().await?)?;
-            if self.decision != Decision::Restore && !self.draft.network.isolated {
-                let urls = self.request.files.registries.clone();
-                tokio::task::spawn_blocking(move || settings::check_registries(&urls)).await.map_err(OpError::failed)??;
-            }
-            self.review_growth()?;
-            self.confirm_deletion()
-        };
-        checks.await.map_err(|error| self.with_what_is_left(error))?;
-        self.timer.done(false);
+        self.run_checks().await.map_err(|error| self.with_what_is_left(error))?;
+        self.timer.finish();
         Ok(())
     }
 
+    async fn run_checks(&self) -> Result<(), OpError> {
+        self.check_change()?;
+        refuse(&self.host_refusals().await?)?;
+        if self.decision != Decision::Restore && !self.draft.network.isolated {
+            let urls = self.request.files.registries.clone();
+            tokio::task::spawn_blocking(move || settings::check_registries(&urls)).await.map_err(OpError::failed)??;
+        }
+        self.review_growth()?;
+        self.confirm_deletion()
+    }
+
+    /// Refuses a change that the existing cluster cannot make, or not in its present state. Warns about the snapshots that the
+    /// change makes useless.
     fn check_change(&self) -> Result<(), OpError> {
-        let (request, name) = (self.request, &self.draft.cluster);
+        let request = self.request;
+        let name = &self.draft.cluster;
         if let Decision::RefuseFork { why } = &self.decision {
             let hint = format!(
                 "to restore it: ktcw-vm up -c {name} with its original flags; to create an ordinary cluster instead: \
@@ -160,17 +174,24 @@ impl<'a> Preparation<'a> {
         }
         if *old != *self.draft {
             preconditions::check(Command::ChangeCluster, dir)?;
-            node_change_warning(dir, request.golden && request.verify)?.into_iter().for_each(|text| self.events.note(text));
+            let renews_golden = request.golden && request.verify;
+            if let Some(warning) = node_change_warning(dir, renews_golden)? {
+                self.events.note(warning);
+            }
         }
         Ok(())
     }
 
+    /// Collects all reasons why the host cannot run the draft. Also warns if a new cluster leaves no room for its golden
+    /// snapshot.
     async fn host_refusals(&self) -> Result<Vec<Refusal>, OpError> {
         let Preparation { facts, seen, old, draft, events, .. } = self;
         let mut refusals = self.refusals.clone();
         let cache = ktcw_image::cache_dir();
-        let image =
-            old.as_ref().map_or_else(|| ktcw_image::find(&cache), |old| ktcw_image::find_key(&cache, &old.resolved.image.key));
+        let image = match old {
+            Some(old) => ktcw_image::find_key(&cache, &old.resolved.image.key),
+            None => ktcw_image::find(&cache),
+        };
         let base_mib = resolve::base_mib(image.as_ref().ok().and_then(Option::as_ref));
         refusals.extend(self.capacity(draft, base_mib)?);
         refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, draft, facts)));
@@ -186,8 +207,11 @@ impl<'a> Preparation<'a> {
         Ok(refusals)
     }
 
+    /// Checks the host's memory, disk space and names. `base_mib` is the size of the base image, in case it must be uploaded.
     fn capacity(&self, plan: &Plan, base_mib: u64) -> Result<Vec<Refusal>, OpError> {
-        let (facts, seen, owner) = (&self.facts, &self.seen, self.owner());
+        let facts = &self.facts;
+        let seen = &self.seen;
+        let owner = self.owner();
         let measured = match (&self.decision, &self.golden, self.dir()) {
             (Decision::Restore, Some(golden), _) => {
                 return Ok(preflight::judge_start(plan, facts, seen, owner.as_ref(), &Measured::of(golden), None));
@@ -198,24 +222,33 @@ impl<'a> Preparation<'a> {
         Ok(preflight::judge(plan, facts, seen, owner.as_ref(), &measured, base_mib, self.host.free_disk_mib()))
     }
 
+    /// Whether the cluster exists, and `plan` has more nodes than it.
+    fn grows_to(&self, plan: &Plan) -> bool {
+        self.old.as_ref().is_some_and(|old| old.nodes.len() < plan.nodes.len())
+    }
+
     /// Warns if the cluster outgrows its time dilation. On a terminal, also asks whether to continue.
     fn review_growth(&self) -> Result<(), OpError> {
-        if self.old.as_ref().is_none_or(|old| old.nodes.len() >= self.draft.nodes.len()) {
+        if !self.grows_to(&self.draft) {
             return Ok(());
         }
         let Some(warning) = resolve::dilation::review_growth(&self.draft, &self.facts)? else { return Ok(()) };
         // On several hosts, this may be one step of a drain, which must not stop halfway.
         let may_ask = self.draft.spec.placement.is_none();
-        if !(may_ask && confirm_growth(&*self.env.frontend, &warning)?) {
+        let was_asked = may_ask && confirm_growth(&*self.env.frontend, &warning)?;
+        if !was_asked {
             self.events.note(warning);
         }
         Ok(())
     }
 
+    /// Asks the user before the old cluster is deleted. Does nothing unless it is to be recreated.
     fn confirm_deletion(&self) -> Result<(), OpError> {
         let (Decision::Recreate { why }, Some(dir)) = (&self.decision, self.dir()) else { return Ok(()) };
         let has_images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
-        let (name, snapshots, images) = (dir.name(), count_suffix(dir), if has_images { ", loaded images" } else { "" });
+        let name = dir.name();
+        let snapshots = count_suffix(dir);
+        let images = if has_images { ", loaded images" } else { "" };
         let question =
             format!("delete cluster {name} (golden snapshot, disks{snapshots}{images} and keys) and create a new one? ({why})");
         if self.env.frontend.approves(&question)? {
@@ -236,12 +269,16 @@ impl<'a> Preparation<'a> {
     pub(crate) fn image(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
         let timer = StageTimer::begin(self.events, Stage::Image);
         let built = self.build().map_err(|error| self.with_what_is_left(error))?;
-        timer.done(false);
+        timer.finish();
         Ok(built)
     }
 
+    /// Finds or builds the image, computes the final plan with it, and checks the host's capacity again with the image's real
+    /// size.
     fn build(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
-        let (spec, old, events) = (&self.draft.spec, self.old.as_ref(), self.events);
+        let spec = &self.draft.spec;
+        let old = self.old.as_ref();
+        let events = self.events;
         let (resolved, image) = match old {
             Some(old) => (resolve::recorded(old), resolve::kept_image(old, &self.seen, events)?),
             None => {
@@ -250,25 +287,37 @@ impl<'a> Preparation<'a> {
             }
         };
         let plan = plan(spec, &resolved);
+        self.provide_software(&plan)?;
+        let base_mib = image.as_ref().map_or(0, |image| image.size_bytes >> 20);
+        refuse(&self.capacity(&plan, base_mib)?)?;
+        Ok((plan, image.map(|image| resolve::files(spec, Some(&image)))))
+    }
+
+    /// Builds, downloads and checks the software that `plan` needs beyond the image. For an existing cluster, it does so only for
+    /// what changes.
+    fn provide_software(&self, plan: &Plan) -> Result<(), OpError> {
+        let old = self.old.as_ref();
+        let events = self.events;
+        let settings = &self.draft.spec.settings;
         if old.is_none_or(|old| old.kubelets().count() < plan.kubelets().count() || old.addons != plan.addons) {
-            addons::build_missing(&plan, &|text| progress::report(events, text))
+            addons::build_missing(plan, &|text| progress::report(events, text))
                 .map_err(|error| error.left("No changes were made."))?;
         }
+        let grows = self.grows_to(plan);
         // Existing nodes already have their versions.
-        if old.is_none_or(|old| old.nodes.len() < plan.nodes.len()) {
-            build_releases(&plan, events)?;
+        if old.is_none() || grows {
+            build_releases(plan, events)?;
         }
-        if old.is_some_and(|old| old.nodes.len() < plan.nodes.len()) {
-            resolve::dilation::estimate_start(&plan, events);
+        if grows {
+            resolve::dilation::estimate_start(plan, events);
         }
-        if old.is_none_or(|old| old.spec.settings.args != spec.settings.args) {
-            check_args(&plan, events)?;
+        if old.is_none_or(|old| old.spec.settings.args != settings.args) {
+            check_args(plan, events)?;
         }
-        if old.is_none_or(|old| old.spec.settings.debian != spec.settings.debian) {
-            download_packages(&plan, events)?;
+        if old.is_none_or(|old| old.spec.settings.debian != settings.debian) {
+            download_packages(plan, events)?;
         }
-        refuse(&self.capacity(&plan, image.as_ref().map_or(0, |image| image.size_bytes >> 20))?)?;
-        Ok((plan, image.map(|image| resolve::files(spec, Some(&image)))))
+        Ok(())
     }
 
     /// Deletes the old cluster if it is to be recreated, and returns what was deleted.
@@ -278,7 +327,8 @@ impl<'a> Preparation<'a> {
         files: Option<resolve::Files>,
     ) -> Result<(CheckedPlan, Option<Removed>), OpError> {
         let Preparation { env, mut existing, host, bootstrap_etcd, .. } = self;
-        let (mut inherited_files, mut removed) = (Contents::new(), None);
+        let mut inherited_files = Contents::new();
+        let mut removed = None;
         if let Decision::Recreate { why } = self.decision
             && let Some((dir, lock)) = existing.take()
         {
@@ -286,7 +336,8 @@ impl<'a> Preparation<'a> {
             inherited_files = Keyring::user_files(&dir.pki())?;
             removed = Some(teardown::remove(env, dir, lock, host.clone(), users_kubeconfig().ok().as_deref()).await?);
         }
-        let (was_planned, plan) = (self.old.is_some(), Arc::new(plan));
+        let was_planned = self.old.is_some();
+        let plan = Arc::new(plan);
         Ok((CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files }, removed))
     }
 }
@@ -299,7 +350,7 @@ pub(crate) struct CheckedPlan {
     pub was_planned: bool,
     /// All etcd data is gone: bootstrap a new etcd cluster.
     pub bootstrap_etcd: bool,
-    /// Files of the settings that the deleted cluster had.
+    /// The files that the settings of the deleted cluster named.
     pub inherited_files: Contents,
     pub plan: Arc<Plan>,
     pub host: Arc<dyn Host>,
@@ -311,7 +362,7 @@ impl CheckedPlan {
     pub(crate) async fn open(self, env: &Env, request: &UpRequest<'_>) -> Result<ConvergeRequest, OpError> {
         let CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files } = self;
         cluster_time::set_dilation(plan.resolved.dilation);
-        let (verify, golden, command) = (request.verify, request.golden, request.command);
+        let UpRequest { verify, golden, command, .. } = *request;
         let (mut dir, lock) = match existing {
             Some(existing) => existing,
             None => create_dir(&env.state_dir, &plan.spec)?,
@@ -326,10 +377,11 @@ impl CheckedPlan {
             // A crashed drill may have left an active fault, which must be repaired before any step runs.
             DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), command.words()).await?;
         }
-        let plans = match was_planned && !bootstrap_etcd {
+        let plans = if was_planned && !bootstrap_etcd {
             // Members join one at a time: each is promoted before the next is added.
-            true => dir.spec().steps_to(&plan.spec).iter().map(|spec| Arc::new(self::plan(spec, &plan.resolved))).collect(),
-            false => vec![plan],
+            dir.spec().steps_to(&plan.spec).iter().map(|spec| Arc::new(self::plan(spec, &plan.resolved))).collect()
+        } else {
+            vec![plan]
         };
         Ok(ConvergeRequest { dir, lock, plans, host, files, command, only: None, verify, golden })
     }
@@ -337,6 +389,7 @@ impl CheckedPlan {
 
 const NO_GOLDEN: &str = "the golden snapshot is missing";
 
+/// Connects to the hosts of the request, and refuses an existing cluster that another computer has adopted.
 fn connect(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Result<Arc<dyn Host>, OpError> {
     let host = match existing {
         // The request may add hosts.
@@ -346,10 +399,14 @@ fn connect(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Resu
         None if ClusterDir::exists(&env.state_dir, &spec.name) => return Err(created_meanwhile(&env.state_dir, spec)),
         None => env.connect_for(spec)?,
     };
-    existing.map_or(Ok(()), |dir| ensure_not_adopted(dir, &*host)).map(|()| host)
+    if let Some(dir) = existing {
+        ensure_not_adopted(dir, &*host)?;
+    }
+    Ok(host)
 }
 
-/// Also returns the golden snapshot of a cluster that is shut down to it.
+/// Collects the facts about an existing cluster on which the decision depends. Also returns the golden snapshot if the cluster is
+/// shut down to it.
 async fn examine(
     dir: &ClusterDir,
     old: &Plan,
@@ -364,13 +421,16 @@ async fn examine(
     }
     let record = golden_record::record(dir)?;
     let parts = snapshot::parts(&Vms { plan: Arc::new(old.clone()), host: host.clone(), owner: dir.owner() }).await?;
-    let restore_obstacle = (resolve::same_kernel(old, spec).err().map(|error| error.message))
-        .or_else(|| golden::restore_obstacle(record.as_ref(), old, &plan_to_restore(old, spec), facts, &parts))
-        .or_else(|| record.is_none().then(|| NO_GOLDEN.to_owned()));
+    let restore_obstacle = match resolve::same_kernel(old, spec) {
+        Err(error) => Some(error.message),
+        Ok(()) => golden::restore_obstacle(record.as_ref(), old, &plan_to_restore(old, spec), facts, &parts)
+            .or_else(|| record.is_none().then(|| NO_GOLDEN.to_owned())),
+    };
     Ok((Found { restore_obstacle, ..found }, record))
 }
 
-/// Another version of ktcw-vm may plan other files, but the restored memory matches only the stored plan.
+/// The plan with which the golden snapshot would be restored. Another version of ktcw-vm may plan other files, but the restored
+/// memory matches only the stored plan.
 fn plan_to_restore(old: &Plan, spec: &ClusterSpec) -> Plan {
     if old.spec == *spec { old.clone() } else { plan(spec, &resolve::recorded(old)) }
 }
@@ -381,20 +441,19 @@ fn unchanged(name: &ClusterName) -> String {
 
 /// The host as it will be without a cluster: its VMs and volumes are gone, and their disk space is free.
 fn without_cluster(mut seen: ObservedHost, owner: &Owner) -> ObservedHost {
-    let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| owner.owns(theirs));
     seen.members = std::mem::take(&mut seen.members).into_iter().map(|(host, own)| (host, without_cluster(own, owner))).collect();
-    seen.domains.retain(|domain| !ours(&domain.owner));
-    for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.owner)) {
+    seen.domains.retain(|domain| !owned(Some(owner), domain.owner.as_ref()));
+    for pool in seen.pools.iter_mut().filter(|pool| owned(Some(owner), pool.owner.as_ref())) {
         let freed: u64 = std::mem::take(&mut pool.volumes).iter().map(|volume| volume.allocation).sum();
         pool.available = pool.available.map(|available| available.saturating_add(freed));
     }
     seen
 }
 
-/// `up` needs all hosts, but `start` does not.
+/// Adds `start` to the hint of an unreachable host, because it works without all hosts and `up` does not.
 fn suggest_start(error: OpError, spec: &ClusterSpec) -> OpError {
-    let start = |hint| format!("{hint}; to start only the VMs on the other hosts: ktcw-vm start -c {}", spec.name);
-    OpError { hint: error.hint.map(start), ..error }
+    let hint = error.hint.map(|hint| format!("{hint}; to start only the VMs on the other hosts: ktcw-vm start -c {}", spec.name));
+    OpError { hint, ..error }
 }
 
 /// Builds the chosen versions, if they differ from those in the node image.
@@ -403,6 +462,7 @@ fn build_releases(plan: &Plan, events: &Events) -> Result<(), OpError> {
     versions::ensure_built(&plan.resolved.image, releases, &|text| progress::report(events, text)).map(drop)
 }
 
+/// Lets the components parse the user's arguments for them, so that a wrong one is found before anything changes.
 fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
     if plan.spec.settings.args.is_empty() {
         return Ok(());
@@ -413,7 +473,9 @@ fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
             events.note(text);
             return Ok(());
         };
-        settings::rejected_args(&plan.spec, product, &programs).into_iter().next().map_or(Ok(()), Err)?;
+        if let Some(error) = settings::rejected_args(&plan.spec, product, &programs).into_iter().next() {
+            return Err(error);
+        }
     }
     Ok(())
 }
