@@ -15,22 +15,25 @@ pub struct Compared {
     pub(crate) message: String,
 }
 
-/// The hash in `now` must be taken at the revision of `then`.
+/// Compares each recorded member with its present state. The hashes in `now` must be taken at the revision of `then`.
 pub(crate) fn compare(
     then: &BTreeMap<NodeName, ObservedMember>,
     now: &BTreeMap<NodeName, Result<ObservedMember, String>>,
 ) -> Vec<Compared> {
-    let one = |(node, then): (&NodeName, &ObservedMember)| {
+    let mut compared = Vec::new();
+    for (node, recorded) in then {
         let (verdict, message) = match now.get(node) {
             None => (Verdict::Unknown, "not checked".to_owned()),
             Some(Err(why)) => (Verdict::Unknown, why.clone()),
-            Some(Ok(now)) => judge(then, now),
+            Some(Ok(current)) => judge(recorded, current),
         };
-        Compared { node: node.clone(), verdict, message }
-    };
-    then.iter().map(one).collect()
+        compared.push(Compared { node: node.clone(), verdict, message });
+    }
+    compared
 }
 
+/// A member passes if it has the same ID, neither its term nor its revision went back, and its content at the recorded revision
+/// is the same. After a compaction, the content cannot be compared.
 fn judge(then: &ObservedMember, now: &ObservedMember) -> (Verdict, String) {
     let mut wrong = Vec::new();
     if now.id != then.id {

@@ -27,7 +27,7 @@ pub enum SnapshotError {
     /// Some VMs do not have the snapshot, for example because they were recreated. No VM was reverted.
     #[error("snapshot {name} cannot be restored: it does not include the current VM of {}", listed(nodes))]
     MissingParts {
-        /// For the commands in the hint.
+        /// The cluster, which the commands in the hint name.
         cluster: ClusterName,
         /// The snapshot that was asked for.
         name: Name,
@@ -44,8 +44,11 @@ impl From<SnapshotError> for OpError {
             SnapshotError::Store(error) => error.into(),
             SnapshotError::Journal(error) => error.into(),
             SnapshotError::MissingParts { ref cluster, ref name, .. } => {
-                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").hint(format!("ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} deletes \
-                     this one"))
+                let hint = format!(
+                    "ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} \
+                     deletes this one"
+                );
+                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").hint(hint)
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
     }
 }
 
-/// Context for saving and restoring.
+/// The context for saving and restoring snapshots of a locked cluster.
 pub fn context<'a>(
     opened: &'a LockedCluster,
     journal: &'a Journal,
@@ -62,7 +62,8 @@ pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Warning about snapshots that adding or removing a node makes useless. `renewed`: the golden snapshot is saved again afterwards.
+/// Warns about the snapshots that adding or removing a node makes useless. If the golden snapshot is `renewed` afterwards, it
+/// does not count.
 ///
 /// # Errors
 /// `Kind::Failed` if the snapshots cannot be listed. Unreadable records are skipped.

@@ -1,7 +1,7 @@
 //! After paused VMs resume: syncs their clocks and compares the etcd members with those recorded before.
 
 use crate::observe::health;
-use crate::power::clocks::{Memory, clocks_lines};
+use crate::power::clocks::{Corrections, Memory, clocks_lines};
 use crate::power::{self, Shift};
 use crate::snapshot::compare::{Compared, compare};
 use jiff::Timestamp;
@@ -11,6 +11,7 @@ use ktcw_model::event::Verdict;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::step::ClusterStep;
+use ktcw_model::wait::{Readiness, until};
 use ktcw_pki::Keyring;
 use ktcw_state::journal::Journal;
 use std::collections::BTreeMap;
@@ -18,38 +19,38 @@ use std::time::Duration;
 
 /// State of clocks and etcd members after VMs resumed.
 pub struct PostResumeState {
-    pub(crate) clocks: Vec<(NodeName, Result<Shift, String>)>,
+    pub(crate) clocks: Corrections,
     /// How each recorded etcd member compares with its state at the save. Empty if nothing could be compared, which is not healthy.
     pub compared: Vec<Compared>,
     /// Why the clock sync could not be recorded in the journal.
     pub(crate) journal_error: Option<String>,
 }
 
-/// Sets the clocks of all nodes, then polls the members until all answer or the deadline passes.
-async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeMap<NodeName, ObservedMember>) -> PostResumeState {
-    let now: fn() -> Timestamp = Timestamp::now;
-    let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
-    let clocks = power::sync_clocks(plan, guests, now, &nodes, Memory::Restored).await;
-    let at = then.values().map(|member| member.hashed).next();
-    let timeout = plan.timers.etcd_deadline();
+/// The time between two attempts to reach all etcd members.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Polls the members until all answer or the deadline passes, and returns the last comparison with `then`.
+async fn compare_members(
+    plan: &Plan,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+    then: &BTreeMap<NodeName, ObservedMember>,
+) -> Vec<Compared> {
+    let hashed_revision = then.values().map(|member| member.hashed).next();
     let web = health::web(keyring, guests);
     let last = std::cell::RefCell::new(Vec::new());
-    let asked = ktcw_model::wait::until(
-        "every etcd member to answer",
-        timeout,
-        Duration::from_millis(500),
-        |_| (),
-        || async {
-            let compared = compare(then, &ktcw_health::members(plan, &web, at).await);
-            let open =
-                compared.iter().find(|one| one.verdict == Verdict::Unknown).map(|one| format!("{}: {}", one.node, one.message));
-            last.replace(compared);
-            open.map_or(ktcw_model::wait::Readiness::Ready(()), ktcw_model::wait::Readiness::NotYet)
-        },
-    );
-    // The last comparison shows members that never answered.
-    let _ = asked.await;
-    PostResumeState { clocks, compared: last.into_inner(), journal_error: None }
+    let all_answer = || async {
+        let compared = compare(then, &ktcw_health::members(plan, &web, hashed_revision).await);
+        let readiness = match compared.iter().find(|member| member.verdict == Verdict::Unknown) {
+            Some(silent) => Readiness::NotYet(format!("{}: {}", silent.node, silent.message)),
+            None => Readiness::Ready(()),
+        };
+        last.replace(compared);
+        readiness
+    };
+    // After a timeout, the last comparison shows the members that never answered.
+    let _ = until("every etcd member to answer", plan.timers.etcd_deadline(), POLL_INTERVAL, |_| (), all_answer).await;
+    last.into_inner()
 }
 
 /// Syncs clocks and compares members. The journal entry stays open until every clock is set, so that an interruption is noticed later.
@@ -61,11 +62,13 @@ pub(crate) async fn sync_and_compare(
     then: &BTreeMap<NodeName, ObservedMember>,
 ) -> PostResumeState {
     let begun = journal.begin(ClusterStep::Clocks, None);
-    let after = after(plan, keyring, guests, then).await;
-    let all_set = after.clocks.iter().all(|(_, shift)| shift.is_ok());
+    let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
+    let clocks = power::sync_clocks(plan, guests, Timestamp::now, &nodes, Memory::Restored).await;
+    let compared = compare_members(plan, keyring, guests, then).await;
+    let all_set = clocks.iter().all(|(_, shift)| shift.is_ok());
     // An unwritable journal must not prevent the clock sync.
     let journal_error = begun.and_then(|()| if all_set { journal.done(ClusterStep::Clocks, None) } else { Ok(()) }).err();
-    PostResumeState { journal_error: journal_error.map(|error| error.to_string()), ..after }
+    PostResumeState { clocks, compared, journal_error: journal_error.map(|error| error.to_string()) }
 }
 
 /// Hint for a run that was interrupted before the clocks were set.
@@ -81,18 +84,19 @@ impl PostResumeState {
         if self.compared.is_empty() {
             lines.push("  etcd: not compared, because no member answered during the save".to_owned());
         }
-        lines.extend(self.compared.iter().map(|one| format!("  {}  etcd {}: {}", one.node, one.verdict, one.message)));
+        lines
+            .extend(self.compared.iter().map(|member| format!("  {}  etcd {}: {}", member.node, member.verdict, member.message)));
         lines
     }
     /// The corrections of the clocks. Nodes where the correction failed are left out.
     pub fn shifts(&self) -> Vec<&Shift> {
         self.clocks.iter().filter_map(|(_, shift)| shift.as_ref().ok()).collect()
     }
-    /// All clocks are set and all members passed the comparison. False if there was none to compare.
+    /// Whether all clocks are set and all members passed the comparison. It is false if there was no member to compare.
     pub fn is_healthy(&self) -> bool {
         !self.compared.is_empty()
             && self.clocks.iter().all(|(_, shift)| shift.is_ok())
-            && self.compared.iter().all(|one| one.verdict == Verdict::Pass)
+            && self.compared.iter().all(|member| member.verdict == Verdict::Pass)
     }
 }
 

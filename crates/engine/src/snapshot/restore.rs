@@ -40,7 +40,7 @@ pub struct Restored {
     pub back: Duration,
     /// Whether the clocks were corrected and the etcd members match the record.
     pub after: PostResumeState,
-    /// The last round of health checks, passed or not. `None`: verification was not requested.
+    /// The last round of health checks, passed or not. It is `None` if verification was not requested.
     pub report: Option<ktcw_health::Report>,
     /// Real time for the whole restore, including verification.
     pub took: Duration,
@@ -60,7 +60,9 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Snapshot
 /// # Errors
 /// Those of [`may_restore`]. Only `vms` must have the snapshot and fit on their hosts.
 pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<SnapshotRecord, OpError> {
-    let (plan, record, host) = (&session.plan, named(&session.dir, name)?, vms.host.clone());
+    let plan = &session.plan;
+    let record = named(&session.dir, name)?;
+    let host = vms.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(plan), &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(vms, name).await?;
@@ -70,19 +72,20 @@ pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<
 
 /// Refuses a snapshot that the cluster has changed too much for. The hint says how to undo the change, if possible.
 fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str) -> Result<(), OpError> {
-    let (name, differs) = (&record.name, record.fits.differs(now));
+    let name = &record.name;
+    let differs = record.fits.differs(now);
     if differs.is_empty() {
         return Ok(());
     }
-    let (came, went) = record.fits.moved(now);
+    let (added, removed) = record.fits.moved(now);
     let delete = format!("ktcw-vm snapshot delete {name} -c {cluster} deletes it");
-    let hint = match (came.as_slice(), went.as_slice()) {
+    let hint = match (added.as_slice(), removed.as_slice()) {
         ([], []) => {
             format!("saved memory can be restored only with the same plan, kernel, image and QEMU version; {delete}")
         }
         // Removing a worker restores the old plan; removing an etcd member may not.
-        ([one], []) if one.role() == Role::Worker => {
-            format!("ktcw-vm node remove {one} -c {cluster} makes it restorable again; {delete}")
+        ([node], []) if node.role() == Role::Worker => {
+            format!("ktcw-vm node remove {node} -c {cluster} makes it restorable again; {delete}")
         }
         _ => format!("adding a removed node again does not help, because its new VM is not in the snapshot; {delete}"),
     };
@@ -99,41 +102,43 @@ fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str
 /// different snapshot states, and most commands are refused until the restore is repeated. `Kind::Interrupted` comes only after all VMs run
 /// again. Failed checks are no error: see [`Restored::is_healthy`].
 pub async fn restore_record(opened: &LockedCluster, record: SnapshotRecord, verify: bool) -> Result<Restored, OpError> {
-    let (env, begin) = (&opened.session.env, host_time::now());
+    let Session { env, dir, keyring, .. } = &opened.session;
+    let begin = host_time::now();
     let plan = Arc::new(record.restored_plan(&opened.session.plan));
-    let (cluster, name) = (opened.session.dir.name(), &record.name);
+    let cluster = dir.name();
+    let name = &record.name;
     let (journal, history) = opened.journal("snapshot")?;
     if plan != opened.session.plan || Upgrade::unfinished(&history).is_some() {
         // From here on the plan does not match the VMs, and only a restore may run.
         journal.begin_with(ClusterStep::Restore, None, serde_json::json!({ "snapshot": name }))?;
         // Seeds are not part of a snapshot. The next boot would install their versions again.
         apply::update_seeds(opened, &plan, None).await?;
-        opened.session.dir.clone().save_target(&opened.lock, &plan)?;
+        dir.clone().save_target(&opened.lock, &plan)?;
         abandon(&journal, &history)?;
         env.status(&format!("returning to {}", plan.releases()));
     }
     let plan = Arc::new(plan.without_lost_nodes());
-    let window =
-        vms::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
-            SnapshotError::MissingParts { .. } => error.into(),
-            error => OpError::from(error).left("VMs are paused, and may be at different snapshot states.").hint(format!(
-                "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
-            )),
-        })?;
-    let (back, resumed_at) = (begin.elapsed(), Timestamp::now());
+    let reverted = vms::restore(&context(opened, &journal, &|text| env.status(text)), &record).await;
+    let window = reverted.map_err(|error| match error {
+        SnapshotError::MissingParts { .. } => error.into(),
+        error => OpError::from(error).left("VMs are paused, and may be at different snapshot states.").hint(format!(
+            "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
+        )),
+    })?;
+    let back = begin.elapsed();
+    let resumed_at = Timestamp::now();
     if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
         env.status(&message);
     }
     env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });
     let guests = opened.session.guests()?;
     let verifying = async {
-        let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
-        reload(&opened.session.dir, &plan, &*guests, &opened.session.keyring, &|line| env.status(line)).await?;
-        let report = match verify {
-            false => None,
-            true => Some(
-                await_healthy(&plan, &opened.session.keyring, &*guests, Since::restored(resumed_at), &Events::discard()).await?,
-            ),
+        let after = sync_and_compare(&journal, &plan, keyring, &*guests, &record.members).await;
+        reload(dir, &plan, &*guests, keyring, &|line| env.status(line)).await?;
+        let report = if verify {
+            Some(await_healthy(&plan, keyring, &*guests, Since::restored(resumed_at), &Events::discard()).await?)
+        } else {
+            None
         };
         Ok::<_, OpError>((after, report))
     };

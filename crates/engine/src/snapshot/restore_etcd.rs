@@ -32,13 +32,17 @@ use ktcw_health::{Report, Since};
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::step::ClusterStep;
-use ktcw_model::version::{Product, Releases};
+use ktcw_model::version::Product;
 use ktcw_model::wait;
 use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
+use std::path::Path;
 use std::sync::Arc;
+
+/// What is left if a restore fails halfway.
+const LEFT_HALFWAY: &str = "API servers are stopped, and etcd members may have no data.";
 
 /// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
 ///
@@ -61,97 +65,115 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let session = Session { plan: Arc::new(session.plan.without_lost_nodes()), ..session };
-    let cluster = session.plan.cluster.clone();
-    // etcdutl would restore data of a newer version without complaint, and then no member would start.
-    let running = session.plan.releases();
-    let is_newer = |saved: &Releases| Product::ALL.iter().any(|&product| saved.get(product).minor > running.get(product).minor);
-    if let Some(saved) = snapshot.releases.filter(is_newer) {
-        return Err(OpError::usage(format!("snapshot {name} is from {saved}, but the cluster runs {running}"))
-            .reason(Reason::Incompatible)
-            .left("No changes were made.")
-            .hint(format!("upgrade the cluster first: ktcw-vm upgrade -c {cluster}")));
-    }
-    let begun = has_interrupted_restore(command, &session.dir)?;
+    ensure_not_newer(snapshot, &session.plan)?;
+    let was_interrupted = has_interrupted_restore(command, &session.dir)?;
     remove_incomplete(env, &session.dir, &lock)?;
     let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;
-    let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
-    if sha256_hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
-        return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
-            .reason(Reason::Damaged)
-            .left("No changes were made.")
-            .hint(format!("restore another snapshot: ktcw-vm snapshot list -c {cluster}")));
-    }
-    drop(bytes);
+    ensure_intact(snapshot, &path, &session.plan.cluster).await?;
+
     let host = env.connect_to(&session.dir)?;
     ensure_not_adopted(&session.dir, &*host)?;
     let vms = Vms { plan: session.plan.clone(), host: host.clone(), owner: session.owner() };
     // `DrillContext::new` would refuse after an interrupted restore, which this one finishes.
     let context = DrillContext::for_restore(session, &lock, host)?;
     let plan = context.plan.clone();
-    match begun {
-        false => preconditions::check_vms(Command::RestoreEtcd, &vms.power().await?, cluster.as_str())?,
-        true => ensure_vms_run(env, &context, &vms, name).await?,
+    let guests = &*context.vms.guest;
+    if was_interrupted {
+        ensure_vms_run(env, &context, &vms, name).await?;
+    } else {
+        preconditions::check_vms(Command::RestoreEtcd, &vms.power().await?, plan.cluster.as_str())?;
     }
     if let Some(sha256) = &snapshot.encryption {
-        let keys = NodeKeys::read(&plan, &*context.vms.guest, |_| true).await;
+        let keys = NodeKeys::read(&plan, guests, |_| true).await;
         keys.ensure_can_decrypt(&plan, &context.vms.keyring, name.as_str(), sha256)?;
     }
-    let (members, planes) = (names(plan.controllers()), names(plan.control_planes()));
     // Members lose their data before they receive the snapshot's. After an interrupted restore there is no data left to protect.
-    if !begun && let Some(room) = context.vms.restore_space(&members).await.map_err(OpError::failed)? {
+    if !was_interrupted
+        && let Some(room) = context.vms.restore_space(&names(plan.controllers())).await.map_err(OpError::failed)?
+    {
         restorable(snapshot.bytes, room).map_err(|why| OpError::failed(why).left("No changes were made."))?;
     }
-    let stage = |text: &str| env.status(text);
-    let failed = |message: String| {
-        OpError::failed(message)
-            .left("API servers are stopped, and etcd members may have no data.")
-            .hint(format!("ktcw-vm snapshot restore {name} -c {cluster} again finishes it"))
-    };
+
     context.log.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": name, "etcd_only": true }))?;
-    let perform = |act: Act| {
-        let vms = &context.vms;
-        async move { vms.perform(&act).await.map_err(|error| failed(error.to_string())) }
-    };
     correct_clocks(env, &context).await;
-    stage("stopping the API servers");
-    for node in &planes {
-        perform(Act::Down { node: node.clone(), process: Process::KubeApiserver, graceful: true }).await?;
-    }
-    stage("stopping etcd and deleting its data");
-    for node in &members {
-        perform(Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await?;
-        perform(Act::Wipe { node: node.clone() }).await?;
-    }
-    stage("restoring the data on every member");
-    perform(Act::RestoreData { nodes: members.clone(), snapshot: path.display().to_string() }).await?;
-    stage("starting etcd, then the API servers");
-    for node in &members {
-        perform(Act::Start { node: node.clone(), process: Process::Etcd }).await?;
-    }
-    let timeout = plan.timers.etcd_deadline();
-    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(|error| failed(error.message))?;
-    for node in &planes {
-        perform(Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
-    }
+    let finish = format!("ktcw-vm snapshot restore {name} -c {} again finishes it", plan.cluster);
+    replace_data(env, &context, &path).await.map_err(|error| error.left(LEFT_HALFWAY).hint(finish))?;
     context.log.journal.done(ClusterStep::Restore, None)?;
-    stage("waiting for the API servers, the nodes, the controller manager and the scheduler");
+
+    env.status("waiting for the API servers, the nodes, the controller manager and the scheduler");
     restart_node_agents(&context).await?;
     delete_removed_nodes(env, &context).await?;
     update_addons(&context).await?;
     context.settle().await?;
-    let report = match verify {
-        false => None,
-        true => {
-            let (keyring, guests, no_events) = (&context.vms.keyring, &*context.vms.guest, Events::discard());
-            Some(await_healthy(&plan, keyring, guests, Since::resumed(Timestamp::now()), &no_events).await?)
-        }
-    };
-    Ok(report)
+    if !verify {
+        return Ok(None);
+    }
+    let since = Since::resumed(Timestamp::now());
+    Ok(Some(await_healthy(&plan, &context.vms.keyring, guests, since, &Events::discard()).await?))
 }
 
-/// A node that has rebooted by itself may be off by seconds. A clock that cannot be set does not stop the restore; the checks report it.
+/// Refuses data of a newer minor version. etcdutl would restore it without complaint, and then no member would start.
+fn ensure_not_newer(snapshot: &EtcdSnapshot, plan: &Plan) -> Result<(), OpError> {
+    let Some(saved) = snapshot.releases else { return Ok(()) };
+    let running = plan.releases();
+    let is_newer = Product::ALL.iter().any(|&product| saved.get(product).minor > running.get(product).minor);
+    if !is_newer {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("snapshot {} is from {saved}, but the cluster runs {running}", snapshot.name))
+        .reason(Reason::Incompatible)
+        .left("No changes were made.")
+        .hint(format!("upgrade the cluster first: ktcw-vm upgrade -c {}", plan.cluster)))
+}
+
+/// Checks the snapshot's file against the recorded digest, and against the one that etcd has appended to it.
+async fn ensure_intact(snapshot: &EtcdSnapshot, path: &Path, cluster: &ClusterName) -> Result<(), OpError> {
+    let bytes = tokio::fs::read(path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
+    if sha256_hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
+        return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
+            .reason(Reason::Damaged)
+            .left("No changes were made.")
+            .hint(format!("restore another snapshot: ktcw-vm snapshot list -c {cluster}")));
+    }
+    Ok(())
+}
+
+/// Stops the API servers and etcd, replaces the data of every member with the snapshot at `path`, and starts both again.
+async fn replace_data(env: &Env, context: &DrillContext, path: &Path) -> Result<(), OpError> {
+    let members = names(context.plan.controllers());
+    let control_planes = names(context.plan.control_planes());
+    env.status("stopping the API servers");
+    for node in &control_planes {
+        perform(context, Act::Down { node: node.clone(), process: Process::KubeApiserver, graceful: true }).await?;
+    }
+    env.status("stopping etcd and deleting its data");
+    for node in &members {
+        perform(context, Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await?;
+        perform(context, Act::Wipe { node: node.clone() }).await?;
+    }
+    env.status("restoring the data on every member");
+    perform(context, Act::RestoreData { nodes: members.clone(), snapshot: path.display().to_string() }).await?;
+    env.status("starting etcd, then the API servers");
+    for node in &members {
+        perform(context, Act::Start { node: node.clone(), process: Process::Etcd }).await?;
+    }
+    let timeout = context.plan.timers.etcd_deadline();
+    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(|error| OpError::failed(error.message))?;
+    for node in &control_planes {
+        perform(context, Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
+    }
+    Ok(())
+}
+
+async fn perform(context: &DrillContext, act: Act) -> Result<(), OpError> {
+    context.vms.perform(&act).await.map_err(OpError::failed)
+}
+
+/// Sets the clocks of all nodes, because one that has rebooted by itself may be off by seconds. A clock that cannot be set does
+/// not stop the restore; the checks report it.
 async fn correct_clocks(env: &Env, context: &DrillContext) {
-    let (plan, guest) = (&context.plan, &*context.vms.guest);
+    let plan = &context.plan;
+    let guest = &*context.vms.guest;
     let mut clocks = power::sync_clocks(plan, guest, Timestamp::now, &names(plan.nodes.iter()), Memory::Kept).await;
     clocks.retain(|(_, shift)| !shift.as_ref().is_ok_and(|shift| shift.by_ms == 0));
     power::clocks_lines(&clocks).iter().for_each(|line| env.status(line.trim_start()));
@@ -160,31 +182,39 @@ async fn correct_clocks(env: &Env, context: &DrillContext) {
 /// Restarts every kubelet and kube-proxy, because a watch from before the restore may stay silent.
 /// It also registers the workers that were added after the snapshot.
 async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
-    let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.vms.guest);
-    let deadline = plan.timers.node_ready_deadline();
-    let restart = async |node: &NodePlan| {
-        // This waits for the API, and restarts the kubelet of a node that the API does not know.
-        let is_done = !node.has_kubelet() || apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
-        let line = format!("systemctl restart kube-proxy.service{}", if is_done { "" } else { " kubelet.service" });
-        run_ok(guest, &node.name, Cmd::new(&line, deadline)).await.map_err(OpError::failed)?;
-        if node.has_kubelet() {
-            let label = || api.label_node(plan, node);
-            wait::retry(format!("{} to register", node.name), deadline, label).await.map_err(OpError::failed)?;
-        }
-        Ok::<_, OpError>(())
-    };
+    let plan = &context.plan;
     let with_agents = plan.nodes.iter().filter(|node| node.units.iter().any(|unit| unit == "kube-proxy.service"));
-    let restarted = try_join_all(with_agents.map(&restart)).await;
+    let restarted = try_join_all(with_agents.map(|node| restart_agents_of(context, node))).await;
     restarted.map(drop).map_err(|error| error.left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster)))
+}
+
+/// Restarts a node's kube-proxy and its kubelet, if it has one, and labels the node again.
+async fn restart_agents_of(context: &DrillContext, node: &NodePlan) -> Result<(), OpError> {
+    let plan = &context.plan;
+    let api = &context.kube.fresh;
+    let guest = &*context.vms.guest;
+    let deadline = plan.timers.node_ready_deadline();
+    // `ensure_registered` waits for the API, and itself restarts the kubelet of a node that the API does not know.
+    let kubelet_needs_restart =
+        node.has_kubelet() && !apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
+    let line = format!("systemctl restart kube-proxy.service{}", if kubelet_needs_restart { " kubelet.service" } else { "" });
+    run_ok(guest, &node.name, Cmd::new(&line, deadline)).await.map_err(OpError::failed)?;
+    if node.has_kubelet() {
+        wait::retry(format!("{} to register", node.name), deadline, || api.label_node(plan, node))
+            .await
+            .map_err(OpError::failed)?;
+    }
+    Ok(())
 }
 
 /// Repeats the changes that `up` has made to the add-ons since the snapshot.
 async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
-    let (plan, api) = (&context.plan, &context.kube.fresh);
+    let plan = &context.plan;
+    let api = &context.kube.fresh;
     for addon in &plan.addons {
         let definitions = addons::definitions(addon);
-        let install = || api.install_addon(addon, &definitions);
-        let installed = wait::retry("the API to accept the add-ons", plan.timers.apiserver_deadline(), install).await;
+        let deadline = plan.timers.apiserver_deadline();
+        let installed = wait::retry("the API to accept the add-ons", deadline, || api.install_addon(addon, &definitions)).await;
         installed.map_err(|error| {
             OpError::failed(error).left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster))
         })?;
@@ -194,7 +224,8 @@ async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
 
 /// Deletes the Node objects of the workers that were removed after the snapshot.
 async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), OpError> {
-    let (plan, api) = (&context.plan, &context.kube.fresh);
+    let plan = &context.plan;
+    let api = &context.kube.fresh;
     let forget = || async {
         for node in unplanned_nodes(plan, api.nodes().await?.iter().filter_map(node_name).collect()) {
             api.unregister(&node).await?;
@@ -213,8 +244,7 @@ async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), O
 
 /// Nodes in the API that are not in the plan. A node that is being removed stays until its VM is deleted.
 fn unplanned_nodes(plan: &Plan, known: Vec<NodeName>) -> Vec<NodeName> {
-    let planned = |name: &NodeName| plan.nodes.iter().chain(&plan.leaving).any(|node| node.name == *name);
-    known.into_iter().filter(|name| !planned(name)).collect()
+    known.into_iter().filter(|name| !plan.nodes.iter().chain(&plan.leaving).any(|node| node.name == *name)).collect()
 }
 
 fn names<'a>(nodes: impl Iterator<Item = &'a NodePlan>) -> Vec<NodeName> {
@@ -236,7 +266,7 @@ fn has_interrupted_restore(command: Command, dir: &ClusterDir) -> Result<bool, O
 async fn ensure_vms_run(env: &Env, context: &DrillContext, vms: &Vms, name: &Name) -> Result<(), OpError> {
     let cluster = &context.plan.cluster;
     let failed = |error: OpError| {
-        error.left("API servers are stopped, and etcd members may have no data.").hint(format!(
+        error.left(LEFT_HALFWAY).hint(format!(
             "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
         ))
     };

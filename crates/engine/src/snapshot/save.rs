@@ -2,6 +2,7 @@
 
 use crate::cluster::locked::{LockedCluster, or_interrupted};
 use crate::cluster::preconditions::{self, Command};
+use crate::cluster::session::Session;
 use crate::error::reason::Reason;
 use crate::error::{Kind, OpError};
 use crate::observe::health::{await_healthy, members, run_checks};
@@ -15,11 +16,14 @@ use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
 use crate::snapshot::vms::{self, remove_incomplete};
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
+use ktcw_adapters::ssh::Guest;
 use ktcw_health::Since;
 use ktcw_model::event::Events;
 use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::plural::counted;
+use ktcw_model::spec::ClusterName;
+use ktcw_state::ClusterDir;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +31,7 @@ use std::time::Duration;
 pub struct Saved {
     /// The cluster's plan at the time of the save.
     pub plan: Arc<Plan>,
-    /// As it was stored, with the measured size and pause.
+    /// The record as it was stored, with the measured size and pause.
     pub record: SnapshotRecord,
     /// The clocks and etcd members after the pause. The snapshot exists even if they are not healthy.
     pub after: PostResumeState,
@@ -62,79 +66,90 @@ pub enum Checks {
 /// Before any VM is paused: the refusals of [`preconditions::allowed`], `Reason::AlreadyExists` for a name in use, `Kind::Host` without
 /// enough disk space, `Reason::Unhealthy` if the requested checks fail, and `Kind::Interrupted` on Ctrl-C. After a later failure, VMs may
 /// still be paused, and the error says whether the snapshot was saved.
-pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<Saved, OpError> {
-    let env = &opened.session.env;
+pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Result<Saved, OpError> {
+    let Session { env, dir, plan, keyring, .. } = &opened.session;
     let begin = host_time::now();
-    let name = &args.name;
-    let plan = opened.session.plan.clone();
+    let name = &request.name;
     let cluster = &plan.cluster;
-    preconditions::check(Command::SaveSnapshot, &opened.session.dir)?;
+    preconditions::check(Command::SaveSnapshot, dir)?;
     let (journal, _) = opened.journal("snapshot")?;
     let on_progress = |text: &str| env.status(text);
     let context = context(opened, &journal, &on_progress);
     remove_incomplete(&context).await?;
-    if let Some((_, there)) =
-        opened.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(known, _)| known == name.as_str())
-    {
-        let taken = there.map_or_else(|error| error.to_string(), |record| format!("taken {}", shown_time(record.taken)));
-        return Err(OpError::usage(format!("snapshot {name} already exists, {taken}"))
-            .reason(Reason::AlreadyExists)
-            .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
-    }
-    if etcd_snapshot::named(&opened.session.dir, name)?.is_some() {
-        return Err(OpError::usage(format!("etcd snapshot {name} already exists"))
-            .reason(Reason::AlreadyExists)
-            .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
-    }
+    ensure_name_is_free(dir, name, cluster)?;
     opened.check_vms(Command::SaveSnapshot, &opened.vms.power().await?)?;
-    let fits = Compatibility::of(&plan, &ensure_disk_space(&opened.vms, &opened.host).await?);
+    let fits = Compatibility::of(plan, &ensure_disk_space(&opened.vms, &opened.host).await?);
+
     let guests = opened.session.guests()?;
-    let no_events = Events::discard();
-    let (keyring, stop) = (&opened.session.keyring, &opened.stop);
-    let verifying = async {
-        match args.checks {
-            Checks::Skip => Ok(None),
-            Checks::MayFail => {
-                env.status("verifying first");
-                Ok(Some(run_checks(&plan, keyring, &*guests, &no_events).await))
-            }
-            // A cluster that was just restored or repaired may need some time.
-            Checks::MustPass => {
-                env.status("verifying first, with up to two minutes for all checks to pass");
-                await_healthy(&plan, keyring, &*guests, Since::default(), &no_events).await.map(Some)
-            }
+    let verifying = failed_checks(&opened.session, &*guests, request.checks);
+    let accepted = or_interrupted(&opened.stop, "No changes were made.", verifying).await??;
+    let may_be_unhealthy = request.checks == Checks::MayFail;
+    if !may_be_unhealthy && !accepted.is_empty() {
+        return Err(unhealthy(cluster, &accepted.join(", ")));
+    }
+    let parent = dir.current_snapshot()?.and_then(|name| Name::parse(&name).ok());
+    let (answering, silent) = members(plan, keyring, &*guests).await;
+    for (node, why) in &silent {
+        let problem = format!("{node}: etcd does not answer: {why}");
+        if !may_be_unhealthy {
+            return Err(unhealthy(cluster, &problem));
         }
-    };
-    let report = or_interrupted(stop, "No changes were made.", verifying).await??;
-    let accepted: Vec<String> = report
-        .iter()
-        .flat_map(|report| report.problems())
-        .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
-        .collect();
-    let unfit = |what: String| {
-        OpError::new(Kind::CheckFailed, format!("cluster {cluster} is not healthy: {what}"))
-            .reason(Reason::Unhealthy)
-            .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
-    };
-    if args.checks != Checks::MayFail && !accepted.is_empty() {
-        return Err(unfit(accepted.join(", ")));
+        env.status(&problem);
     }
-    let parent = opened.session.dir.current_snapshot()?.and_then(|name| Name::parse(&name).ok());
-    let (then, silent) = members(&plan, keyring, &*guests).await;
-    match silent.first() {
-        Some((node, why)) if args.checks != Checks::MayFail => return Err(unfit(format!("{node}: etcd does not answer: {why}"))),
-        _ => silent.iter().for_each(|(node, why)| env.status(&format!("{node}: etcd does not answer: {why}"))),
-    }
-    let begun = SnapshotRecord::begun(name.clone(), fits, then, Timestamp::now());
-    let record = SnapshotRecord { note: args.note.clone(), parent, accepted, ..begun };
+
+    let begun = SnapshotRecord::begun(name.clone(), fits, answering, Timestamp::now());
+    let record = SnapshotRecord { note: request.note.clone(), parent, accepted, ..begun };
     let record = vms::save(&context, record).await.map_err(|error| {
         OpError::from(error)
-            .left(format!("{}; VMs may be paused.", failed_save_leftovers(&opened.session.dir, name)))
+            .left(format!("{}; VMs may be paused.", failed_save_leftovers(dir, name)))
             .hint(format!("ktcw-vm resume -c {cluster}"))
     })?;
     // The clocks stopped while the VMs were suspended.
-    let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
-    Ok(Saved { plan, record, after, took: begin.elapsed() })
+    let after = sync_and_compare(&journal, plan, keyring, &*guests, &record.members).await;
+    Ok(Saved { plan: plan.clone(), record, after, took: begin.elapsed() })
+}
+
+/// Refuses a name that a snapshot of the VMs or of etcd already has.
+fn ensure_name_is_free(dir: &ClusterDir, name: &Name, cluster: &ClusterName) -> Result<(), OpError> {
+    let existing = dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(known, _)| known == name.as_str());
+    let message = match existing {
+        Some((_, Ok(record))) => format!("snapshot {name} already exists, taken {}", shown_time(record.taken)),
+        Some((_, Err(error))) => format!("snapshot {name} already exists, {error}"),
+        None if etcd_snapshot::named(dir, name)?.is_some() => format!("etcd snapshot {name} already exists"),
+        None => return Ok(()),
+    };
+    Err(OpError::usage(message)
+        .reason(Reason::AlreadyExists)
+        .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")))
+}
+
+/// Runs the health checks as `checks` asks, and returns those that did not pass, each as its ID and node.
+async fn failed_checks(session: &Session, guests: &dyn Guest, checks: Checks) -> Result<Vec<String>, OpError> {
+    let Session { env, plan, keyring, .. } = session;
+    let no_events = Events::discard();
+    let report = match checks {
+        Checks::Skip => return Ok(Vec::new()),
+        Checks::MayFail => {
+            env.status("verifying first");
+            run_checks(plan, keyring, guests, &no_events).await
+        }
+        // A cluster that was just restored or repaired may need some time.
+        Checks::MustPass => {
+            env.status("verifying first, with up to two minutes for all checks to pass");
+            await_healthy(plan, keyring, guests, Since::default(), &no_events).await?
+        }
+    };
+    let mut failed = Vec::new();
+    for check in report.problems() {
+        failed.push(check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)));
+    }
+    Ok(failed)
+}
+
+fn unhealthy(cluster: &ClusterName, problem: &str) -> OpError {
+    OpError::new(Kind::CheckFailed, format!("cluster {cluster} is not healthy: {problem}"))
+        .reason(Reason::Unhealthy)
+        .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
 }
 
 impl Saved {

@@ -3,7 +3,7 @@
 
 use crate::power::Vms;
 use crate::power::error::PowerError;
-use crate::power::state::Power;
+use crate::power::state::{Power, is_paused};
 use crate::records::restore::open_restore;
 use crate::records::snapshot::{Name, SnapshotRecord, State};
 use crate::snapshot::error::SnapshotError;
@@ -11,7 +11,7 @@ use crate::snapshot::parts::{complete, parts};
 use ktcw_adapters::hosts::ResumeGuard;
 use ktcw_adapters::libvirt::{Host, blocking, fleet};
 use ktcw_model::host::HostError;
-use ktcw_model::host::{DomainState, Owner};
+use ktcw_model::host::Owner;
 use ktcw_model::host_time;
 use ktcw_model::step::{ClusterStep, NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, JournalRecord, Phase};
@@ -74,7 +74,8 @@ impl SnapshotContext<'_> {
     }
 
     async fn pool_bytes(&self) -> Result<u64, SnapshotError> {
-        let (host, pool) = (self.vms.host.clone(), self.vms.plan.storage.pool.clone());
+        let host = self.vms.host.clone();
+        let pool = self.vms.plan.storage.pool.clone();
         let seen = blocking(move || host.observe()).await?;
         let pool = seen.pools.iter().find(|found| found.name == pool);
         Ok(pool.map_or(0, |pool| pool.volumes.iter().map(|volume| volume.allocation).sum()))
@@ -91,7 +92,7 @@ pub(crate) async fn save(context: &SnapshotContext<'_>, record: SnapshotRecord) 
     context.save_record(&record)?;
     let mut guards = Vec::new();
     let captured = capture(context, &mut record, &mut guards).await;
-    // Also after an error: no VM may stay paused.
+    // The VMs are resumed even after an error, because none may stay paused.
     (context.on_progress)("resuming the VMs");
     let resumed = context.resume_paused().await;
     // Other hosts now resume whatever this computer could not.
@@ -114,7 +115,7 @@ pub(crate) async fn save(context: &SnapshotContext<'_>, record: SnapshotRecord) 
     }
 }
 
-/// Finishes a complete save: records its size and makes it the current snapshot. `before`: size of the pool before the save, in bytes.
+/// Finishes a complete save: records its size and makes it the current snapshot. `before` is the pool's earlier size in bytes.
 async fn finish_save(
     context: &SnapshotContext<'_>,
     record: &mut SnapshotRecord,
@@ -163,7 +164,6 @@ async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
     let host = fleet::reachable(&vms.host);
     let seen = blocking(move || host.observe()).await?;
     let power = Power::of(&vms.plan, &seen);
-    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
     let nodes = vms.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     let (_, window) = vms.resume(nodes).await?;
     // The caller may have left out the nodes of a lost host.
@@ -176,47 +176,55 @@ async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
 /// never talk to each other. Returns the time between the first resume and the last.
 pub(crate) async fn restore(context: &SnapshotContext<'_>, record: &SnapshotRecord) -> Result<Duration, SnapshotError> {
     let vms = context.vms;
-    // Before the journal entry: an unfinished restore blocks most other commands.
+    // This check precedes the journal entry, because an unfinished restore blocks most other commands.
     complete(vms, &record.name).await?;
     context.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": record.name }))?;
-    let done = async {
-        let (storage, network) = (vms.plan.storage.clone(), vms.plan.network.clone());
-        let existing = host_call(vms, move |host, owner| {
-            host.ensure_pools(&storage, owner)?;
-            host.ensure_network(&network, owner)
-        });
-        context.step(ClusterStep::Network, existing).await?;
-        (context.on_progress)("suspending all running VMs");
-        let power = vms.power().await?;
-        let running = vms.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
-        context.step(ClusterStep::SuspendForSnapshot, vms.suspend(running)).await?;
-        (context.on_progress)("reverting all VMs");
-        let name = record.name.to_string();
-        let reverting = vms.each(vms.nodes(None), move |host, domain, owner| host.revert(domain, &name, owner));
-        context.step(ClusterStep::RevertVms, reverting).await?;
-        (context.on_progress)("resuming the VMs");
-        let window = context.resume_paused().await?;
-        context.dir.set_current_snapshot(context.lock, Some(record.name.as_str()))?;
-        Ok(window)
-    };
-    match done.await {
+    match revert_and_resume(context, &record.name).await {
         Ok(window) => {
             context.journal.done(ClusterStep::Restore, None)?;
             Ok(window)
         }
         Err(error) => {
-            let error: SnapshotError = error;
             context.journal.failed(ClusterStep::Restore, None, &error.to_string())?;
             Err(error)
         }
     }
 }
 
+/// Activates the pools and the network, suspends the running VMs, reverts all VMs, and resumes them. Returns the time between the
+/// first resume and the last.
+async fn revert_and_resume(context: &SnapshotContext<'_>, snapshot: &Name) -> Result<Duration, SnapshotError> {
+    let vms = context.vms;
+    let storage = vms.plan.storage.clone();
+    let network = vms.plan.network.clone();
+    let activating = host_call(vms, move |host, owner| {
+        host.ensure_pools(&storage, owner)?;
+        host.ensure_network(&network, owner)
+    });
+    context.step(ClusterStep::Network, activating).await?;
+
+    (context.on_progress)("suspending all running VMs");
+    let power = vms.power().await?;
+    let running = vms.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
+    context.step(ClusterStep::SuspendForSnapshot, vms.suspend(running)).await?;
+
+    (context.on_progress)("reverting all VMs");
+    let name = snapshot.to_string();
+    let reverting = vms.each(vms.nodes(None), move |host, domain, owner| host.revert(domain, &name, owner));
+    context.step(ClusterStep::RevertVms, reverting).await?;
+
+    (context.on_progress)("resuming the VMs");
+    let window = context.resume_paused().await?;
+    context.dir.set_current_snapshot(context.lock, Some(snapshot.as_str()))?;
+    Ok(window)
+}
+
 async fn host_call<T: Send + 'static>(
     vms: &Vms,
     call: impl FnOnce(&dyn Host, &Owner) -> Result<T, HostError> + Send + 'static,
 ) -> Result<T, PowerError> {
-    let (host, owner) = (vms.host.clone(), vms.owner.clone());
+    let host = vms.host.clone();
+    let owner = vms.owner.clone();
     Ok(blocking(move || call(&*host, &owner)).await?)
 }
 
@@ -252,24 +260,8 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
 /// # Errors
 /// Those of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
 pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
-    let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
-    let mut halves: BTreeSet<Name> = BTreeSet::new();
-    for (_, record) in &listed {
-        if let Ok(record) = record
-            && record.state != State::Complete
-        {
-            halves.insert(record.name.clone());
-        }
-    }
-    for name in parts(context.vms).await?.names() {
-        // An unreadable record may be of a complete snapshot, so keep that.
-        if !listed.iter().any(|(file, _)| file == name)
-            && let Ok(name) = Name::parse(name)
-        {
-            halves.insert(name);
-        }
-    }
-    for name in &halves {
+    let incomplete = find_incomplete(context).await?;
+    for name in &incomplete {
         (context.on_progress)(&format!("deleting incomplete snapshot {name}"));
         remove(context, name).await?;
         context.journal.done(save_step(name), None)?;
@@ -283,7 +275,24 @@ pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name
         }
     }
     close_steps(context)?;
-    Ok(halves.into_iter().collect())
+    Ok(incomplete.into_iter().collect())
+}
+
+/// Finds the snapshots whose record is not complete, and those that VMs have without a record.
+async fn find_incomplete(context: &SnapshotContext<'_>) -> Result<BTreeSet<Name>, SnapshotError> {
+    let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
+    let readable = listed.iter().filter_map(|(_, record)| record.as_ref().ok());
+    let mut incomplete: BTreeSet<Name> =
+        readable.filter(|record| record.state != State::Complete).map(|record| record.name.clone()).collect();
+    for name in parts(context.vms).await?.names() {
+        // An unreadable record may be of a complete snapshot, so keep that.
+        if !listed.iter().any(|(file, _)| file == name)
+            && let Ok(name) = Name::parse(name)
+        {
+            incomplete.insert(name);
+        }
+    }
+    Ok(incomplete)
 }
 
 /// The step of a journal record, if `remove_incomplete` finishes it.
@@ -311,9 +320,10 @@ fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
     let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
     for step in history.pending().into_iter().filter_map(cleanup_step) {
         let kept = matches!(step, StepId::Named(NamedStep::RemoveSnapshot, name) if listed.iter().any(|(file, _)| file == name));
-        match kept {
-            true => context.journal.failed(step, None, "interrupted before anything was deleted")?,
-            false => context.journal.done(step, None)?,
+        if kept {
+            context.journal.failed(step, None, "interrupted before anything was deleted")?;
+        } else {
+            context.journal.done(step, None)?;
         }
     }
     Ok(())
@@ -329,23 +339,30 @@ struct UnfinishedSave {
     before: Option<u64>,
 }
 
+/// Replays the journal to find the saves that have begun but not finished.
 fn unfinished_saves(history: &History) -> Vec<UnfinishedSave> {
     let mut open: Vec<UnfinishedSave> = Vec::new();
     for record in &history.records {
         let Entry::Step { step, phase, detail, .. } = &record.entry else { continue };
-        let save = match step {
-            StepId::Named(NamedStep::SaveSnapshot, name) => Some(name),
-            _ => None,
-        };
-        let (begins, ends) = (*phase == Phase::Begin, *phase == Phase::Done);
-        open.retain(|pending| save != Some(&pending.name) || !(begins || ends));
-        if (begins && save.is_some()) || (ends && (save.is_some() || *step == ClusterStep::Restore)) {
-            open.iter_mut().for_each(|pending| pending.last = false);
-        }
-        if let (true, Some(name)) = (begins, save) {
-            let before = detail.get("pool_bytes").and_then(|bytes| bytes.as_u64());
-            open.push(UnfinishedSave { name: name.to_owned(), last: true, before });
+        match (step, phase) {
+            (StepId::Named(NamedStep::SaveSnapshot, name), Phase::Begin | Phase::Done) => {
+                open.retain(|pending| pending.name != *name);
+                supersede(&mut open);
+                if *phase == Phase::Begin {
+                    let before = detail.get("pool_bytes").and_then(|bytes| bytes.as_u64());
+                    open.push(UnfinishedSave { name: name.to_owned(), last: true, before });
+                }
+            }
+            (StepId::Cluster(ClusterStep::Restore), Phase::Done) => supersede(&mut open),
+            _ => {}
         }
     }
     open
+}
+
+/// Notes that another save or a restore has followed these saves.
+fn supersede(saves: &mut [UnfinishedSave]) {
+    for save in saves {
+        save.last = false;
+    }
 }

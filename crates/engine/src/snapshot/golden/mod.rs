@@ -18,15 +18,15 @@ use crate::snapshot;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
 use crate::snapshot::parts::Parts;
-use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
+use crate::snapshot::post_resume::{clock_sync_hint, sync_and_compare};
 use crate::snapshot::save::ensure_disk_space;
 use crate::snapshot::vms::SnapshotContext;
+use crate::stage_timer::StageTimer;
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::{Host, HostFacts, blocking};
 use ktcw_adapters::ssh::Guest;
 use ktcw_health::Since;
-use ktcw_model::event::{Event, Events, Stage};
-use ktcw_model::host_time;
+use ktcw_model::event::{Events, Stage};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
@@ -34,9 +34,8 @@ use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Instant;
 
-/// When it was taken, as shown to the user.
+/// The time of the snapshot, as it is shown to the user.
 pub fn taken(record: &SnapshotRecord) -> String {
     shown_time(record.taken)
 }
@@ -48,7 +47,7 @@ pub(crate) enum SaveOutcome {
     Skipped,
     /// All VMs were paused for it, and run again.
     Attempted {
-        /// `None`: the save failed (already reported) and was cleaned up.
+        /// The record, or `None` if the save failed. The failure was then reported and cleaned up.
         saved: Option<Box<SnapshotRecord>>,
         /// Clocks are synced and the etcd members are unchanged.
         healthy: bool,
@@ -68,9 +67,8 @@ pub(crate) async fn keep(
     events: &Events,
 ) -> Result<SaveOutcome, OpError> {
     let plan = &context.vms.plan;
-    let note = |text: String| events.note(text);
-    let asked = host.clone();
-    let facts = blocking(move || asked.facts()).await?;
+    let observer = host.clone();
+    let facts = blocking(move || observer.facts()).await?;
     let fits = Compatibility::of(plan, &facts);
     let parts = snapshot::parts(context.vms).await?;
     let existing = record(context.dir).unwrap_or_default();
@@ -80,25 +78,25 @@ pub(crate) async fn keep(
         return Ok(SaveOutcome::Skipped);
     }
     if let Err(error) = ensure_disk_space(context.vms, host).await {
-        note(format!("no golden snapshot was saved: {}", error.message));
+        events.note(format!("no golden snapshot was saved: {}", error.message));
         return Ok(SaveOutcome::Skipped);
     }
-    let (then, silent) = members(plan, keyring, guests).await;
+    let (answering, silent) = members(plan, keyring, guests).await;
     if let Some((node, why)) = silent.first() {
-        note(format!("no golden snapshot was saved: {node}: etcd does not answer: {why}"));
+        events.note(format!("no golden snapshot was saved: {node}: etcd does not answer: {why}"));
         return Ok(SaveOutcome::Skipped);
     }
     let name = Name::parse(NAME).map_err(OpError::failed)?;
-    // Also if only the VMs have a snapshot of that name: the new record must not include an old one.
+    // The old one is also deleted if only the VMs have it, because the new record must not include an old part.
     if existing.is_some() || parts.names().contains(NAME) {
         snapshot::remove(context, &name).await?;
     }
-    let begun = SnapshotRecord::begun(name.clone(), fits, then.clone(), Timestamp::now());
+    let begun = SnapshotRecord::begun(name.clone(), fits, answering.clone(), Timestamp::now());
     let record = SnapshotRecord { note: Some("as up left it".to_owned()), ..begun };
     let saved = match snapshot::save(context, record).await {
         Ok(record) => Some(Box::new(record)),
         Err(error) if context.vms.power().await?.summary() == ClusterPower::Running => {
-            note(format!("no golden snapshot was saved: {error}"));
+            events.note(format!("no golden snapshot was saved: {error}"));
             None
         }
         Err(error) => {
@@ -108,9 +106,9 @@ pub(crate) async fn keep(
                 .hint(format!("ktcw-vm resume -c {cluster}; to do without the snapshot: ktcw-vm up -c {cluster} --no-golden")));
         }
     };
-    let after = sync_and_compare(context.journal, plan, keyring, guests, &then).await;
+    let after = sync_and_compare(context.journal, plan, keyring, guests, &answering).await;
     if !after.is_healthy() {
-        after.lines().into_iter().for_each(note);
+        after.lines().into_iter().for_each(|line| events.note(line));
     }
     Ok(SaveOutcome::Attempted { saved, healthy: after.is_healthy() })
 }
@@ -174,19 +172,21 @@ pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64,
         snapshot::remove(context, &name).await?;
     }
     close_with_its_cluster(context.dir, context.lock)?;
-    let (host, owner, plan) = (vms.host.clone(), vms.owner.clone(), vms.plan.clone());
+    let host = vms.host.clone();
+    let owner = vms.owner.clone();
+    let plan = vms.plan.clone();
     let seen = blocking(move || {
         host.remove_network(&plan.network.name, &owner)?;
         host.observe()
-    });
-    let pool = &vms.plan.storage.pool;
-    let bytes =
-        seen.await?.pools.iter().filter(|found| found.name == *pool).flat_map(|found| &found.volumes).map(|v| v.allocation).sum();
+    })
+    .await?;
+    let volumes = seen.pools.iter().filter(|pool| pool.name == vms.plan.storage.pool).flat_map(|pool| &pool.volumes);
+    let bytes = volumes.map(|volume| volume.allocation).sum();
     context.journal.done(ClusterStep::DownToGolden, None)?;
     Ok(bytes)
 }
 
-/// Why `up` of `wanted` cannot restore the golden snapshot; `None`: it can.
+/// Says why `up` cannot reach the plan `wanted` by restoring the golden snapshot. Returns `None` if it can.
 pub(crate) fn restore_obstacle(
     record: Option<&SnapshotRecord>,
     old: &Plan,
@@ -201,7 +201,7 @@ pub(crate) fn restore_obstacle(
     incompatibility(record, &Compatibility::of(wanted, facts), parts)
 }
 
-/// Why the cluster in its present state cannot be restored from it.
+/// Says why the cluster in its present state cannot be restored from the snapshot. Returns `None` if it can.
 fn incompatibility(record: &SnapshotRecord, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut all = record.fits.differs(now);
     let missing = parts.missing(&record.name);
@@ -217,9 +217,10 @@ fn incompatibility(record: &SnapshotRecord, now: &Compatibility, parts: &Parts) 
 /// `Kind::Host` if the plan or QEMU has changed since the snapshot, or a VM does not have it. `Reason::Unreachable` if libvirt does not
 /// answer. Nothing is changed.
 pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &SnapshotRecord) -> Result<(), OpError> {
-    let asked = host.clone();
-    let facts = blocking(move || asked.facts()).await?;
-    let (plan, parts) = (&vms.plan, snapshot::parts(vms).await?);
+    let observer = host.clone();
+    let facts = blocking(move || observer.facts()).await?;
+    let plan = &vms.plan;
+    let parts = snapshot::parts(vms).await?;
     let Some(why) = restore_obstacle(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
     let cluster = &plan.cluster;
     Err(OpError::host(format!("the golden snapshot of cluster {cluster} could not be restored: {why}"))
@@ -236,7 +237,8 @@ pub(crate) struct RestoreRequest<'a> {
     pub verify: bool,
 }
 
-/// Restores the golden snapshot for `up`: VMs, clocks, etcd members, then verify.
+/// Restores the golden snapshot for `up`: reverts the VMs, corrects their clocks, compares the etcd members with the record,
+/// reloads the user's container images, and verifies the cluster.
 pub(crate) async fn restore_golden(
     env: &Env,
     request: RestoreRequest<'_>,
@@ -248,20 +250,12 @@ pub(crate) async fn restore_golden(
     let stop = env.frontend.interrupted();
     let (journal, history) = dir.journal(lock, ktcw_state::random_id(), "up")?;
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
-    let (ssh, keyring) = (dir.ssh(&names)?, Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?);
+    let ssh = dir.ssh(&names)?;
+    let keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?;
     let guests = env.systems.nodes(&plan, &ssh)?;
     let vms = Vms { plan: plan.clone(), host, owner: dir.owner() };
-    let stage = |stage| {
-        events.send(Event::StageStarted { stage });
-        host_time::now()
-    };
-    let over = |stage, step: &str, since: Instant| {
-        let (step, elapsed) = (step.to_owned(), since.elapsed());
-        events.send(Event::StepFinished { stage, step, node: None, elapsed, changed: true });
-        events.send(Event::StageFinished { stage, elapsed, changed: true });
-    };
     events.note(format!("restoring the golden snapshot of {}", shown_time(record.taken)));
-    let began = stage(Stage::Vms);
+    let timer = StageTimer::begin(events, Stage::Vms);
     let on_progress = |text: &str| events.note(text);
     let context = SnapshotContext { vms: &vms, dir, lock, journal: &journal, on_progress: &on_progress };
     snapshot::restore(&context, record).await.map_err(|error| match error {
@@ -271,28 +265,24 @@ pub(crate) async fn restore_golden(
             .hint(format!("retry: ktcw-vm up -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}")),
     })?;
     let resumed_at = Timestamp::now();
-    over(Stage::Vms, "golden restore", began);
+    timer.finish_as_step("golden restore");
     if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
         events.note(message);
     }
-    let began = stage(Stage::Etcd);
+    let timer = StageTimer::begin(events, Stage::Etcd);
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified, and its clocks may be late.");
-    let setting = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);
-    let late = |error: OpError| error.hint(clock_sync_hint(&cluster));
-    let after: PostResumeState = or_interrupted(&stop, &left, setting).await.map_err(late)?;
+    let syncing = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);
+    let after = or_interrupted(&stop, &left, syncing).await.map_err(|error| error.hint(clock_sync_hint(&cluster)))?;
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
-    over(Stage::Etcd, "clocks and etcd members", began);
+    timer.finish_as_step("clocks and etcd members");
     or_interrupted(&stop, &left, reload(dir, &plan, &*guests, &keyring, &|text| events.note(text))).await??;
-    let report = match verify {
-        false => None,
-        true => {
-            let began = stage(Stage::Verify);
-            let verifying = await_healthy(&plan, &keyring, &*guests, Since::restored(resumed_at), events);
-            let report = or_interrupted(&stop, &left, verifying).await??;
-            events.send(Event::StageFinished { stage: Stage::Verify, elapsed: began.elapsed(), changed: false });
-            Some(report)
-        }
-    };
+    let mut report = None;
+    if verify {
+        let timer = StageTimer::begin(events, Stage::Verify);
+        let verifying = await_healthy(&plan, &keyring, &*guests, Since::restored(resumed_at), events);
+        report = Some(or_interrupted(&stop, &left, verifying).await??);
+        timer.finish();
+    }
     if !after.is_healthy() {
         after.lines().into_iter().for_each(|text| events.note(text));
     }
