@@ -93,7 +93,7 @@ fn the_digest_changes_only_with_the_definition() {
 }
 
 #[test]
-fn xml_from_libvirt_is_parsed() {
+fn a_domain_has_an_owner_only_with_a_valid_mark() {
     let theirs =
         domain("<domain type='kvm'><name>win</name><uuid>6b1ad7b2-5c0e-4b0e-9d42-0f4b4b4b4b4b</uuid></domain>").expect("parses");
     assert_eq!((theirs.name.as_str(), theirs.owner, theirs.node), ("win", None, None));
@@ -104,7 +104,10 @@ fn xml_from_libvirt_is_parsed() {
     let ours = domain(&prefixed.replace("INSTANCE", &Uuid::from_u128(7).to_string())).expect("parses");
     assert_eq!((ours.owner, ours.node), (Some(owner("/s")), Some(NodeName::worker(1))));
     assert_eq!(domain(prefixed).expect("parses").owner, None);
+}
 
+#[test]
+fn a_network_has_the_ipv4_ranges_of_its_addresses_and_routes() {
     let net = network(
         "<network><name>default</name><uuid>6b1ad7b2-5c0e-4b0e-9d42-0f4b4b4b4b4b</uuid><bridge name='virbr0'/>\
          <ip address='192.168.122.1' netmask='255.255.255.0'><dhcp/></ip><ip family='ipv6' address='fd00::1' prefix='64'/>\
@@ -113,7 +116,10 @@ fn xml_from_libvirt_is_parsed() {
     .expect("parses");
     let subnets: Vec<String> = net.subnets.iter().map(ToString::to_string).collect();
     assert_eq!(subnets, ["192.168.122.0/24", "10.9.0.0/20", "172.31.0.0/16"]);
+}
 
+#[test]
+fn a_volume_is_parsed_with_its_sizes_and_backing_file() {
     let vol = volume(
         "<volume type='file'><name>a</name><capacity unit='bytes'>1024</capacity><physical unit='bytes'>512</physical>\
          <target><path>/p/a</path><format type='qcow2'/></target><backingStore><path>/p/b</path></backingStore></volume>",
@@ -123,7 +129,10 @@ fn xml_from_libvirt_is_parsed() {
         (vol.capacity, vol.physical, vol.backing.as_deref(), vol.format.as_deref()),
         (1024, Some(512), Some("/p/b"), Some("qcow2"))
     );
+}
 
+#[test]
+fn kvm_counts_only_if_it_is_listed_for_x86_64() {
     assert_eq!(
         kvm_listed(
             "<capabilities><guest><arch name='x86_64'><domain type='qemu'/><domain type='kvm'/></arch></guest></capabilities>"
@@ -134,6 +143,10 @@ fn xml_from_libvirt_is_parsed() {
         kvm_listed("<capabilities><guest><arch name='i686'><domain type='kvm'/></arch></guest></capabilities>"),
         Ok(false)
     );
+}
+
+#[test]
+fn broken_or_incomplete_xml_is_not_a_domain() {
     for broken in ["", "<domain", "<network/>", "<domain/>"] {
         assert!(domain(broken).is_err(), "{broken:?}");
     }

@@ -32,6 +32,11 @@ impl Server {
     }
 }
 
+fn guests_at_a_closed_port() -> SshGuests {
+    let (client_key, host_key) = keys::generate("any").expect("made");
+    SshGuests::new(vec![SshTarget { node: node(), addr: CLOSED, host_key }], "root", &client_key).expect("keys")
+}
+
 fn cmd(line: &str) -> Cmd {
     Cmd::new(line, Duration::from_secs(60))
 }
@@ -235,22 +240,30 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_an_unknown_node_and_an_invalid_key_have_different_errors() {
-    let addr = CLOSED;
-    let (client_key, host_key) = keys::generate("any").expect("made");
-    let guests = SshGuests::new(vec![SshTarget { node: node(), addr, host_key }], "root", &client_key).expect("keys");
+async fn a_refused_connection_is_reported_as_such() {
+    let guests = guests_at_a_closed_port();
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
     assert!(matches!(&error, GuestError::Connect { reason, .. } if reason.contains("refused")), "{error}");
+}
+
+#[tokio::test]
+async fn an_unknown_node_is_unreachable() {
+    let guests = guests_at_a_closed_port();
     let error = guests.run(&NodeName::worker(9), cmd("true")).await.expect_err("unknown");
     assert!(matches!(error, GuestError::Connect { .. }), "{error}");
     insta::assert_snapshot!(error.to_string());
-    let broken = vec![SshTarget { node: node(), addr, host_key: "ssh-ed25519 AAAA".to_owned() }];
+}
+
+#[test]
+fn an_invalid_host_key_is_reported_with_its_node() {
+    let (client_key, _) = keys::generate("any").expect("made");
+    let broken = vec![SshTarget { node: node(), addr: CLOSED, host_key: "ssh-ed25519 AAAA".to_owned() }];
     let error = SshGuests::new(broken, "root", &client_key).err().expect("unreadable");
     assert!(matches!(&error, KeyError::Unreadable { key, .. } if key.contains("controller-0")), "{error}");
 }
 
 #[tokio::test]
-async fn streams_work_in_both_directions_and_a_slow_reader_does_not_block_others() {
+async fn streams_work_in_both_directions() {
     let server = Server::start().await;
     let guests = server.guests();
     let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -259,7 +272,12 @@ async fn streams_work_in_both_directions_and_a_slow_reader_does_not_block_others
     let mut out = Vec::new();
     let exit = guests.exec_stream(&node(), "cat", &b"typed"[..], &mut out, tokio::io::sink()).await.expect("ran");
     assert_eq!((exit, out.as_slice()), (Exit::Code(0), &b"typed"[..]));
+}
 
+#[tokio::test]
+async fn a_slow_reader_of_a_stream_does_not_block_other_commands() {
+    let server = Server::start().await;
+    let guests = server.guests();
     let (reader, writer) = tokio::io::duplex(1 << 10);
     let name = node();
     let stalled = guests.exec_stream(&name, "flood 50", tokio::io::empty(), writer, tokio::io::sink());
@@ -275,7 +293,12 @@ async fn streams_work_in_both_directions_and_a_slow_reader_does_not_block_others
         output = others => assert!(output.expect("ran").ok()),
     }
     drop(reader);
+}
 
+#[tokio::test]
+async fn a_stream_ends_when_its_reader_has_gone() {
+    let server = Server::start().await;
+    let guests = server.guests();
     let (reader, writer) = tokio::io::duplex(1 << 10);
     drop(reader);
     let error = guests.exec_stream(&node(), "flood 50", tokio::io::empty(), writer, tokio::io::sink()).await;
@@ -283,7 +306,7 @@ async fn streams_work_in_both_directions_and_a_slow_reader_does_not_block_others
 }
 
 #[tokio::test]
-async fn a_tunnel_supports_half_closing_and_reports_a_refused_connection() {
+async fn a_tunnel_delivers_its_data_after_it_was_half_closed_or_dropped() {
     let server = Server::start().await;
     let guests = server.guests();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
@@ -313,6 +336,12 @@ async fn a_tunnel_supports_half_closing_and_reports_a_refused_connection() {
     drop(tunnel);
     let received = tokio::time::timeout(Duration::from_secs(30), echo).await.expect("closed").expect("no panic");
     assert_eq!(received, b"last words");
+}
+
+#[tokio::test]
+async fn a_tunnel_reports_a_refused_connection() {
+    let server = Server::start().await;
+    let guests = server.guests();
     let error = guests.direct_tcpip(&node(), "127.0.0.1", CLOSED.port()).await.expect_err("the port is closed");
     let GuestError::Connect { addr, .. } = &error else { panic!("{error}") };
     assert!(addr.contains(&CLOSED.to_string()) && addr.contains("controller-0"), "{error}");
