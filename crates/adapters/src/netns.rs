@@ -159,8 +159,7 @@ impl NamespaceNames {
 
     /// Runs a program in the original namespace, where the bridge is, and returns its output.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<String, NetnsError> {
-        let run = || Command::new(program).args(arguments).stdin(Stdio::null()).output();
-        let output = in_original_namespace(run)
+        let output = in_original_namespace(|| Command::new(program).args(arguments).stdin(Stdio::null()).output())
             .and_then(|output| output)
             .map_err(|error| self.error(format!("could not run {program}: {error}")))?;
         if output.status.success() {
@@ -235,13 +234,12 @@ impl Namespace {
             return Ok(());
         }
         self.ensure()?;
-        let failed = |reason| self.names.error(reason);
-        let open = |path: &Path| File::open(path).map_err(|error| failed(format!("{}: {error}", path.display())));
+        let open = |path: &Path| File::open(path).map_err(|error| self.names.error(format!("{}: {error}", path.display())));
         let current = open(Path::new(CURRENT_NAMESPACE))?;
         let new = open(&self.names.path())?;
         // Keep the first value if the process enters several namespaces.
         let _ = ORIGINAL_NAMESPACE.set(current);
-        setns(new, CloneFlags::CLONE_NEWNET).map_err(|errno| failed(format!("could not enter it: {errno}")))
+        setns(new, CloneFlags::CLONE_NEWNET).map_err(|errno| self.names.error(format!("could not enter it: {errno}")))
     }
 
     /// Creates the namespace and the veth pair, and gives the inner interface the gateway's address.
@@ -361,9 +359,9 @@ fn in_namespace_at<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> std
     if ORIGINAL_NAMESPACE.get().is_none() && is_same_file(Path::new(CURRENT_NAMESPACE), path) {
         return Ok(work());
     }
-    let with_path =
-        |error: std::io::Error| std::io::Error::new(error.kind(), format!("network namespace {}: {error}", path.display()));
-    in_namespace(&File::open(path).map_err(with_path)?, work)
+    let namespace = File::open(path)
+        .map_err(|error| std::io::Error::new(error.kind(), format!("network namespace {}: {error}", path.display())))?;
+    in_namespace(&namespace, work)
 }
 
 /// Runs `work` in a new thread, because `setns` changes the namespace of the calling thread.
@@ -397,7 +395,7 @@ mod tests {
     use crate::libvirt::samples;
 
     #[test]
-    fn only_forks_have_a_namespace_and_interface_names_are_short_enough() {
+    fn only_forks_have_a_namespace() {
         let (mut plan, cluster) = (samples::network(true), ClusterName::parse("lab").expect("valid"));
         assert_eq!(Namespace::of(&plan, &cluster, Uuid::nil()), None);
         plan.namespace = true;

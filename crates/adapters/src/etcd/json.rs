@@ -100,14 +100,14 @@ struct MemberAnswer {
 
 impl From<MembersAnswer> for Vec<Member> {
     fn from(answer: MembersAnswer) -> Vec<Member> {
-        let member = |member: MemberAnswer| Member {
-            id: Id(member.id),
-            name: member.name,
-            peer_urls: member.peer_urls,
-            client_urls: member.client_urls,
-            learner: member.learner,
-        };
-        answer.members.into_iter().map(member).collect()
+        answer.members.into_iter().map(Member::from).collect()
+    }
+}
+
+impl From<MemberAnswer> for Member {
+    fn from(answer: MemberAnswer) -> Member {
+        let MemberAnswer { id, name, peer_urls, client_urls, learner } = answer;
+        Member { id: Id(id), name, peer_urls, client_urls, learner }
     }
 }
 

@@ -3,10 +3,10 @@
 //! With `imagePullPolicy: Always`, which is the default for the tag `latest`, a kubelet asks the registry even for an image that it has.
 //! A MutatingAdmissionPolicy changes that to `IfNotPresent`, for containers with a loaded image only.
 
-use super::{Api, ApiError, invalid};
-use k8s_openapi::api::core::v1::Pod;
+use super::{Api, ApiError};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kube::ResourceExt as _;
-use kube::api::PostParams;
+use kube::api::{ObjectMeta, PostParams};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -83,10 +83,21 @@ impl Api {
     /// [`ApiError::NotYet`] until the policy is in effect. Also the [request errors](Api#errors), except that a status from 400 to 499
     /// counts as success, because the user's own admission rules may refuse the test pod.
     pub async fn check_pull_policy(&self, images: &BTreeSet<String>) -> Result<(), ApiError> {
-        let container = |(nth, image)| json!({ "name": format!("c{nth}"), "image": image, "imagePullPolicy": "Always" });
-        let containers: Vec<Value> = images.iter().enumerate().map(container).collect();
-        let pod = json!({ "metadata": { "name": "ktcw-pull-policy" }, "spec": { "containers": containers } });
-        let pod: Pod = serde_json::from_value(pod).map_err(|error| invalid("the test pod", error))?;
+        let containers: Vec<Container> = images
+            .iter()
+            .enumerate()
+            .map(|(index, image)| Container {
+                name: format!("c{index}"),
+                image: Some(image.clone()),
+                image_pull_policy: Some("Always".to_owned()),
+                ..Container::default()
+            })
+            .collect();
+        let pod = Pod {
+            metadata: ObjectMeta { name: Some("ktcw-pull-policy".to_owned()), ..ObjectMeta::default() },
+            spec: Some(PodSpec { containers, ..PodSpec::default() }),
+            status: None,
+        };
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         match self.send(self.namespaced::<Pod>("kube-system").create(&dry_run, &pod)).await {
             Ok(pod) if pod.annotations().keys().filter(|key| key.starts_with(ANNOTATION)).count() == images.len() => Ok(()),

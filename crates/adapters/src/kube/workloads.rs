@@ -153,11 +153,11 @@ impl Api {
             *position =
                 self.send(events.list(&ListParams::default().limit(1))).await?.metadata.resource_version.unwrap_or_default();
         }
-        let on_change = |change| {
+        self.watch_all(position, |change| {
             if let Change::Written(event) = change {
                 on_event(event);
             }
-        };
-        self.watch_all(position, on_change).await
+        })
+        .await
     }
 }

@@ -22,7 +22,7 @@ use super::xml::{self, Layout};
 use super::{Console, Host, HostFacts, OnUploadProgress};
 use crate::faketime;
 use crate::libvirt::{Domains, Networks, Snapshots, Volumes};
-use crate::netns::{Namespace, NetnsError};
+use crate::netns::Namespace;
 pub use address::check as check_address;
 use connection::Connections;
 pub use connection::is_local;
@@ -147,13 +147,12 @@ impl Networks for LibvirtHost {
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
         let done = self.call("ensure network", |conn| networks::ensure(conn, plan, owner))?;
         if let Some(namespace) = Namespace::of(plan, &owner.cluster, owner.instance) {
-            let failed = |error: NetnsError| HostError::Libvirt {
+            namespace.attach_to_bridge().map_err(|error| HostError::Libvirt {
                 action: "connect a network namespace to",
                 kind: "network",
                 name: plan.name.clone(),
                 reason: error.to_string(),
-            };
-            namespace.attach_to_bridge().map_err(failed)?;
+            })?;
         }
         Ok(done)
     }

@@ -235,21 +235,24 @@ pub fn version_numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|number| number.parse().ok()).collect()
 }
 
+fn oldest<'a>(versions: impl Iterator<Item = &'a String>) -> String {
+    versions.min_by_key(|version| version_numbers(version)).cloned().unwrap_or_default()
+}
+
 /// Adds up the hosts' resources, and takes their oldest versions. Checks of capacity must use the facts of each member.
 fn merge_facts(label: &str, members: BTreeMap<HostName, MemberFacts>) -> HostFacts {
-    let all = || members.values().map(|member| &member.libvirt);
-    let oldest = |version: fn(&HostFacts) -> &String| all().map(version).min_by_key(|version| version_numbers(version)).cloned();
+    let all: Vec<&HostFacts> = members.values().map(|member| &member.libvirt).collect();
     HostFacts {
         uri: label.to_owned(),
-        libvirt_version: oldest(|facts| &facts.libvirt_version).unwrap_or_default(),
-        qemu_version: oldest(|facts| &facts.qemu_version).unwrap_or_default(),
+        libvirt_version: oldest(all.iter().map(|facts| &facts.libvirt_version)),
+        qemu_version: oldest(all.iter().map(|facts| &facts.qemu_version)),
         emulator: String::new(),
-        kvm_listed: all().all(|facts| facts.kvm_listed),
-        faketime: all().all(|facts| facts.faketime),
-        bridges: all().all(|facts| facts.bridges),
-        memory_mib: all().map(|facts| facts.memory_mib).sum(),
-        free_memory_mib: all().map(|facts| facts.free_memory_mib).sum(),
-        cpus: all().map(|facts| facts.cpus).sum(),
+        kvm_listed: all.iter().all(|facts| facts.kvm_listed),
+        faketime: all.iter().all(|facts| facts.faketime),
+        bridges: all.iter().all(|facts| facts.bridges),
+        memory_mib: all.iter().map(|facts| facts.memory_mib).sum(),
+        free_memory_mib: all.iter().map(|facts| facts.free_memory_mib).sum(),
+        cpus: all.iter().map(|facts| facts.cpus).sum(),
         members,
     }
 }
@@ -263,8 +266,8 @@ fn merge_observations((members, unreachable): Answers<ObservedHost>) -> Observed
     for seen in members.values() {
         merged.domains.extend(seen.domains.iter().cloned());
         for network in &seen.networks {
-            let is_active = |host: &ObservedHost| host.networks.iter().any(|same| same.uuid == network.uuid && same.active);
-            merged.networks.push(ObservedNetwork { active: members.values().all(is_active), ..network.clone() });
+            let active = members.values().all(|host| host.networks.iter().any(|same| same.uuid == network.uuid && same.active));
+            merged.networks.push(ObservedNetwork { active, ..network.clone() });
         }
         for pool in &seen.pools {
             match merged.pools.iter_mut().find(|same| same.uuid == pool.uuid) {

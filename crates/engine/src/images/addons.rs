@@ -8,12 +8,15 @@ use ktcw_image::addon_programs::{self, ON_DEMAND, Program};
 use ktcw_image::archive::ArchivedImage;
 use ktcw_image::{ImageEvent, addons, cache_dir};
 use ktcw_model::plan::{AddonPlan, Plan};
+use std::path::Path;
 
 /// Returns the programs that workers must load: those that the plan names in their current version, unless the node image has them.
 fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
-    let is_planned = |program: &&Program| plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
-    let is_missing = |program: &&Program| plan.resolved.image.versions.addons.get(program.binary) != Some(&program.version());
-    ON_DEMAND.into_iter().flat_map(addon_programs::programs).filter(is_planned).filter(is_missing)
+    ON_DEMAND.into_iter().flat_map(addon_programs::programs).filter(|program| {
+        let is_planned = plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
+        let is_in_node_image = plan.resolved.image.versions.addons.get(program.binary) == Some(&program.version());
+        is_planned && !is_in_node_image
+    })
 }
 
 /// Builds what is missing of the plan's add-ons, which can take minutes.
@@ -37,12 +40,15 @@ pub(crate) fn unbuilt(plan: &Plan) -> Option<&'static str> {
 /// The container images of the plan's add-ons, which workers load like those of the user. They stay in the cache.
 pub fn archives(plan: &Plan) -> Vec<LoadedArchive> {
     let cache = std::path::absolute(cache_dir()).unwrap_or_else(|_| cache_dir());
-    let archive = |program: &Program| LoadedArchive {
-        file: program.archive(&addons::directory(&cache, program.module)).to_string_lossy().into_owned(),
+    programs_to_load(plan).map(|program| archive_of(program, &cache)).collect()
+}
+
+fn archive_of(program: &Program, cache: &Path) -> LoadedArchive {
+    LoadedArchive {
+        file: program.archive(&addons::directory(cache, program.module)).to_string_lossy().into_owned(),
         images: vec![ArchivedImage { reference: Some(program.image_name()), name: program.image_name(), digests: Vec::new() }],
         ..LoadedArchive::default()
-    };
-    programs_to_load(plan).map(archive).collect()
+    }
 }
 
 /// The manifest of the standard APIs that an add-on needs. It is empty if the add-on needs none.

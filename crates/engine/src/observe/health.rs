@@ -23,7 +23,7 @@ use std::time::Duration;
 pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
     let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
-    let check = |(node, word): (&NodeName, &'static str)| Check {
+    let checks = power.not_running().map(|(node, word)| Check {
         id: "vm.running".to_owned(),
         is_too_early: false,
         group: Group::Vms,
@@ -35,8 +35,8 @@ pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterNam
             Some(DomainState::PausedIoError) => format!("{FREE_DISK_SPACE}, then: {next_command}"),
             _ => next_command.clone(),
         }),
-    };
-    power.not_running().map(check).collect()
+    });
+    checks.collect()
 }
 
 /// The message of `status` and `verify` for a node whose `stop` was interrupted.

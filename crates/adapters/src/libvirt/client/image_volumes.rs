@@ -2,7 +2,9 @@
 //! An image counts as uploaded only when its completion marker exists, so interrupted uploads are detected and repeated.
 
 use super::connection::{if_exists, is_not_found, libvirt_error, sleep};
-use super::volumes::{KIND, completion_marker, create, delete, delete_partial_upload, describe, missing, replace, upload_error};
+use super::volumes::{
+    KIND, completion_marker, create, delete, delete_partial_upload, describe, missing, open_source, replace, upload_error,
+};
 use super::{pool_access, transfer};
 use crate::libvirt::OnUploadProgress;
 use crate::libvirt::xml::NewVolume;
@@ -52,9 +54,7 @@ pub(crate) fn ensure_image(
     progress: &mut OnUploadProgress<'_>,
 ) -> Result<Done, HostError> {
     let Image { name, file, .. } = *image;
-    let file_error = |source| HostError::File { path: file.display().to_string(), source };
-    let source = File::open(file).map_err(file_error)?;
-    let length = source.metadata().map_err(file_error)?.len();
+    let (source, length) = open_source(file)?;
     let pool = pool_access::images(conn, plan)?;
     if is_complete(&pool, name, length)? {
         return Ok(Done::Unchanged);
@@ -193,8 +193,8 @@ pub(crate) fn remove_image(conn: &Connect, plan: &StoragePlan, name: &str) -> Re
 
 /// Splits the volumes of the image pool into images with their completion markers, complete or not, and files of other origin.
 pub(crate) fn split_images(all: Vec<ObservedVolume>) -> (Vec<ObservedVolume>, Vec<ObservedVolume>) {
-    let image = |name: &str| is_image(name.strip_suffix(&completion_marker("")).unwrap_or(name));
-    all.into_iter().partition(|volume| image(&volume.name))
+    let marker_suffix = completion_marker("");
+    all.into_iter().partition(|volume| is_image(volume.name.strip_suffix(&marker_suffix).unwrap_or(&volume.name)))
 }
 
 /// Whether the image has a completion marker and the length of the local file.

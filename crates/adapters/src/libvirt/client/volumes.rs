@@ -128,13 +128,19 @@ pub(crate) fn ensure_content(
 
 pub(crate) fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
     let pool = pool_access::own(conn, plan, owner)?;
-    let file_error = |source| HostError::File { path: file.display().to_string(), source };
-    let mut source = File::open(file).map_err(file_error)?;
-    let length = source.metadata().map_err(file_error)?.len();
+    let (mut source, length) = open_source(file)?;
     // libvirt detects the format at the next refresh of the pool.
     let volume = replace(&pool, &NewVolume::raw(name, length))?;
     transfer::upload(&pool, &volume, &mut source, length, &mut |_, _| ()).map_err(|error| upload_error(name, file, error))?;
     Ok(Done::Changed)
+}
+
+/// Opens a file that is to be uploaded, and returns it with its length.
+pub(super) fn open_source(path: &Path) -> Result<(File, u64), HostError> {
+    let file_error = |source| HostError::File { path: path.display().to_string(), source };
+    let file = File::open(path).map_err(file_error)?;
+    let length = file.metadata().map_err(file_error)?.len();
+    Ok((file, length))
 }
 
 pub(crate) fn download_disk(

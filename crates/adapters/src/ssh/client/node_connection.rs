@@ -146,17 +146,7 @@ impl NodeConnection {
         F: Future<Output = Result<Channel<Msg>, russh::Error>>,
     {
         let failed = |reason: String| GuestError::TunnelFailed { node: self.endpoint.node.clone(), to: to.to_owned(), reason };
-        let open = |link: Arc<Link>| {
-            let channel = channel(link);
-            async move {
-                match channel.await {
-                    // The node could not connect to the destination. Retrying with another SSH connection would not help.
-                    Err(russh::Error::ChannelOpenFailure(_)) => Ok(None),
-                    other => other.map(Some),
-                }
-            }
-        };
-        match self.open(within, open).await? {
+        match self.open(within, |link| unless_refused(channel(link))).await? {
             Some((Some(channel), link)) => Ok(stream::tunnel_over(channel, link, None)),
             Some((None, _)) => Err(failed("connection refused or no route".to_owned())),
             None => Err(failed(format!("no answer within {:.0} s", within.as_secs_f32()))),
@@ -177,21 +167,33 @@ impl NodeConnection {
             let bus = self.open_tunnel(systemd::BUS, within, |link| async move { link.unix_socket(systemd::BUS).await }).await?;
             systemd::units(bus, wanted).await.map_err(|error| no_answer(error.to_string()))
         };
-        let timed_out = |_| no_answer(format!("no answer within {:.0} s", within.as_secs_f32()));
-        cluster_time::timeout(within, query).await.map_err(timed_out)?
+        let answer = cluster_time::timeout(within, query).await;
+        answer.map_err(|_| no_answer(format!("no answer within {:.0} s", within.as_secs_f32())))?
     }
 
     /// Starts the loop `SHELL` on the node, and returns a tunnel to its input and output.
     pub(super) async fn shell(&self, within: Duration) -> Result<Tunnel, GuestError> {
         let permit = cluster_time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(self.endpoint.unreachable("all SSH sessions of the node are in use")) };
-        let open = |link: Arc<Link>| async move {
-            let channel = link.session().await?;
-            channel.exec(true, SHELL).await.map(|()| channel)
-        };
-        match self.open(within, open).await? {
+        match self.open(within, start_shell).await? {
             Some((channel, link)) => Ok(stream::tunnel_over(channel, link, Some(permit))),
             None => Err(self.endpoint.unreachable(format!("no session within {:.0} s", within.as_secs_f32()))),
         }
     }
+}
+
+/// Returns `None` if the node could not connect to a tunnel's destination. Retrying with another SSH connection would not help then.
+async fn unless_refused(
+    opening: impl Future<Output = Result<Channel<Msg>, russh::Error>>,
+) -> Result<Option<Channel<Msg>>, russh::Error> {
+    match opening.await {
+        Err(russh::Error::ChannelOpenFailure(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+async fn start_shell(link: Arc<Link>) -> Result<Channel<Msg>, russh::Error> {
+    let channel = link.session().await?;
+    channel.exec(true, SHELL).await?;
+    Ok(channel)
 }

@@ -56,14 +56,12 @@ impl SshGuests {
     pub async fn direct_tcpip(&self, node: &NodeName, host: &str, port: u16) -> Result<Tunnel, GuestError> {
         let endpoint = &self.connection(node)?.endpoint;
         let link = Arc::new(endpoint.connect(endpoint.timeouts.connect).await?);
-        let failed =
-            |reason: String| GuestError::Connect { node: node.clone(), addr: format!("{host}:{port} from {node}"), reason };
-        let channel = match timeout(CHANNEL_TIMEOUT, link.tcpip(host, port)).await {
-            Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(failed(error.to_string())),
-            Err(_) => return Err(failed(format!("no answer within {} s", CHANNEL_TIMEOUT.as_secs()))),
+        let reason = match timeout(CHANNEL_TIMEOUT, link.tcpip(host, port)).await {
+            Ok(Ok(channel)) => return Ok(tunnel_over(channel, link, None)),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {} s", CHANNEL_TIMEOUT.as_secs()),
         };
-        Ok(tunnel_over(channel, link, None))
+        Err(GuestError::Connect { node: node.clone(), addr: format!("{host}:{port} from {node}"), reason })
     }
 
     /// Opens a session channel on a new connection.
