@@ -2,7 +2,8 @@
 
 use crate::history::application::ApplicationHistory;
 use crate::history::pods::PodState;
-use crate::history::record::{Record, StepRecord};
+use crate::history::record::Record;
+use crate::history::step::StepRecord;
 use ktcw_fault::model::fault::Fault;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use crate::history::contacts::Contacts;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
-use crate::history::writer::{Alternatives, WritePod, WriteTrace};
+use crate::history::write_pod::{Alternatives, WritePod, WriteTrace};
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::spec::NodeName;

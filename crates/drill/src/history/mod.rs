@@ -3,15 +3,18 @@
 pub mod application;
 pub mod attempts;
 pub mod contacts;
+pub mod etcd;
 pub mod failure;
 pub mod host;
 pub mod kube;
 pub mod log;
+pub mod marks;
 pub mod ops;
 pub mod pods;
 pub mod record;
 #[cfg(any(test, feature = "testing"))]
 pub mod sample;
+pub mod step;
 pub mod upgrade;
-pub mod writer;
+pub mod write_pod;
 pub mod writes;

@@ -4,7 +4,7 @@
 use super::data::Report;
 use super::notes::{lost_writes, next_step};
 use crate::history::log::{LogLine, shape};
-use crate::history::record::{StallSample, StepRecord};
+use crate::history::step::{StallSample, StepRecord};
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::disk::{DiskSample, PodFile};
 use ktcw_model::sanitize::one_line;

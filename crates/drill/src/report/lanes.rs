@@ -7,7 +7,7 @@ use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
-use crate::history::record::StepRecord;
+use crate::history::step::StepRecord;
 use crate::report::Report;
 use ktcw_fault::model::clock::{At, Gap};
 use std::collections::BTreeMap;

@@ -2,8 +2,9 @@
 
 use super::data::Report;
 use crate::check::coverage::Coverage;
-use crate::history::record::{Record, StepRecord};
-use crate::history::writer::{UnknownWritePod, WritePod};
+use crate::history::record::Record;
+use crate::history::step::StepRecord;
+use crate::history::write_pod::{UnknownWritePod, WritePod};
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;

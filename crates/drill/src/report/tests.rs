@@ -139,8 +139,8 @@ fn a_run_that_ended_early_can_be_shown() {
     record.ops.clear();
     record.samples.clear();
     record.watches.clear();
-    record.after = crate::history::record::FinalState::default();
-    record.marks = crate::history::record::Marks::default();
+    record.after = crate::history::etcd::FinalState::default();
+    record.marks = crate::history::marks::Marks::default();
     record.aborted = Some(crate::history::failure::Failure::ours("no member answered"));
     let report = Report::new(record);
     assert_eq!(report.judgement.result, DrillOutcome::Invalid);

@@ -4,7 +4,7 @@
 
 use crate::check::etcd::SLOWEST_WRITE;
 use crate::check::etcd::windows::percentile;
-use crate::history::record::{Baseline, MIN_BASELINE_WRITES};
+use crate::history::etcd::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::options::Stage;
 use crate::run::phases::Phases;
 use crate::workload::etcd_load as load;

@@ -1,7 +1,7 @@
 //! Finds the pods that the targets `each-data-node` and `pod-taking-writes` mean. No label selector can name them.
 
 use crate::file::drill::Drill;
-use crate::history::writer::{UnknownWritePod, WritePod};
+use crate::history::write_pod::{UnknownWritePod, WritePod};
 use crate::run::phases::Phases;
 use crate::workload::world::Application;
 use ktcw_fault::choose::data_turns;

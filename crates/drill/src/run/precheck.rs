@@ -7,7 +7,7 @@ use crate::file::drill::Drill;
 use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
-use crate::history::record::{CrashRecord, StallRecord, StallSample, StepRecord};
+use crate::history::step::{CrashRecord, StallRecord, StallSample, StepRecord};
 use crate::run::data_targets::match_pods_behind_url;
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;

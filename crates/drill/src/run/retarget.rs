@@ -4,7 +4,7 @@
 
 use crate::check::etcd::figures::silence;
 use crate::check::etcd::targets::{TargetChange, TargetRole, members_between, target_changed, target_role};
-use crate::history::record::StepRecord;
+use crate::history::step::StepRecord;
 use crate::run::data_targets::same_turn;
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::file::catalogue::find;
-use crate::history::record::StepRecord;
+use crate::history::step::StepRecord;
 use crate::run::phases::Running;
 use crate::run::precheck::Prechecked;
 use crate::run::settle::kube_timeout;

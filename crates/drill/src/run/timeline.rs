@@ -5,9 +5,11 @@ mod rounds;
 
 use crate::file::schedule::{Action, Step};
 use crate::history::failure::{Blame, Failure};
+use crate::history::marks::Marks;
 use crate::history::ops::Restored;
 use crate::history::pods::PodHistory;
-use crate::history::record::{ClaimCheck, Marks, Record, StepRecord, crashed_containers, injected_acts};
+use crate::history::record::Record;
+use crate::history::step::{ClaimCheck, StepRecord, crashed_containers, injected_acts};
 use crate::run::options::{HOLDING, Stage};
 use crate::run::overlap::can_hit;
 use crate::run::phases::Phases;

@@ -1,8 +1,9 @@
 //! Starts the workloads before the schedule, and ends them after it.
 
 use crate::history::attempts::{Attempt, STEADY};
+use crate::history::etcd::LogSource;
 use crate::history::failure::{Blame, Failure};
-use crate::history::record::{LogSource, Record};
+use crate::history::record::Record;
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::settle::kube_timeout;

@@ -6,7 +6,7 @@ use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::history::attempts::Tally;
 use crate::history::pods::Frame;
-use crate::history::record::StepRecord;
+use crate::history::step::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::{Chosen, FaultTarget};

@@ -8,7 +8,7 @@ use crate::history::application::{ApplicationHistory, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::{Frame, PodHistory, new_exits};
-use crate::history::writer::{UnknownWritePod, WritePod, identify};
+use crate::history::write_pod::{UnknownWritePod, WritePod, identify};
 use crate::workload::world::Application;
 use futures::future::try_join_all;
 use ktcw_fault::model::clock::{At, Clock, Gap};

@@ -2,8 +2,9 @@
 
 use crate::check::id::CheckId;
 use crate::file::drill::Keys;
+use crate::history::etcd::{FinalState, Hashed, LogSource, WatchLog};
 use crate::history::ops::Change;
-use crate::history::record::{FinalState, Hashed, LogSource, Record, WatchLog};
+use crate::history::record::Record;
 use crate::workload::etcd_keys::{Replay, read_prefix};
 use crate::workload::telemetry::Telemetry;
 use futures::future::join_all;

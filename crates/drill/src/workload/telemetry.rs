@@ -3,8 +3,8 @@
 //! Uses its own connections, separate from the load.
 
 use super::lock;
+use crate::history::etcd::{Sample, WatchLog};
 use crate::history::ops::Member;
-use crate::history::record::{Sample, WatchLog};
 use crate::workload::etcd_keys::puts;
 use etcd_client::{WatchOptions, WatchResponse, WatchStream};
 use ktcw_adapters::etcd::link::{EtcdError, Link};

@@ -4,7 +4,7 @@ use super::lock;
 use super::world::Application;
 use crate::file::drill::Drill;
 use crate::history::application::ApplicationHistory;
-use crate::history::writer::WriteTrace;
+use crate::history::write_pod::WriteTrace;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
 use std::collections::BTreeSet;

@@ -5,7 +5,8 @@ use crate::check::etcd::api_windows::ApiWindow;
 use crate::check::etcd::upgrade::UpgradeFigures;
 use crate::check::etcd::windows::{Leader, Leadership, gaps_longer_than, leaderships};
 use crate::history::ops::Session;
-use crate::history::record::{Record, StepRecord};
+use crate::history::record::Record;
+use crate::history::step::StepRecord;
 use ktcw_adapters::etcd::Id;
 use ktcw_fault::etcd::has_alarm;
 use ktcw_fault::model::claim::Claim;
@@ -63,7 +64,7 @@ pub(crate) fn silence(record: &Record) -> Duration {
 
 /// The leader just before the fault.
 pub(super) fn old_leader(record: &Record) -> Option<Leader> {
-    let before = |sample: &&crate::history::record::Sample| sample.at <= record.marks.fault().from;
+    let before = |sample: &&crate::history::etcd::Sample| sample.at <= record.marks.fault().from;
     record.samples.iter().filter(before).filter_map(Leader::of).next_back()
 }
 

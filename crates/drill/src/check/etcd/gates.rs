@@ -114,7 +114,7 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
         LeaderExpectation::Lost => {
             // The last status of each member before the repair. Members that have not responded recently cannot lead.
             let late = fault.to.minus(silence);
-            let leads = |sample: &&crate::history::record::Sample| {
+            let leads = |sample: &&crate::history::etcd::Sample| {
                 sample.at > late && sample.at <= fault.to && sample.status.as_ref().is_some_and(|s| s.leader.0 != 0)
             };
             let found = record.samples.iter().find(leads);

@@ -106,7 +106,7 @@ fn an_alarm_reported_during_the_fault_is_proof() {
     let claim = || Claim::Alarm { name: "NOSPACE".to_owned() };
     let report = |r: &mut Record, error: &str, during: bool| {
         let fault = r.marks.fault();
-        let within = |sample: &crate::history::record::Sample| sample.at > fault.from && sample.at < fault.to;
+        let within = |sample: &crate::history::etcd::Sample| sample.at > fault.from && sample.at < fault.to;
         for sample in r.samples.iter_mut().filter(|sample| sample.member == 2 && within(sample) == during) {
             sample.status.as_mut().expect("it answers").errors = vec![error.to_owned()];
         }

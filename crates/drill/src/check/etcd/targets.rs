@@ -1,7 +1,8 @@
 //! Checks whether the targets still match the drill's target rule when the fault begins: for example, the leader may have changed
 //! since the targets were chosen. Rules such as `majority` or `worker` cannot change and are not checked.
 
-use crate::history::record::{Record, Sample};
+use crate::history::etcd::Sample;
+use crate::history::record::Record;
 use ktcw_adapters::etcd::Status;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::FaultTarget;

@@ -2,8 +2,9 @@
 
 use crate::check::etcd::kube_tests::expect_all_of_the_api;
 use crate::file::drill::{LeaderExpectation, MemberScope};
+use crate::history::etcd::LogSource;
 use crate::history::ops::{Change, Outcome, Session};
-use crate::history::record::{LogSource, Record};
+use crate::history::record::Record;
 use crate::history::sample::leader_kill;
 use crate::verdict::{DrillOutcome, Judgement, judge};
 use ktcw_adapters::etcd::Id;

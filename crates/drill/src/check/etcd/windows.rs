@@ -1,8 +1,8 @@
 //! Times computed from samples and acknowledgements: gaps, who led when, when a member was down.
 
 use crate::check::etcd::checker::Restarts;
+use crate::history::etcd::Sample;
 use crate::history::ops::Member;
-use crate::history::record::Sample;
 use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;

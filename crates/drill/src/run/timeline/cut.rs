@@ -2,7 +2,7 @@
 
 use super::{Timeline, dead_man_timeout};
 use crate::history::failure::Failure;
-use crate::history::record::{StallSample, injected_acts};
+use crate::history::step::{StallSample, injected_acts};
 use crate::run::phases::Phases;
 use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};

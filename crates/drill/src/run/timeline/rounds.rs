@@ -1,7 +1,8 @@
 //! Repeats the first fault of a drill. Each round is a step of its own, so the judge needs no special rules for most limits.
 
 use super::{Stop, Timeline};
-use crate::history::record::{Marks, Record};
+use crate::history::marks::Marks;
+use crate::history::record::Record;
 use crate::run::phases::Phases;
 use ktcw_fault::inject::repair::undo;
 use ktcw_fault::model::act::Act;

@@ -4,7 +4,7 @@
 
 use super::Conversation;
 use crate::file::application::Client;
-use crate::history::writer::{Alternatives, WriteTrace};
+use crate::history::write_pod::{Alternatives, WriteTrace};
 use crate::workload::watch::Watch;
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time::Instant;

@@ -1,0 +1,132 @@
+//! What a run has seen of etcd besides the requests of its clients: status samples, watches, the baseline and the final state.
+
+use crate::history::ops::{Change, Member};
+use ktcw_adapters::etcd;
+use ktcw_adapters::etcd::{Id, Status};
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::injector::{Leftover, ObservedProcess};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// A status request to a member, with its response or error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Sample {
+    pub(crate) member: Member,
+    pub(crate) sent: At,
+    pub(crate) at: At,
+    pub(crate) status: Option<Status>,
+    pub(crate) error: Option<String>,
+}
+
+/// The changes that a watch on one member delivered, in order of arrival. After a reconnect the watch continues where it stopped.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WatchLog {
+    pub(crate) member: Member,
+    /// First requested revision.
+    pub(crate) from: i64,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) connections: u32,
+    /// Set if the watch could not continue, because its next revision was compacted.
+    pub broken: Option<String>,
+}
+
+/// Minimum length of the baseline, in writes of each client.
+pub(crate) const MIN_BASELINE_WRITES: u32 = 20;
+
+/// How fast the cluster was before the fault.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Baseline {
+    pub(crate) writes: usize,
+    pub(crate) acked: usize,
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub(crate) p50: Duration,
+    /// The 99th percentile of the write latency, in cluster time. Saved in microseconds.
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub p99: Duration,
+    /// Interval between two writes of one client.
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub(crate) interval: Duration,
+    /// Interval between two status requests to one member.
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub(crate) sampling: Duration,
+}
+
+/// Serializes durations as whole microseconds.
+pub mod micros {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use std::time::Duration;
+    pub(crate) fn serialize<S: Serializer>(duration: &Duration, s: S) -> Result<S::Ok, S::Error> {
+        s.serialize_u64(ktcw_fault::model::clock::micros(*duration))
+    }
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
+        u64::deserialize(d).map(Duration::from_micros)
+    }
+}
+
+/// Source of the final log of changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum LogSource {
+    /// A watch that replayed the history after the run.
+    Replay,
+    /// A read of all keys, each of which was written once.
+    Keys,
+    /// The watches during the run, because the history was compacted.
+    Watches,
+    /// There is no log, for this reason.
+    Missing(String),
+}
+
+/// One member's hash of its history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Hashed {
+    pub member: Member,
+    pub hash: Result<(u32, i64), String>,
+}
+
+/// Readings after the load has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FinalState {
+    /// Revision of `hashes`.
+    pub(crate) hash_revision: i64,
+    pub(crate) hashes: Vec<Hashed>,
+    /// Each member's list of members.
+    pub(crate) lists: Vec<Result<Vec<etcd::Member>, String>>,
+    pub(crate) alarms: Result<Vec<(Id, String)>, String>,
+    pub(crate) alarming_logs: Result<Vec<String>, String>,
+    /// Effects of the fault that were still present after the repair.
+    pub(crate) leftovers: Result<Vec<Leftover>, String>,
+    pub(crate) log: Vec<Change>,
+    pub(crate) log_source: LogSource,
+    /// Revision up to which the log is complete. 0: unknown, so the last change in the log counts.
+    pub(crate) log_revision: i64,
+    /// Member IDs and process identities after the run; empty if unknown.
+    pub(crate) ids: Vec<Option<Id>>,
+    pub(crate) incarnations: Vec<Option<String>>,
+    pub(crate) processes: Result<Vec<ObservedProcess>, String>,
+}
+
+impl Default for FinalState {
+    fn default() -> FinalState {
+        let not = || "not checked".to_owned();
+        FinalState {
+            hash_revision: 0,
+            hashes: vec![],
+            lists: vec![],
+            alarms: Err(not()),
+            alarming_logs: Err(not()),
+            leftovers: Err(not()),
+            log: vec![],
+            log_source: LogSource::Missing(not()),
+            log_revision: 0,
+            ids: vec![],
+            incarnations: vec![],
+            processes: Err(not()),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The record of one step of a schedule, which is a fault or a command: its targets, its times and its proofs.
+
+use crate::history::marks::period;
+use crate::history::write_pod::WritePod;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::claim::Claim;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::disk::{DiskSample, Stall};
+use ktcw_fault::model::error::{Cause, FaultError};
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::Proof;
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::target::{Chosen, TargetPod};
+use ktcw_fault::model::view::ClusterView;
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A fault or a command of the schedule. Its times are `None` until it gets that far.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StepRecord {
+    pub(crate) title: String,
+    /// `None`: it is a command.
+    pub(crate) fault: Option<Fault>,
+    /// The targets of the fault. Empty for a command.
+    pub chosen: Chosen,
+    /// The pod that took the client's writes just before the fault. `None`: there is no client, or it is a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) write_pod: Option<WritePod>,
+    pub(crate) script: Script,
+    pub(crate) proofs: Vec<ClaimCheck>,
+    /// When the injection, or the command, started.
+    pub inject: Option<At>,
+    /// When the injection was complete.
+    pub injected: Option<At>,
+    pub(crate) proven: Option<At>,
+    pub(crate) repair: Option<At>,
+    pub(crate) repaired: Option<At>,
+    /// When a later fault stopped one of its nodes.
+    pub(crate) interrupted: Option<At>,
+    /// The stall before a power cut or a crash. It ends at `inject`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stall: Option<StallRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) crash: Option<CrashRecord>,
+    /// The acts of its repair that have cut a node's power, and when they were done.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) power_cycles: Vec<(At, Act)>,
+    /// Why the step could not be done. No further fault begins then, but the application must still recover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<FaultError>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StallRecord {
+    pub plan: Stall,
+    pub began: Option<At>,
+    /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`.
+    pub missed: Vec<String>,
+    /// One for each node on which a client's application had volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<StallSample>,
+}
+
+/// What the application had not flushed on one node, late in a stall. It never affects the verdict.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StallSample {
+    pub node: NodeName,
+    /// The application's pods with a volume there.
+    pub pods: Vec<TargetPod>,
+    /// When the result arrived. `None`: not before the cut.
+    pub at: Option<At>,
+    pub seen: DiskSample,
+}
+
+/// What the fault `crash` has reached.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct CrashRecord {
+    /// The IDs of the containers that it has killed.
+    pub containers: Vec<String>,
+    /// The application's data on the targets that is not on the volume disk, each like `emptyDir data of db-0`.
+    pub missed: Vec<String>,
+}
+
+impl StepRecord {
+    /// From the start of the stall to the power cut. `None`: no disk has stalled, or the step did not get to its cut.
+    pub(crate) fn stalled(&self) -> Option<Gap> {
+        Some(Gap { from: self.stall.as_ref().filter(|stall| !stall.plan.disks.is_empty())?.began?, to: self.inject? })
+    }
+
+    /// Whether its injection, or its command, has started. A stall alone does not count.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.inject.is_some()
+    }
+
+    /// The time that the injection took. Empty if the step has not begun.
+    pub(crate) fn injection(&self) -> Gap {
+        period(self.inject, self.injected)
+    }
+
+    /// From the start of the injection to the end of the repair. `None`: the step has not begun, or is still active.
+    pub(crate) fn span(&self) -> Option<Gap> {
+        Some(Gap { from: self.inject?, to: self.repaired? })
+    }
+
+    /// When the application could first notice the step. `None`: it has not begun.
+    pub(crate) fn began(&self) -> Option<At> {
+        self.stalled().map(|stall| stall.from).or(self.inject)
+    }
+
+    /// Whether a correct program may exit, or refuse all work, until this step is repaired.
+    pub(crate) fn may_stop_programs(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.kind().may_stop_programs())
+    }
+
+    /// When the fault was certainly in effect.
+    pub(crate) fn active(&self) -> Gap {
+        period(self.injected, self.active_until())
+    }
+
+    pub(super) fn active_until(&self) -> Option<At> {
+        self.interrupted.or(self.repair)
+    }
+
+    /// From when on the application can recover. A fault without a repair, such as a kill, is over at once, however long its hold is.
+    pub(crate) fn ended(&self) -> Option<At> {
+        match self.fault {
+            // Its injection lasts until the pod is gone, but clients lose the pod at once.
+            Some(Fault::DeletePod { .. }) => self.inject,
+            _ if self.script.repair.is_empty() => self.injected,
+            _ => self.repaired,
+        }
+    }
+
+    /// Why the fault cannot be tried on this cluster, if that is why it has failed.
+    pub(crate) fn not_applicable(&self) -> Option<&str> {
+        self.failure.as_ref().filter(|failure| failure.cause == Cause::NotApplicable).map(|failure| failure.message.as_str())
+    }
+
+    pub(crate) fn needs_second_proof(&self, claim: &Claim) -> bool {
+        claim.must_last() && self.interrupted.is_none()
+    }
+
+    /// The nodes that should not carry our connections during the step.
+    pub(crate) fn disturbed_nodes(&self, cluster: &ClusterView) -> BTreeSet<NodeName> {
+        // No worker reaches both sides of a partition, and one without the API has outdated Services.
+        let is_partition = self.script.inject.iter().any(|act| matches!(act, Act::Partition(_)));
+        let workers = cluster.workers.iter().map(|worker| &worker.node).filter(|_| is_partition);
+        self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).chain(workers).cloned().collect()
+    }
+}
+
+/// The acts of the steps that have begun, and the power cuts of their repairs, each with its time.
+pub(crate) fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
+    let begun = steps.iter().filter(|step| step.not_applicable().is_none()).filter_map(|step| Some((step.inject?, step)));
+    let power_cycles = steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act));
+    begun.flat_map(|(at, step)| step.script.inject.iter().map(move |act| (at, act))).chain(power_cycles).collect()
+}
+
+/// The IDs of the containers that the crashes among these steps have killed.
+pub(crate) fn crashed_containers(steps: &[StepRecord]) -> impl Iterator<Item = &String> {
+    steps.iter().flat_map(|step| &step.crash).flat_map(|crash| &crash.containers)
+}
+
+/// One check of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ClaimCheck {
+    pub at: At,
+    pub claim: Claim,
+    /// `false`: just after the injection. `true`: just before the repair.
+    pub before_repair: bool,
+    pub proof: Proof,
+}
