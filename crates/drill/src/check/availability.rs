@@ -1,6 +1,6 @@
 //! Judges each probe, and the client's writes like one more probe: how long they were down, and whether they have recovered.
 
-use crate::check::etcd::windows::gaps;
+use crate::check::etcd::gaps::gaps;
 use crate::check::id::CheckId;
 use crate::check::limit::{DISCONNECTED, Limit, OVERLOADED, TOO_SLOW};
 use crate::check::result::{Check, Weight};

@@ -2,7 +2,7 @@
 
 use crate::check::coverage::Coverage;
 use crate::check::etcd::figures::Figures;
-use crate::check::etcd::windows::percentile;
+use crate::check::etcd::gaps::percentile;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement};
 use ktcw_fault::model::clock::{human, micros};

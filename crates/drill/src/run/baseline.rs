@@ -3,7 +3,7 @@
 //! The limits of the drill's checks depend on this latency. A cluster that stays slow is drilled anyway.
 
 use crate::check::etcd::SLOWEST_WRITE;
-use crate::check::etcd::windows::percentile;
+use crate::check::etcd::gaps::percentile;
 use crate::history::etcd::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::options::Stage;
 use crate::run::phases::Phases;

@@ -1,9 +1,9 @@
 //! Availability of the Kubernetes API during a run, and the checks of a drill that concern the API, nodes and pods.
 //! A check without data is `unknown`, never `pass`.
 
+use crate::check::etcd::gaps::{longest_gap, percentile};
 use crate::check::etcd::invariants::{changed_pods, unchecked_pods_suffix};
 use crate::check::etcd::quorum::without_quorum;
-use crate::check::etcd::windows::{longest_gap, percentile};
 use crate::check::id::CheckId;
 use crate::check::limit::Limit;
 use crate::check::result::Check;

@@ -2,8 +2,9 @@
 //! of the fault are proven.
 
 use crate::check::etcd::api_windows::ApiWindow;
+use crate::check::etcd::gaps::gaps_longer_than;
+use crate::check::etcd::members::{Leader, Leadership, leaderships};
 use crate::check::etcd::upgrade::UpgradeFigures;
-use crate::check::etcd::windows::{Leader, Leadership, gaps_longer_than, leaderships};
 use crate::history::ops::Session;
 use crate::history::record::Record;
 use crate::history::step::StepRecord;

@@ -1,8 +1,8 @@
 //! The invariants that must hold in every drill (I1–I11). They do not depend on time limits.
 
 use crate::check::etcd::checker::{Checked, Reported, Violation, monotonic};
+use crate::check::etcd::members::leaderships;
 use crate::check::etcd::quorum::without_quorum;
-use crate::check::etcd::windows::leaderships;
 use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::file::drill::NoAcks;

@@ -4,13 +4,15 @@ pub(crate) mod api_windows;
 pub mod checker;
 #[cfg(test)]
 mod checker_tests;
+pub(crate) mod expectations;
 pub mod figures;
-pub(crate) mod gates;
+pub(crate) mod gaps;
 pub(crate) mod invariants;
 #[cfg(test)]
 mod kube_tests;
 #[cfg(test)]
 mod linearizability;
+pub(crate) mod members;
 #[cfg(test)]
 mod proof_tests;
 pub(crate) mod quorum;
@@ -20,11 +22,11 @@ mod tests;
 pub(crate) mod upgrade;
 #[cfg(test)]
 mod validity_tests;
-pub(crate) mod windows;
 
 use crate::check::etcd::checker::{Checked, Violation};
 use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, old_leader, silence};
-use crate::check::etcd::windows::{Lane, full_membership, lanes, longest_gap, new_leader, percentile, possible_restarts};
+use crate::check::etcd::gaps::{longest_gap, percentile};
+use crate::check::etcd::members::{Lane, full_membership, lanes, new_leader, possible_restarts};
 use crate::check::host::{long_stall, starved};
 use crate::check::id::CheckId;
 use crate::check::limit::TOO_SLOW;
@@ -85,7 +87,7 @@ pub(crate) fn check(record: &Record, fault_is_proven: bool) -> (Vec<Check>, Etcd
     checks.extend(recovered_from_each_step(record));
     checks.extend(kube_recovered(record));
     checks.extend(restored(record));
-    checks.extend(gates::gates(record, &figures, silence));
+    checks.extend(expectations::gates(record, &figures, silence));
     for check in &mut checks {
         // No acknowledgement without a majority (I9) counts only with proof that the majority was down.
         if SAFETY.contains(&check.id) || check.id == CheckId::I9 && fault_is_proven {

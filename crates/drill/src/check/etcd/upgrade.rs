@@ -1,7 +1,7 @@
 //! What clients experienced during an upgrade, in addition to the figures of every drill.
 
+use crate::check::etcd::gaps::longest_gap;
 use crate::check::etcd::invariants::changed_pods;
-use crate::check::etcd::windows::longest_gap;
 use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::ops::Session;

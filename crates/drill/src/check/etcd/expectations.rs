@@ -3,7 +3,8 @@
 
 use crate::check::etcd::api_windows;
 use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, observed, old_leader, silence};
-use crate::check::etcd::windows::{gaps, leaderships};
+use crate::check::etcd::gaps::gaps;
+use crate::check::etcd::members::leaderships;
 use crate::check::id::CheckId;
 use crate::check::limit::{Limit, TOO_SLOW};
 use crate::check::result::Check;
@@ -89,10 +90,10 @@ fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duratio
     let old = old_leader(record);
     let led = leaderships(&record.samples, silence);
     let another = |to: At| {
-        let differs = |led: &crate::check::etcd::windows::Leadership| old.is_none_or(|old| led.leader().is_after(&old));
+        let differs = |led: &crate::check::etcd::members::Leadership| old.is_none_or(|old| led.leader().is_after(&old));
         led.iter().find(|l| l.to > fault.from && l.from < to && differs(l))
     };
-    let shown = |led: Option<&crate::check::etcd::windows::Leadership>| match led {
+    let shown = |led: Option<&crate::check::etcd::members::Leadership>| match led {
         Some(led) => format!("{} became leader in term {} at {}", record.member_name(led.member), led.term, led.from),
         None => "no other leader".to_owned(),
     };
