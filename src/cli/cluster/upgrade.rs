@@ -104,7 +104,7 @@ impl Printer<'_> {
 impl RunObserver for Printer<'_> {
     fn judged(&mut self, report: &Report) {
         if self.format == Format::Text {
-            render::print(&format!("\n{}", text(report, false)));
+            render::print(&format!("\n{}", text(report)));
         }
     }
     fn json(&mut self, json: &str) {

@@ -274,6 +274,6 @@ pub(crate) fn a_web_service_is_set_up_once_and_judged_without_code(rig: &Rig) {
     step("a changed manifest, and a pod that does not come back");
     std::fs::write(dir.join("web.yaml"), WEB.replace("stale lock", "damaged file")).expect("written");
     let report = run_expecting(Fail, rig, &edited("pause-pod", "kill-pod"), &["--gate", "recover=10 s"]);
-    assert!(text(&report, false).contains("damaged file"));
+    assert!(text(&report).contains("damaged file"));
     assert!(snapshots() != first && snapshots().len() == first.len());
 }

@@ -84,7 +84,7 @@ pub(crate) fn a_pod_that_holds_the_mounts_of_its_node_gets_a_real_power_cut(rig:
     let volumes = json!([{ "name": "data", "hostPath": { "path": "/" } }]);
     let agent = with_data("main", "exec sleep 9999", json!({}));
     start_agent(&application, json!({ "volumes": volumes, "containers": [agent] }));
-    assert!(text(&application.gets(Pass, CRASH), false).contains("got a real power cut") && boot_id(rig) != boot);
+    assert!(text(&application.gets(Pass, CRASH)).contains("got a real power cut") && boot_id(rig) != boot);
 }
 
 pub(crate) fn the_saved_log_has_the_last_second_before_a_power_cut_without_the_password(rig: &Rig) {
@@ -148,20 +148,20 @@ pub(crate) fn a_hundred_thousand_files_do_not_delay_the_cut(rig: &Rig) {
 fn crash_example(verdict: DrillOutcome, rig: &Rig, name: &str, rounds: u16) -> Report {
     let place = tempfile::tempdir().expect("a directory");
     let report = run_expecting(verdict, rig, &copy_with_crashes(name, place.path(), rounds), &[]);
-    assert!(!text(&report, false).contains("real power cut"));
+    assert!(!text(&report).contains("real power cut"));
     report
 }
 
 pub(crate) fn redis_loses_writes_only_if_it_flushes_once_a_second_and_the_report_names_its_file(rig: &Rig) {
     let report = crash_example(Fail, rig, "redis/everysec", 2);
     assert!(has_lost_writes(&report));
-    assert!(text(&report, false).contains("/data/appendonlydir/appendonly.aof.1.incr.aof"));
+    assert!(text(&report).contains("/data/appendonlydir/appendonly.aof.1.incr.aof"));
     crash_example(Pass, rig, "redis/always", 2);
 }
 
 pub(crate) fn mongodb_loses_writes_only_with_a_majority_and_the_report_names_its_journal(rig: &Rig) {
     let report = crash_example(Fail, rig, "mongodb/majority", 1);
-    assert!(has_lost_writes(&report) && text(&report, false).contains("journal/WiredTigerLog"));
+    assert!(has_lost_writes(&report) && text(&report).contains("journal/WiredTigerLog"));
     crash_example(Pass, rig, "mongodb/w1", 1);
 }
 

@@ -56,7 +56,7 @@ pub(crate) fn mariadb_from_a_chart_loses_writes_only_if_it_flushes_once_a_second
     // Without --yes, a second setup or a restore would be refused.
     rig.run(&["drill", "try", &fast]).exits(0);
     let report = run_expecting(Fail, rig, &fast, &[]);
-    assert!(has_lost_writes(&report) && text(&report, false).contains("the commit has returned"));
+    assert!(has_lost_writes(&report) && text(&report).contains("the commit has returned"));
 
     let safe = drill("safe", &[("--chart", "chart")]);
     rig.run(&["drill", "try", &safe]).exits(2).mentions("--yes");

@@ -29,7 +29,7 @@ fn drill_of(rig: &Rig, command: &str) -> Generated {
 
 #[track_caller]
 fn assert_change_is_noted(report: &Report) {
-    let text = text(report, false);
+    let text = text(report);
     assert!(text.lines().any(|line| line.contains("Secret") && line.contains("changed")), "{text}");
 }
 

@@ -133,7 +133,7 @@ impl Drop for Application<'_> {
 #[track_caller]
 pub(crate) fn report_of(run: &Finished, verdict: DrillOutcome) -> Report {
     let report = Report::from_json("the output", &run.out).unwrap_or_else(|error| panic!("{error}\n{}{}", run.out, run.err));
-    step(&text(&report, false));
+    step(&text(&report));
     expect_verdict(run, verdict);
     assert_eq!((report.judgement.result, report.record.is_control), (verdict, false), "{}", run.err);
     report

@@ -67,11 +67,11 @@ impl Generated {
 pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
     let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
-    step(&text(&report, false));
+    step(&text(&report));
     expect_verdict(&run, verdict);
-    assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
-    assert!(!report.record.is_control, "the control run did not pass:\n{}", text(&report, false));
-    assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
+    assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report));
+    assert!(!report.record.is_control, "the control run did not pass:\n{}", text(&report));
+    assert_eq!(report.judgement.result, verdict, "{}", text(&report));
     report
 }
 

@@ -18,7 +18,7 @@ pub use data::{Report, ReportError};
 pub(crate) use hint::hint;
 pub use html::html;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series};
-pub use text::{headline, quote_logs, text};
+pub use text::{full_text, headline, quote_logs, text};
 pub use truncate::MAX_REPORT_BYTES;
 pub(crate) use truncate::{Shortened, shortened};
 

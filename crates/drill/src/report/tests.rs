@@ -28,7 +28,7 @@ fn a_saved_report_can_be_read_again_and_matches_its_schema() {
 
 #[test]
 fn the_text_shows_the_verdict_the_key_figures_and_a_timeline() {
-    insta::assert_snapshot!(text(&sample(), false));
+    insta::assert_snapshot!(text(&sample()));
     let mut plain = leader_kill();
     (plain.drill.expect.write_gap, plain.drill.expect.new_leader) = (Some("3 s".parse().expect("a bound")), None);
     plain.drill.expect.full_membership = None;
@@ -47,7 +47,7 @@ fn a_failure_is_shown_with_its_reason() {
     let mut record = leader_kill();
     record.after.log.remove(20);
     let report = Report::new(record);
-    let text = text(&report, false);
+    let text = text(&report);
     assert_eq!(report.judgement.result, DrillOutcome::Fail);
     assert_eq!(report.judgement.etcd.clone().expect("watched").figures.lost_acknowledged_writes, Some(1));
     insta::assert_snapshot!(text);
@@ -107,7 +107,7 @@ fn the_api_table_is_shown_if_the_api_was_probed() {
     record.kube = Some(kube);
     let report = Report::new(record);
     assert_eq!(report.judgement.etcd.clone().expect("watched").figures.api.len(), 3);
-    let text = text(&report, false);
+    let text = text(&report);
     let row = |endpoint: &str| {
         let line = text.lines().find(|line| line.trim_start().starts_with(endpoint)).unwrap_or_default();
         line.replace(endpoint, "")
@@ -144,7 +144,7 @@ fn a_run_that_ended_early_can_be_shown() {
     record.aborted = Some(crate::history::failure::Failure::ours("no member answered"));
     let report = Report::new(record);
     assert_eq!(report.judgement.result, DrillOutcome::Invalid);
-    assert!(text(&report, true).contains(DrillOutcome::Invalid.as_str()));
+    assert!(full_text(&report).contains(DrillOutcome::Invalid.as_str()));
     assert!(!html(&report).expect("renders").contains("NaN"));
 }
 
@@ -153,7 +153,7 @@ fn failed_checks_of_an_invalid_run_are_marked_as_not_counted() {
     let mut report = sample();
     report.judgement.checks[0].verdict = ktcw_model::event::Verdict::Fail;
     // The failed check is the only one listed, just above the summary.
-    let line = |report: &Report| text(report, false).lines().nth_back(1).expect("a check").trim().to_owned();
+    let line = |report: &Report| text(report).lines().nth_back(1).expect("a check").trim().to_owned();
     let counted = line(&report);
     report.judgement.result = DrillOutcome::Invalid;
     let not_counted = line(&report);

@@ -22,8 +22,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// The report. `all`: list every check, not only those that did not pass.
-pub fn text(report: &Report, all: bool) -> String {
+/// Returns the report as text. Its list of checks has only those that did not pass.
+pub fn text(report: &Report) -> String {
+    render(report, Listed::NotPassed)
+}
+
+/// Returns the report as text, with a list of all checks.
+pub fn full_text(report: &Report) -> String {
+    render(report, Listed::All)
+}
+
+/// Which checks a text lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    All,
+    /// The checks that did not pass, except those that the text already shows as reasons of the verdict.
+    NotPassed,
+}
+
+fn render(report: &Report, listed: Listed) -> String {
     let (record, judgement) = (&report.record, &report.judgement);
     let mut out = String::new();
     let id = if record.drill.id.is_empty() { String::new() } else { format!(" ({})", record.drill.id) };
@@ -110,7 +127,7 @@ pub fn text(report: &Report, all: bool) -> String {
         let _ = writeln!(out, "\n  {}", timeline(report, 72));
     }
     out.push('\n');
-    let shown = |check: &&Check| all || check.verdict != Verdict::Pass && !check.decides;
+    let shown = |check: &&Check| listed == Listed::All || check.verdict != Verdict::Pass && !check.decides;
     for check in judgement.checks.iter().filter(shown) {
         let not_counted = match (check.waived, judgement.result, check.verdict) {
             (true, ..) => " (not counted: this drill violates it by design)",

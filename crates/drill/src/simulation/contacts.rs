@@ -27,14 +27,14 @@ fn nothing_is_written_to_another_server_alone_and_a_second_one_gets_a_note() {
     let run = |traits| simulate(&Scenario(traits, &[KILL], CLIENT, Pass, ""), 0);
     assert_eq!(run(&[ClientUsesLocalhost]).record.application.expect("a history").writes.adds, []);
     let both = run(&[ClientAlsoUsesLocalhost]);
-    assert!(both.judgement.result == Pass && text(&both, false).contains("also connected to 127.0.0.1:6379"));
+    assert!(both.judgement.result == Pass && text(&both).contains("also connected to 127.0.0.1:6379"));
 }
 
 #[test]
 fn a_finding_of_duplicates_names_the_retries_of_a_driver() {
     let run = |traits| {
         let report = simulate(&Scenario(traits, &[KILL], CLIENT, Pass, ""), 0);
-        (report.judgement.result, text(&report, false).contains("retries of a driver"))
+        (report.judgement.result, text(&report).contains("retries of a driver"))
     };
     assert_eq!([run(&[DriverRetries]), run(&[])], [(Fail, true), (Pass, false)]);
 }

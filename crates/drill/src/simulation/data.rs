@@ -48,13 +48,9 @@ async fn a_generated_drill_finds_a_loss_wherever_the_data_is_and_passes_its_safe
     for topology in [Proxy, Brokers, Primary] {
         for seed in 0..6 {
             let lossy = run(topology, &[FlushesLate], &generated(seed)).await;
-            assert_eq!(lossy.judgement.deciding_ids(), ["lost"], "{topology:?}: {}", text(&lossy, false));
+            assert_eq!(lossy.judgement.deciding_ids(), ["lost"], "{topology:?}: {}", text(&lossy));
             let safe = run(topology, &[], &generated(seed)).await;
-            assert!(
-                safe.judgement.result == Pass && coverage(&safe).never_hit.is_empty(),
-                "{topology:?}: {}",
-                text(&safe, false)
-            );
+            assert!(safe.judgement.result == Pass && coverage(&safe).never_hit.is_empty(), "{topology:?}: {}", text(&safe));
         }
     }
 }
@@ -90,7 +86,7 @@ fn each_data_node_with_later_steps_is_refused_with_targets_that_fit() {
 async fn pod_taking_writes_is_the_only_pod_that_accepts_them() {
     for fault in ["kill-pod", "power-off", "crash"] {
         let report = run(Primary, &[], &fault_on(fault, "'pod-taking-writes'")).await;
-        assert_eq!(report.judgement.result, Pass, "{}", text(&report, false));
+        assert_eq!(report.judgement.result, Pass, "{}", text(&report));
         assert_eq!(coverage(&report).hit, [HitPod { name: "db-1".to_owned(), takes_writes: Some(true) }]);
         assert!(report.judgement.longest_outage().expect("the writes").outage.length() > Duration::from_secs(1));
     }
@@ -101,7 +97,7 @@ async fn pod_taking_writes_is_not_guessed_behind_a_proxy_or_among_brokers() {
     for (topology, why) in [(Proxy, "counts as a proxy"), (Brokers, "may forward them")] {
         let servers = Servers::new(topology, &[]);
         let report = servers.run(&fault_on("kill-pod", "'pod-taking-writes'")).await;
-        assert!(report.judgement.result == Invalid && report.judgement.reasons[0].contains(why), "{}", text(&report, false));
+        assert!(report.judgement.result == Invalid && report.judgement.reasons[0].contains(why), "{}", text(&report));
         assert!(!servers.acts().iter().any(|act| matches!(act, Act::KillPod { .. })));
     }
 }
@@ -140,7 +136,7 @@ async fn a_kill_that_misses_all_claims_says_so_too() {
 async fn the_report_says_which_pods_were_hit_and_what_was_left_out() {
     let mut texts = Vec::new();
     for target in ["'each-data-node'", "{ node = 'worker-2' }", "'all-workers'"] {
-        let report = text(&run(Primary, &[], &fault_on("power-off", target)).await, false);
+        let report = text(&run(Primary, &[], &fault_on("power-off", target)).await);
         texts.extend(report.split("\n\n").next().map(str::to_owned));
     }
     insta::assert_snapshot!(texts.join("\n\n"));
@@ -151,7 +147,7 @@ async fn a_warning_about_the_installation_is_in_the_report() {
     const WARNING: &str = "NetworkPolicy db has no effect";
     let servers = Servers::new(Proxy, &[]);
     let report = run_on(&servers, &generated(1), &Options { warnings: vec![WARNING.to_owned()], ..options_for(&servers) }).await;
-    for form in [text(&report, false), html(&report).expect("a page"), report.to_json().expect("JSON")] {
+    for form in [text(&report), html(&report).expect("a page"), report.to_json().expect("JSON")] {
         assert!(form.contains(WARNING));
     }
     assert_eq!(limits([RunResult::of(&report)].iter()), [WARNING]);

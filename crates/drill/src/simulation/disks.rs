@@ -2,7 +2,7 @@
 
 use super::world::Trait::*;
 use super::{CLIENT, CRASH, PAUSE, POWER, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
-use crate::report::{Report, html, text};
+use crate::report::{Report, full_text, html, text};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
 const STALL: &str = "fault = { type = 'stall-disk' }\ntarget = { node-of = 'name=db-1' }";
@@ -61,7 +61,7 @@ fn each_disk_fault_tells_a_defect_from_its_healthy_twin() {
 fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
     let notes = |scenario: Scenario| {
         let report = simulate(&scenario, 0);
-        let (page, text) = (html(&report).expect("a page"), text(&report, false));
+        let (page, text) = (html(&report).expect("a page"), text(&report));
         let notes: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  note      ")).collect();
         assert!(report.judgement.result == scenario.3 && notes.iter().all(|note| page.contains(note)), "{text}");
         notes.join("\n")
@@ -93,7 +93,7 @@ fn a_stall_does_not_overtake_an_earlier_step() {
 client = { command = "client" }
 then = [{ at = "11 s", fault = { type = "power-off" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
     let report = simulate(&Scenario(&[], &[POWER], cut_during_the_boot, Pass, ""), 0);
-    assert_eq!(report.judgement.result, Pass, "{}", text(&report, false));
+    assert_eq!(report.judgement.result, Pass, "{}", text(&report));
     assert!(report.record.steps[1].began().expect("begun") > report.record.steps[0].repaired.expect("repaired"));
 }
 
@@ -102,7 +102,7 @@ fn after_a_loss_the_report_names_what_was_not_flushed() {
     let observations = |traits| {
         let report = simulate(&Scenario(traits, &[CRASH], CLIENT, Fail, ""), 0);
         assert_eq!(report.record.steps[0].stalled().expect("a stall").length().as_secs(), 2, "a sample never delays the cut");
-        let text = text(&report, false);
+        let text = text(&report);
         let block =
             text.split_once("just before the cut:\n").and_then(|(_, rest)| rest.lines().next()).unwrap_or("nothing").trim();
         assert!(block == "nothing" || html(&report).expect("a page").contains(block));
@@ -124,10 +124,10 @@ fn a_loss_shows_the_new_log_lines_and_only_the_page_and_their_own_file_have_the_
     let report = simulate(&Scenario(&[AnswersBeforeFlush], &[CRASH], CLIENT, Fail, ""), 0);
     let (json, page) = (report.to_json().expect("JSON"), html(&report).expect("a page"));
     let loaded = Report::from_json("a file", &json).expect("readable").with_logs(&report.logs());
-    assert_eq!(text(&loaded, false), text(&report, false));
-    assert_eq!(text(&report, false).matches("db-1/db: truncated").count(), 1);
+    assert_eq!(text(&loaded), text(&report));
+    assert_eq!(text(&report).matches("db-1/db: truncated").count(), 1);
     assert_eq!(
-        [text(&report, true), json, page.clone(), report.logs()].map(|it| it.contains("overcommit")),
+        [full_text(&report), json, page.clone(), report.logs()].map(|it| it.contains("overcommit")),
         [false, false, true, true]
     );
     assert!(!page.contains("</script> in"));

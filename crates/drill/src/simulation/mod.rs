@@ -19,7 +19,7 @@ use crate::fake::{Kubernetes, etcd_cluster, options};
 use crate::file::catalogue::parse;
 use crate::file::drill::Drill;
 use crate::history::failure::Blame;
-use crate::report::{Report, html, text};
+use crate::report::{Report, full_text, html, text};
 use crate::run::options::{Options, RunError};
 use crate::search::result::Control;
 use crate::verdict::DrillOutcome;
@@ -216,7 +216,7 @@ fn assert_right_verdicts(scenarios: &[Scenario], seeds: u64) {
         let is_right =
             |report: &Report| report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
         let (seed, report) = (0..seeds).map(|seed| (seed, simulate(scenario, seed))).find(|(_, report)| !is_right(report))?;
-        Some(format!("{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", text(&report, true)))
+        Some(format!("{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", full_text(&report)))
     };
     let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -250,8 +250,8 @@ async fn a_fault_without_effect_does_not_stop_the_control_run_of_other_faults() 
 fn no_report_has_the_text_of_a_command() {
     for traits in [&[CommandFails, FailsOneInFive], &[ClientCrashes, Noisy], &[LosesItsStream, Redirects]] {
         let report = simulate(&Scenario(traits, &[KILL], COMMAND, Fail, ""), 1);
-        let all = [text(&report, true), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();
-        assert!(report.judgement.result != Pass && !all.contains("sesame"), "{traits:?}: {}", text(&report, true));
+        let all = [full_text(&report), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();
+        assert!(report.judgement.result != Pass && !all.contains("sesame"), "{traits:?}: {}", full_text(&report));
     }
 }
 
@@ -269,7 +269,7 @@ fn errors_say_whose_they_are() {
 fn the_outage_leads_the_report_and_the_report_matches_its_schema() {
     let long_outage = simulate(&Scenario(&[NoFailover, InBackOff], &[KILL], COMMAND, Pass, ""), 0);
     let crash_loop = simulate(&Scenario(&[CrashLoop], &[POWER], SERVICE, Fail, ""), 0);
-    insta::assert_snapshot!([&long_outage, &crash_loop].map(|report| text(report, false)).join("\n"));
+    insta::assert_snapshot!([&long_outage, &crash_loop].map(|report| text(report)).join("\n"));
     for report in [long_outage, crash_loop] {
         let json = report.to_json().expect("JSON");
         assert!(jsonschema::is_valid(&crate::report::schema().to_value(), &serde_json::from_str(&json).expect("JSON")));
@@ -307,6 +307,6 @@ fn one_run() {
         .chain(recovery::STEPS)
         .filter(|it| format!("{:?}", it.0).contains(name))
     {
-        println!("{:?}\n{}", scenario.0, text(&simulate(scenario, seed.parse().expect("a seed")), true));
+        println!("{:?}\n{}", scenario.0, full_text(&simulate(scenario, seed.parse().expect("a seed"))));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::servers::Quirk::{self, HasStandby, ReadsHang, ReadsTrickle, ReturnsAlone};
 use super::servers::{NEW_PASSWORD, OLD_PASSWORD, Servers, Topology, drill};
-use crate::report::{Report, html, text};
+use crate::report::{Report, full_text, html, text};
 use crate::verdict::DrillOutcome::{self, Fail, Invalid, Pass};
 
 const KILL: &str = "fault.type = 'kill-pod'\ntarget.pod = 'db-2'\nhold = '1 s'";
@@ -17,7 +17,7 @@ async fn run_command(quirks: &[Quirk], command: &str) -> Report {
 
 #[track_caller]
 fn assert_verdict(report: &Report, verdict: DrillOutcome, words: &str) {
-    let text = text(report, false);
+    let text = text(report);
     assert!(report.judgement.result == verdict && text.contains(words), "{text}");
 }
 
@@ -42,7 +42,7 @@ async fn a_correct_rotation_needs_no_failed_write() {
 #[tokio::test(start_paused = true)]
 async fn no_report_has_either_password() {
     let report = run_command(&[], "upgrade").await;
-    let all = [text(&report, true), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();
+    let all = [full_text(&report), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();
     assert!(!all.contains(OLD_PASSWORD) && !all.contains(NEW_PASSWORD));
 }
 

@@ -122,7 +122,7 @@ fn a_restart_that_no_fault_caused_is_listed_even_in_a_run_that_passes() {
     let schedule = Schedule { number: 1, suffix: String::new(), origin: String::new(), steps: Vec::new() };
     search.record(schedule, RunResult::of(&report)).expect("valid");
     let summary = Summary::of(&search, &report.record.drill, Path::new(""));
-    for output in [text(&report, false), html(&report).expect("a page"), summary.text(""), summary.html().expect("a page")] {
+    for output in [text(&report), html(&report).expect("a page"), summary.text(""), summary.html().expect("a page")] {
         assert!(output.contains("db-0 exited with code 2") && output.contains("panic: the peer is gone"), "{output}");
     }
 }

@@ -48,7 +48,7 @@ fn each_round_is_judged() {
 
 #[test]
 fn the_report_names_the_round_that_has_lost_writes_and_says_the_rest_once() {
-    insta::assert_snapshot!(text(&simulate(&Scenario(&[LosesWritesTheSecondTime], &[CRASH], CLIENT, Fail, ""), 0), false));
+    insta::assert_snapshot!(text(&simulate(&Scenario(&[LosesWritesTheSecondTime], &[CRASH], CLIENT, Fail, ""), 0)));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::{options_for, run_on};
 use crate::file::catalogue::parse;
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
-use crate::report::{Report, text};
+use crate::report::{Report, full_text};
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
@@ -100,11 +100,7 @@ async fn some_losses_need_many_clients_and_each_client_must_recover() {
     assert_eq!(verdict(&[RacesUnderLoad], &many).await, (Fail, "lost".into()));
     assert_eq!(verdict(&[], &many).await, (Pass, String::new()));
     let report = run(&Quorum::new(&[ForgetsAClient]), &many).await;
-    assert!(
-        matches!(&report.judgement.reasons[..], [only] if only.contains("the writes of client 2")),
-        "{}",
-        text(&report, true)
-    );
+    assert!(matches!(&report.judgement.reasons[..], [only] if only.contains("the writes of client 2")), "{}", full_text(&report));
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +136,7 @@ async fn a_starved_host_explains_a_failed_read_or_check_but_no_loss() {
         assert_eq!(verdict(defects, &drill).await.0, Fail);
         let world = Quorum::new(defects);
         let report = run_on(&world, &drill, &Options { contention: Arc::new(|| (95, 0)), ..options_for(&world) }).await;
-        assert_eq!(report.judgement.result, expected, "{}", text(&report, true));
+        assert_eq!(report.judgement.result, expected, "{}", full_text(&report));
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::cli::args::{DrillReport, Format, Global};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::reports::{latest, load, write_page};
-use ktcw_drill::report::{compare, schema, series_schema, text};
+use ktcw_drill::report::{compare, full_text, schema, series_schema};
 use ktcw_engine::OpError;
 
 pub(crate) fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
@@ -31,7 +31,7 @@ pub(crate) fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError>
     match global.format {
         _ if args.html => render::print_line(&write_page(&env, run, &report)?.display().to_string()),
         Format::Json => render::print_line(&report.to_json().map_err(OpError::failed)?),
-        Format::Text => render::print(&text(&report, true)),
+        Format::Text => render::print(&full_text(&report)),
     }
     Ok(exit::OK)
 }

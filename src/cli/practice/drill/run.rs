@@ -8,7 +8,7 @@ use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
 use ktcw_commands::practice::drill::run;
 use ktcw_commands::practice::drill::run::RunRequest;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, headline, text};
+use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, full_text, headline, text};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
@@ -99,7 +99,7 @@ impl RunObserver for Printer {
         let Report { judgement, record, .. } = report;
         let name = format!("{}{}", record.drill.name, if record.is_control { " without a fault" } else { "" });
         let first_line = if judgement.reasons.is_empty() { headline(report) } else { judgement.reasons.join("; ") };
-        self.cases.push(Case::of_run(&name, judgement.result, format!("{first_line}\n{}", text(report, false))));
+        self.cases.push(Case::of_run(&name, judgement.result, format!("{first_line}\n{}", text(report))));
         self.is_passing_control = report.is_passing_control();
         // In full, a control run that has passed would look like the verdict of the drill.
         self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass || self.is_passing_control && !self.checks;
@@ -109,7 +109,7 @@ impl RunObserver for Printer {
                 judgement.coverage.as_ref().map(|coverage| format!(" · hit {}", coverage.describe_hit())).unwrap_or_default();
             render::print_line(&format!("{name}: {}{hit}", headline(report)));
         } else if self.format == Format::Text {
-            render::print(&format!("\n{}", text(report, self.checks)));
+            render::print(&format!("\n{}", if self.checks { full_text(report) } else { text(report) }));
         }
     }
     fn json(&mut self, json: &str) {
