@@ -7,6 +7,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::images::addons::definitions;
+use ktcw_model::plan::Plan;
 use ktcw_model::wait::retry;
 
 /// Undoes the user's changes to an add-on, and returns them.
@@ -17,23 +18,24 @@ use ktcw_model::wait::retry;
 pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
     let command = Command::ResetAddon;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
-    let (plan, api) = (&cluster.session.plan, cluster.session.api()?);
-    let Some(addon) = plan.addons.iter().find(|addon| addon.name == name) else {
-        let names: Vec<&str> = plan.addons.iter().map(|addon| addon.name.as_str()).collect();
-        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        return Err(
-            OpError::usage(format!("cluster {} has no add-on {name:?}; it has {names}", plan.cluster)).reason(Reason::NotFound)
-        );
-    };
+    let plan = &cluster.session.plan;
+    let api = cluster.session.api()?;
+    let addon = plan.addons.iter().find(|addon| addon.name == name).ok_or_else(|| no_such_addon(plan, name))?;
     cluster.check_vms(command, &cluster.vms.power().await?)?;
-    let (timeout, definitions) = (plan.timers.probe_deadline(), definitions(addon));
+    let definitions = definitions(addon);
     let changes = retry_read(|| api.addon_changes(addon)).await?;
-    // Controllers may update the same objects.
-    let attempt = || api.reset_addon(addon, &definitions);
+    // An attempt can fail because a controller updates the same objects.
+    let deadline = plan.timers.probe_deadline() * 2;
+    let resetting = retry("the API to accept the add-on", deadline, || api.reset_addon(addon, &definitions));
     let left = "Some of its objects may have been reset.";
-    let resetting = retry("the API to accept the add-on", timeout * 2, attempt);
     or_interrupted(&cluster.stop, left, resetting)
         .await?
         .map_err(|error| OpError::failed(error).left(left).hint(format!("ktcw-vm verify -c {}", plan.cluster)))?;
     Ok(changes)
+}
+
+fn no_such_addon(plan: &Plan, name: &str) -> OpError {
+    let names: Vec<&str> = plan.addons.iter().map(|addon| addon.name.as_str()).collect();
+    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    OpError::usage(format!("cluster {} has no add-on {name:?}; it has {names}", plan.cluster)).reason(Reason::NotFound)
 }

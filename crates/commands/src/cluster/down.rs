@@ -4,7 +4,6 @@ use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::{fork_namespace, memory_sharing, tools};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
@@ -12,13 +11,14 @@ use ktcw_engine::provision::teardown::remove;
 use ktcw_engine::records::adoptions::ensure_not_adopted;
 use ktcw_engine::records::{etcd_snapshot, golden_record};
 use ktcw_engine::snapshot::{self, golden};
-use ktcw_model::host::Owner;
+use ktcw_model::host::{ObservedHost, Owner};
 use ktcw_model::spec::ClusterName;
 use ktcw_model::wait::until;
 use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
 use std::time::Duration;
 
-/// `down` does not read the time dilation, so this is real time. An emulated node needs minutes to boot.
+/// How long to wait for the repair of a fault. An emulated node needs minutes to boot, and this is real time, because `down` does not
+/// read the time dilation.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// What `down` has deleted.
@@ -34,16 +34,30 @@ pub enum DownOutcome {
     },
 }
 
-/// A test's clean-up cannot know when a fault expires, so this waits for the background process that repairs one.
+/// Locks the cluster. If the background process that repairs an expired fault holds the lock, waits for it: the clean-up of a test cannot
+/// know when a fault expires.
 async fn lock_after_repairs(env: &Env) -> Result<(ClusterDir, Lock), OpError> {
-    let attempt = || async {
-        match ClusterDir::open_locked(&env.state_dir, &env.cluster, "down") {
-            Err(StoreError::Busy { holder: Some(holder), .. }) if holder.command == WATCH => Err(format!("waiting for {holder}")),
-            result => Ok(result),
-        }
-    };
-    let locking = until("the repair of a fault", REPAIR_TIMEOUT, Duration::from_millis(250), |text| env.status(text), attempt);
-    Ok(locking.await.map_err(|late| OpError::busy(late.to_string()))??)
+    let locking = until(
+        "the repair of a fault",
+        REPAIR_TIMEOUT,
+        Duration::from_millis(250),
+        |text| env.status(text),
+        || async {
+            match ClusterDir::open_locked(&env.state_dir, &env.cluster, "down") {
+                Err(StoreError::Busy { holder: Some(holder), .. }) if holder.command == WATCH => {
+                    Err(format!("waiting for {holder}"))
+                }
+                result => Ok(result),
+            }
+        },
+    );
+    let opened = locking.await.map_err(|timed_out| OpError::busy(timed_out.to_string()))?;
+    Ok(opened?)
+}
+
+/// The error if the user declines the deletion.
+fn declined(name: &ClusterName) -> OpError {
+    OpError::failed("the cluster was not deleted").hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes"))
 }
 
 /// Deletes the cluster after asking the user.
@@ -52,16 +66,15 @@ async fn lock_after_repairs(env: &Env) -> Result<(ClusterDir, Lock), OpError> {
 /// `Kind::Failed` if the user declines. If libvirt fails, the cluster may be partly deleted, and another call continues. A missing cluster
 /// is no error. See also the [common errors](crate#errors).
 pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
-    let (name, parent) = (&env.cluster, &env.state_dir);
+    let name = &env.cluster;
     // An interrupted removal may have left keys.
-    ktcw_state::finish_removals(parent)?;
-    if !ClusterDir::exists(parent, name) {
-        return orphans(env).await;
+    ktcw_state::finish_removals(&env.state_dir)?;
+    if !ClusterDir::exists(&env.state_dir, name) {
+        return remove_orphans(env).await;
     }
     let (dir, lock) = lock_after_repairs(env).await?;
     if !env.frontend.approves(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd_snapshot::count_suffix(&dir)))? {
-        return Err(OpError::failed("the cluster was not deleted")
-            .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
+        return Err(declined(name));
     }
     Ok(DownOutcome::Cluster(remove_confirmed(env, dir, lock).await?))
 }
@@ -90,6 +103,7 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
     Ok(results)
 }
 
+/// Deletes a locked cluster without asking. After a fork, ends the sharing of memory if nothing needs it any more.
 async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
     let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
     let host = env.connect_to_reachable(&dir)?;
@@ -108,8 +122,8 @@ async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<appl
 /// After a failed shutdown, some VMs may still run. See also the [common errors](crate#errors).
 pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
     let name = &env.cluster;
-    let precheck = |session: &Session| preconditions::check(Command::DownKeepGolden, &session.dir);
-    let opened = LockedCluster::new(env, "down --keep-golden", precheck)?;
+    let opened =
+        LockedCluster::new(env, "down --keep-golden", |session| preconditions::check(Command::DownKeepGolden, &session.dir))?;
     let Some(record) = golden_record::record(&opened.session.dir)? else {
         return Err(OpError::failed(format!("cluster {name} has no golden snapshot")).left("No changes were made.").hint(
             format!("to save one: ktcw-vm up -c {name} without --no-golden; to delete the cluster: ktcw-vm down -c {name}"),
@@ -125,9 +139,13 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
             .hint(format!("to shut it down without a question: ktcw-vm down -c {name} --keep-golden --yes")));
     }
     let (journal, _) = opened.journal("down")?;
-    let on_progress: &(dyn Fn(&str) + Sync) = &|text| env.status(text);
-    let (vms, dir, lock) = (&opened.vms, &opened.session.dir, &opened.lock);
-    let context = snapshot::SnapshotContext { vms, dir, lock, journal: &journal, on_progress };
+    let context = snapshot::SnapshotContext {
+        vms: &opened.vms,
+        dir: &opened.session.dir,
+        lock: &opened.lock,
+        journal: &journal,
+        on_progress: &|text| env.status(text),
+    };
     golden::shut_down_to_snapshot(&context).await.map_err(|error| {
         let again = format!("to continue: ktcw-vm down -c {name} --keep-golden; to restore the cluster: ktcw-vm up -c {name}");
         error.left("Some VMs may still be running.").hint(again)
@@ -135,30 +153,23 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
 }
 
 /// Deletes what libvirt still has of a cluster whose directory no longer exists.
-async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
-    let (name, parent) = (&env.cluster, &env.state_dir);
+async fn remove_orphans(env: &Env) -> Result<DownOutcome, OpError> {
+    let name = &env.cluster;
     let host = match env.connect() {
         Ok(host) => host,
         Err(error) => return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: Some(error.message) }),
     };
     let observer = host.clone();
     let seen = blocking(move || observer.observe()).await?;
-    let directory = parent.join(name.as_str()).display().to_string();
-    let owners = (seen.domains.iter().map(|d| &d.owner))
-        .chain(seen.networks.iter().map(|n| &n.owner))
-        .chain(seen.pools.iter().map(|p| &p.owner));
-    let mut orphans: Vec<&Owner> =
-        owners.flatten().filter(|owner| owner.cluster == *name && owner.state_dir == directory).collect();
-    orphans.sort_by_key(|owner| owner.instance);
-    orphans.dedup();
+    let directory = env.state_dir.join(name.as_str()).display().to_string();
+    let orphans = owners_named(&seen, name, &directory);
     if orphans.is_empty() {
         return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: None });
     }
     let question =
         format!("{directory} no longer exists; delete the VMs, disks and network that cluster {name} has left in libvirt?");
     if !env.frontend.approves(&question)? {
-        return Err(OpError::failed("the cluster was not deleted")
-            .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
+        return Err(declined(name));
     }
     let mut found = Vec::new();
     for owner in orphans {
@@ -167,4 +178,16 @@ async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
         found.push(removed);
     }
     Ok(DownOutcome::Orphans { found, libvirt_error: None })
+}
+
+/// The distinct owners of VMs, networks and pools that have this name and directory. A name that was reused can have several.
+fn owners_named<'a>(seen: &'a ObservedHost, name: &ClusterName, directory: &str) -> Vec<&'a Owner> {
+    let of_domains = seen.domains.iter().map(|domain| &domain.owner);
+    let of_networks = seen.networks.iter().map(|network| &network.owner);
+    let of_pools = seen.pools.iter().map(|pool| &pool.owner);
+    let mut owners: Vec<&Owner> = of_domains.chain(of_networks).chain(of_pools).flatten().collect();
+    owners.retain(|owner| owner.cluster == *name && owner.state_dir == directory);
+    owners.sort_by_key(|owner| owner.instance);
+    owners.dedup();
+    owners
 }

@@ -21,13 +21,13 @@ use ktcw_state::{ClusterDir, Lock};
 /// Which nodes to add, and how.
 #[derive(Debug, Clone, Copy)]
 pub struct AddRequest {
-    /// A new controller also becomes an etcd member.
+    /// The role of the new nodes. A new controller also becomes an etcd member.
     pub role: Role,
     /// How many to add, including those that an interrupted run began to add.
     pub count: u8,
     /// Run the health checks afterwards.
     pub verify: bool,
-    /// On other hosts: accept that the loss of one costs etcd its quorum.
+    /// Accept a placement on several hosts in which the loss of one host costs etcd its quorum.
     pub allow_unsafe: bool,
 }
 
@@ -65,17 +65,19 @@ fn spec_with_more_nodes(dir: &ClusterDir, _held: &Lock, role: Role, count: u8) -
 /// `Reason::NotRemovable` if the cluster needs the node, `Reason::WouldLoseData` if data exists only there, `Reason::Incompatible` if
 /// another version of ktcw-vm created the cluster, `Kind::Failed` if the user declines. See also the [common errors](crate#errors).
 pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, OpError> {
-    let (name, parent) = (&env.cluster, &env.state_dir);
+    let name = &env.cluster;
     // The lock keeps the checks valid until the question is answered.
-    let (_, lock) = ClusterDir::open_locked(parent, name, "node remove")?;
+    let (_, lock) = ClusterDir::open_locked(&env.state_dir, name, "node remove")?;
     let session = Session::open(env)?;
     preconditions::check(Command::RemoveNode, &session.dir)?;
     let next = spec_without(&session, &args)?;
     if let Some(cost) = node_change_warning(&session.dir, args.verify)? {
         env.status(&cost);
     }
-    let placement = next.settled().placement.filter(|_| args.node.role() == Role::Controller);
-    if let Some(zone) = placement.and_then(|placement| placement.unsafe_zone()) {
+    if args.node.role() == Role::Controller
+        && let Some(placement) = next.settled().placement
+        && let Some(zone) = placement.unsafe_zone()
+    {
         env.status(&format!("warning: {zone}"));
     }
     let question = format!("remove {} from cluster {name} and delete its VM and disks?", args.node);
@@ -83,7 +85,7 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
         env.frontend.can_ask(&question)?;
     }
     let host = env.connect_to(&session.dir)?;
-    // Before the check for data on the node, because the fault of a crashed drill may block the API.
+    // Repair before checking for data on the node, because the fault of a crashed drill may block the API.
     DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
     if session.plan.spec.runs(&args.node, Component::Kubelet) && !is_leaving(&session.dir, &args.node) {
         data_loss::check(&session, &args).await?;

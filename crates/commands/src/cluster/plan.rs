@@ -21,7 +21,7 @@ pub struct Planned {
     pub notes: Vec<String>,
 }
 
-/// `existing`: the cluster that `spec` changes. Its recorded settings are kept, as in `up`.
+/// Plans the cluster of `spec`. If that changes an `existing` cluster, its recorded settings are kept, as in `up`.
 ///
 /// # Errors
 /// `Reason::CannotChange` if `up` cannot make this change to `existing`. Also fails if no subnet fits, or the stored plan, the image or the

@@ -18,7 +18,6 @@ use ktcw_engine::preflight::{network, refuse, resolve};
 use ktcw_engine::provision::converge;
 use ktcw_model::event::Events;
 use ktcw_model::spec::NodeName;
-use ktcw_state::ClusterDir;
 use std::sync::Arc;
 
 /// Starts all VMs, or only that of `node`.
@@ -27,14 +26,20 @@ use std::sync::Arc;
 /// `Reason::HostUnfit` if the host cannot run the VMs now; nothing is changed then. After a failed step, some VMs may run, and another call
 /// continues. See also the [common errors](crate#errors).
 pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Events) -> Result<ApplyOutcome, OpError> {
-    let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Start, &session.dir));
-    let (opened, lock) = Session::open(env)?.lock("start", check)?;
-    let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());
+    let (opened, lock) = Session::open(env)?.lock("start", |session| {
+        known(session, node)?;
+        preconditions::check(Command::Start, &session.dir)
+    })?;
+    let dir = opened.dir.clone();
+    let plan = opened.plan.clone();
     let host = env.connect_to_reachable(&dir)?;
-    let (observer, owner) = (host.clone(), dir.owner());
+    let owner = dir.owner();
+    let observer = host.clone();
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
     // Without any host there is nothing to start, and no facts to check.
-    if let Some(outage) = seen.outages().next().filter(|_| seen.members.is_empty()) {
+    if seen.members.is_empty()
+        && let Some(outage) = seen.outages().next()
+    {
         return Err(outage.into());
     }
     if node.is_some() {

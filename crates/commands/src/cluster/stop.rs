@@ -14,14 +14,15 @@ use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
 use std::sync::Arc;
 
-/// Shuts down all VMs, or only that of `node`. `force`: even if the others lose quorum.
+/// Shuts down all VMs, or only that of `node`. With `force`, stops it even if the others lose quorum.
 ///
 /// # Errors
 /// `Reason::WouldLoseQuorum` if etcd needs `node`. `Reason::Unreachable` if a host does not answer; without `node`, the VMs on the other
 /// hosts are shut down anyway. After Ctrl-C, VMs may still be shutting down. See also the [common errors](crate#errors).
 pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec<Stopped>, OpError> {
     let opened = LockedCluster::on_reachable_hosts(env, "stop", |session| {
-        known(session, node).and_then(|()| preconditions::check(Command::Stop, &session.dir))
+        known(session, node)?;
+        preconditions::check(Command::Stop, &session.dir)
     })?;
     let plan = opened.session.plan.clone();
     if node.is_some() {
@@ -29,13 +30,15 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     }
     let guests: Arc<dyn Guest> = opened.session.guests()?;
     let power = opened.vms.power().await?;
-    let off = |state: Option<DomainState>| matches!(state, None | Some(DomainState::ShutOff | DomainState::Crashed));
-    if !power.0.iter().all(|(name, state)| off(*state) || node.is_some_and(|node| node != name)) {
+    let has_work = power.0.iter().any(|(name, state)| node.is_none_or(|node| node == name) && !is_off(*state));
+    if has_work {
         // Repair now: after a reboot the VMs no longer have the state that the recorded fault describes.
         DrillContext::repair_after_a_crash(env, &opened.session.dir, &opened.lock, opened.host.clone(), "stop").await?;
     }
-    // After repairing, which may restart a member that a killed drill had stopped.
-    if let (Some(node), false) = (node, force) {
+    // The quorum is checked after the repair, which may restart a member that a killed drill had stopped.
+    if let Some(node) = node
+        && !force
+    {
         check_quorum(&opened, &*guests, PowerAction::Stop, node).await?;
     }
     let (journal, history) = opened.journal("stop")?;
@@ -54,4 +57,8 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     let left = "Its VMs may still be running. The VMs on the other hosts are off.";
     opened.vms.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
     Ok(stopped)
+}
+
+fn is_off(state: Option<DomainState>) -> bool {
+    matches!(state, None | Some(DomainState::ShutOff | DomainState::Crashed))
 }

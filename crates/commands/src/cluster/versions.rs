@@ -14,7 +14,7 @@ pub struct Available {
     pub version: Version,
     /// Whether a new cluster gets it if no version is requested.
     pub default: bool,
-    /// Pinned in the repository. Other patch releases are listed once they are built.
+    /// Whether it is pinned in the repository. Other patch releases are listed once they are built.
     pub tested: bool,
     /// Whether it is in this computer's image cache.
     pub built: bool,
@@ -22,16 +22,22 @@ pub struct Available {
 
 /// All tested or built versions of a product, the newest first.
 pub fn list(product: Product) -> Vec<Available> {
-    let (pinned, default) = (release::pinned(product), release::defaults().get(product));
+    let pinned = release::pinned(product);
+    let default = release::defaults().get(product);
     let mut built = release::built(&cache_dir(), product);
-    built.extend(ktcw_image::find(&cache_dir()).ok().flatten().map(|_| default));
+    // The node image contains the default version.
+    if let Ok(Some(_)) = ktcw_image::find(&cache_dir()) {
+        built.extend([default]);
+    }
     let all: BTreeSet<Version> = pinned.iter().chain(&built).copied().collect();
-    let line = |version| Available {
-        product,
-        version,
-        default: version == default,
-        tested: pinned.contains(&version),
-        built: built.contains(&version),
-    };
-    all.into_iter().rev().map(line).collect()
+    let newest_first = all.into_iter().rev();
+    newest_first
+        .map(|version| Available {
+            product,
+            version,
+            default: version == default,
+            tested: pinned.contains(&version),
+            built: built.contains(&version),
+        })
+        .collect()
 }

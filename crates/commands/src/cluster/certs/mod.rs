@@ -25,24 +25,21 @@ pub mod user;
 
 /// Checks the CAs and client certificates in the cluster directory, with their keys.
 fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
-    let own: Vec<CertPlan> = plan.certs.iter().filter(|cert| cert.node.is_none()).cloned().collect();
-    let (soon, wrong): (Vec<Finding>, Vec<Finding>) =
-        keyring.check(&own, now).into_iter().partition(|finding| finding.problem.is_warning());
-    let names: Vec<&str> = Ca::ALL.iter().map(|ca| ca.common_name()).chain(own.iter().map(|cert| cert.id.as_str())).collect();
-    let of = |finding: &Finding, name: &str| finding.cert.strip_prefix("private key ").unwrap_or(&finding.cert) == name;
-    let good = names.iter().filter(|name| !wrong.iter().any(|finding| of(finding, name))).map(|name| format!("{name}: valid"));
-    let evidence: Vec<String> = wrong.iter().chain(&soon).map(ToString::to_string).chain(good).collect();
-    let summary = match (wrong.as_slice(), soon.as_slice()) {
+    let local: Vec<CertPlan> = plan.certs.iter().filter(|cert| cert.node.is_none()).cloned().collect();
+    let (warnings, wrong): (Vec<Finding>, Vec<Finding>) =
+        keyring.check(&local, now).into_iter().partition(|finding| finding.problem.is_warning());
+    let names: Vec<&str> = Ca::ALL.iter().map(|ca| ca.common_name()).chain(local.iter().map(|cert| cert.id.as_str())).collect();
+    let valid = names.iter().filter(|name| !wrong.iter().any(|finding| is_about(finding, name)));
+    let mut evidence: Vec<String> = wrong.iter().chain(&warnings).map(ToString::to_string).collect();
+    evidence.extend(valid.map(|name| format!("{name}: valid")));
+    let summary = match (wrong.as_slice(), warnings.as_slice()) {
         ([], []) => format!("{} certificates in the cluster directory are valid", names.len()),
         ([], [first, ..]) => format!("{} certificates in the cluster directory are valid; {first}", names.len()),
         ([only], _) => only.to_string(),
         ([first, rest @ ..], _) => format!("{first} (and {} more)", rest.len()),
     };
-    // Only expired certificates can be renewed. For other problems `up` creates missing files or explains the error.
-    let old = |finding: &Finding| {
-        matches!(finding.problem, CertificateProblem::Expired { .. }) && own.iter().any(|cert| cert.id == finding.cert)
-    };
-    let verb = if wrong.iter().all(old) { "certs renew" } else { "up" };
+    // For problems that a renewal does not solve, `up` creates missing files or explains the error.
+    let verb = if wrong.iter().all(|finding| is_renewable(finding, &local)) { "certs renew" } else { "up" };
     Check {
         id: "certs.here".to_owned(),
         is_too_early: false,
@@ -53,6 +50,16 @@ fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Ch
         evidence: evidence.join("\n"),
         hint: (!wrong.is_empty()).then(|| format!("ktcw-vm {verb} -c {}", plan.cluster)),
     }
+}
+
+/// Whether a finding concerns the certificate `name` or its private key.
+fn is_about(finding: &Finding, name: &str) -> bool {
+    finding.cert.strip_prefix("private key ").unwrap_or(&finding.cert) == name
+}
+
+/// Whether `certs renew` solves the problem: one of `certs` has expired. It does not renew a CA.
+fn is_renewable(finding: &Finding, certs: &[CertPlan]) -> bool {
+    matches!(finding.problem, CertificateProblem::Expired { .. }) && certs.iter().any(|cert| cert.id == finding.cert)
 }
 
 /// The certificate checks of `verify`, preceded by a check of the cluster directory.
@@ -70,15 +77,15 @@ pub async fn compare(env: &Env) -> Result<Report, OpError> {
 
 /// Selects the certificates to renew and locks the cluster.
 ///
-/// `within`: only certificates that expire within this many days. Returns `None` if there are none and no interrupted renewal.
+/// With `within`, selects only those that expire within this many days. Returns `None` if there are none and no interrupted renewal.
 ///
 /// # Errors
 /// `Reason::NotRunning` if a VM does not run, unless a certificate has already expired. Nothing is changed. See also the
 /// [common errors](crate#errors).
 pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Renewal>, OpError> {
-    let precheck = |session: &Session| preconditions::check(Command::RenewCerts, &session.dir);
-    let opened = LockedCluster::new(env, "certs renew", precheck)?;
-    let (plan, now) = (opened.session.plan.clone(), jiff::Timestamp::now());
+    let opened = LockedCluster::new(env, "certs renew", |session| preconditions::check(Command::RenewCerts, &session.dir))?;
+    let plan = opened.session.plan.clone();
+    let now = jiff::Timestamp::now();
     let rows = opened.session.keyring.list(&plan.certs, now);
     let power = opened.vms.power().await?;
     // With expired certificates the cluster may not start, so then its VMs need not run.
@@ -88,13 +95,12 @@ pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Re
     // The rollout would refuse nodes whose encryption keys differ, but only after the renewal.
     let keys = NodeKeys::read(&plan, &*opened.session.guests()?, |node| power.is_running(node)).await;
     keys.common(&plan).map_err(|error| error.left("No changes were made."))?;
-    let soon = |cert: &&CertPlan| match within {
-        None => true,
-        Some(days) => rows.iter().any(|row| row.id == cert.id && row.days_left <= i64::from(days)),
-    };
-    let chosen: Vec<CertPlan> = plan.certs.iter().filter(soon).cloned().collect();
-    let open = unfinished::certificates_pending(&opened.session.dir.history()?);
-    Ok((!chosen.is_empty() || open).then_some(Renewal { opened, chosen, now }))
+    let mut chosen = plan.certs.clone();
+    if let Some(days) = within {
+        chosen.retain(|cert| rows.iter().any(|row| row.id == cert.id && row.days_left <= i64::from(days)));
+    }
+    let was_interrupted = unfinished::certificates_pending(&opened.session.dir.history()?);
+    Ok((!chosen.is_empty() || was_interrupted).then_some(Renewal { opened, chosen, now }))
 }
 
 /// Certificates to renew, with the locked cluster.

@@ -12,18 +12,18 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
 
-/// Polling interval with `--watch`.
+/// How often `--watch` looks for approved requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Attempts for a request that another client changes at the same time.
+/// How often to try to answer a request that another client changes at the same time.
 const ATTEMPTS: usize = 3;
 
-/// Result of one request.
+/// The result of one request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answered {
-    /// Name of the CertificateSigningRequest.
+    /// The name of the CertificateSigningRequest.
     pub(crate) request: String,
-    /// In JSON, its fields are next to `request`.
+    /// What the request got. In JSON, its fields are next to `request`.
     #[serde(flatten)]
     pub answer: Answer,
 }
@@ -73,8 +73,7 @@ pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered
             _ = stop.changed() => return Ok(()),
         }
         // Ctrl-C does not interrupt a request that is being answered.
-        let result = answer_all(session, &report);
-        let error = result.await.err().map(|error| error.message);
+        let error = answer_all(session, &report).await.err().map(|error| error.message);
         if error != last_error {
             env.status(error.as_deref().unwrap_or("the API answers again"));
             last_error = error;
@@ -113,6 +112,7 @@ pub async fn answer_all(session: &Session, mut report: impl FnMut(Answered)) -> 
     Ok(())
 }
 
+/// Signs a request with the CA of its signer. Returns the certificate as PEM, and the answer to show.
 fn issue(
     session: &Session,
     signer: Signer,

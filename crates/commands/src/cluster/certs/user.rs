@@ -19,7 +19,7 @@ pub struct NewUser {
     pub next: String,
 }
 
-/// Issues a client certificate for a user in these groups. `days`: its validity; `None`: that of the cluster's own certificates.
+/// Issues a client certificate for a user in these groups. It is valid for `days`, or else as long as the cluster's own certificates.
 ///
 /// # Errors
 /// `Kind::Usage` if the name or a group is not accepted, `Kind::Failed` if the CA is missing or cannot sign. See also the
@@ -29,7 +29,8 @@ pub fn create(env: &Env, name: &str, groups: &[String], days: Option<u16>) -> Re
     let Session { plan, keyring, .. } = Session::open(env)?;
     let lifetime = days.map_or(Lifetimes::default().leaf, |days| Duration::from_secs(u64::from(days) * 24 * 60 * 60));
     let (identity, not_after) = keyring.issue_user(&user, jiff::Timestamp::now(), lifetime)?;
-    let (Some(ca), Some(admin)) = (keyring.ca_pem(Ca::Kubernetes), plan.kubeconfigs.iter().find(|one| one.id == "admin")) else {
+    let admin = plan.kubeconfigs.iter().find(|kubeconfig| kubeconfig.id == "admin");
+    let Some((ca, admin)) = keyring.ca_pem(Ca::Kubernetes).zip(admin) else {
         return Err(OpError::failed("the cluster has no CA certificate or no API address")
             .hint("ktcw-vm up creates missing keys and certificates"));
     };
@@ -42,7 +43,8 @@ pub fn create(env: &Env, name: &str, groups: &[String], days: Option<u16>) -> Re
 /// Explains how to give the new user rights.
 fn next_step(plan: &Plan, user: &str, not_after: jiff::Timestamp) -> String {
     let cluster = &plan.cluster;
-    let (binding, user_flag) = (quote(&format!("{user}-view")), quote(&format!("--user={user}")));
+    let binding = quote(&format!("{user}-view"));
+    let user_flag = quote(&format!("--user={user}"));
     let command = format!("ktcw-vm kubectl -c {cluster} create clusterrolebinding {binding} --clusterrole=view {user_flag}");
     let until = not_after.strftime("%Y-%m-%d");
     format!("{user} can log in until {until}, but has no rights yet\nhint: this allows reading in all namespaces: {command}")

@@ -15,7 +15,7 @@ pub(crate) struct ApiKind {
     removed: bool,
 }
 
-/// `programs`: the directory of a release's binaries.
+/// Asks the release whose binaries are in the directory `programs` for its built-in kinds.
 pub(crate) fn kinds(programs: &Path) -> Result<Vec<ApiKind>, OpError> {
     let program = programs.join("hyperkube");
     let output = Command::new(&program).arg("kinds").stdin(Stdio::null()).output();
@@ -36,35 +36,26 @@ pub(crate) struct Removed<'a> {
 
 impl<'a> Removed<'a> {
     pub(crate) fn between(old: &'a [ApiKind], new: &'a [ApiKind]) -> Removed<'a> {
-        let known = |kinds: &'a [ApiKind]| kinds.iter().map(|kind| (&*kind.api_version, &*kind.kind)).collect::<BTreeSet<_>>();
-        let served = |kinds: &'a [ApiKind]| {
-            kinds.iter().filter(|kind| !kind.removed).map(|kind| (&*kind.api_version, &*kind.resource)).collect::<BTreeSet<_>>()
-        };
-        let versions = |kinds: &'a [ApiKind]| kinds.iter().map(|kind| &*kind.api_version).collect::<BTreeSet<_>>();
         Removed {
-            kinds: &known(old) - &known(new),
-            resources: &served(old) - &served(new),
-            api_versions: &versions(old) - &versions(new),
+            kinds: &known_kinds(old) - &known_kinds(new),
+            resources: &served_resources(old) - &served_resources(new),
+            api_versions: &api_versions(old) - &api_versions(new),
         }
     }
 
-    /// API version and kind of a value in etcd, if the new release cannot read it.
+    /// The API version and kind of a value in etcd, if the new release cannot read it.
     pub(crate) fn stored(&self, value: &[u8]) -> Option<String> {
         let (api_version, kind) = stored_type(value)?;
         self.kinds.contains(&(api_version, kind)).then(|| format!("{api_version} {kind}"))
     }
 
-    /// Removed resources in an API server's lines of the metric `apiserver_request_total`.
+    /// The removed resources that an API server's lines of the metric `apiserver_request_total` name.
     pub(crate) fn requested(&self, metrics: &str) -> BTreeSet<String> {
-        let removed = |line: &str| {
-            let label = |name: &str| {
-                line.split(['{', ',', '}']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
-            };
-            let (api_version, resource) = (format!("{}/{}", label("group")?, label("version")?), label("resource")?);
-            let api_version = api_version.trim_start_matches('/');
-            self.resources.contains(&(api_version, resource)).then(|| format!("{api_version} {resource}"))
-        };
-        metrics.lines().filter_map(removed).collect()
+        let requested = metrics.lines().filter_map(requested_resource);
+        requested
+            .filter(|(api_version, resource)| self.resources.contains(&(api_version.as_str(), *resource)))
+            .map(|(api_version, resource)| format!("{api_version} {resource}"))
+            .collect()
     }
 
     /// Removed API versions in the API server's arguments. Its parser accepts them in `--runtime-config`, but it then fails to start.
@@ -73,17 +64,43 @@ impl<'a> Removed<'a> {
     }
 }
 
+fn known_kinds(release: &[ApiKind]) -> BTreeSet<(&str, &str)> {
+    release.iter().map(|kind| (&*kind.api_version, &*kind.kind)).collect()
+}
+
+fn served_resources(release: &[ApiKind]) -> BTreeSet<(&str, &str)> {
+    release.iter().filter(|kind| !kind.removed).map(|kind| (&*kind.api_version, &*kind.resource)).collect()
+}
+
+fn api_versions(release: &[ApiKind]) -> BTreeSet<&str> {
+    release.iter().map(|kind| &*kind.api_version).collect()
+}
+
+/// The API version and the resource that a line of the metric `apiserver_request_total` counts.
+fn requested_resource(line: &str) -> Option<(String, &str)> {
+    let api_version = format!("{}/{}", label(line, "group")?, label(line, "version")?);
+    // The core group has no name.
+    Some((api_version.trim_start_matches('/').to_owned(), label(line, "resource")?))
+}
+
+/// The value of a label in a line of Prometheus' text format.
+fn label<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.split(['{', ',', '}']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
+}
+
 /// Reads the start of Kubernetes' protobuf envelope: a magic number, then field 1 with the API version (1) and the kind (2).
 /// `None` for custom resources, which are JSON, and for encrypted Secrets.
 fn stored_type(value: &[u8]) -> Option<(&str, &str)> {
     /// A field and what follows it. These fields are shorter than 128 bytes, so their length is one byte.
     fn field(number: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-        let (length, rest) = bytes.strip_prefix(&[(number << 3) | 2])?.split_first()?;
+        const LENGTH_DELIMITED: u8 = 2;
+        let (length, rest) = bytes.strip_prefix(&[(number << 3) | LENGTH_DELIMITED])?.split_first()?;
         rest.split_at_checked(usize::from(*length))
     }
     let (type_meta, _) = field(1, value.strip_prefix(b"k8s\0")?)?;
     let (api_version, rest) = field(1, type_meta)?;
-    Some((std::str::from_utf8(api_version).ok()?, std::str::from_utf8(field(2, rest)?.0).ok()?))
+    let (kind, _) = field(2, rest)?;
+    Some((std::str::from_utf8(api_version).ok()?, std::str::from_utf8(kind).ok()?))
 }
 
 #[cfg(test)]

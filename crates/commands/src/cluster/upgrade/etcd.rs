@@ -1,4 +1,6 @@
 //! What etcd needs before and after a member changes its version.
+//!
+//! The caller retries these functions. Their errors are the status that it shows if the time runs out.
 
 use ktcw_adapters::etcd::version::MemberVersions;
 use ktcw_adapters::etcd::{etcdctl, version};
@@ -11,10 +13,12 @@ use ktcw_fault::model::view::leader_among;
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 
+/// Asks a member for the versions of its server, its cluster and its storage.
 pub(crate) async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
     version::versions(&*context.vms.guest, member, context.plan.timers.probe_deadline()).await.map_err(|error| error.to_string())
 }
 
+/// The node of etcd's leader, if there is one.
 pub(crate) async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
     leader_among(&views(etcd, &statuses(etcd).await)).map(|(_, member)| member.node.clone())
 }
@@ -23,7 +27,8 @@ pub(crate) async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
 /// several seconds after SIGTERM.
 pub(crate) async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
     let etcd = &context.etcd_cluster;
-    let (mut leads, mut successor) = (false, None);
+    let mut leads = false;
+    let mut successor = None;
     for (node, status) in etcd.nodes().into_iter().zip(statuses(etcd).await) {
         if node == *member {
             leads = status.is_ok_and(|status| status.is_leader());
@@ -32,7 +37,10 @@ pub(crate) async fn release(context: &DrillContext, member: &NodeName) -> Result
             successor.get_or_insert(node);
         }
     }
-    let Some(to) = successor.filter(|_| leads) else { return Ok(()) };
+    if !leads {
+        return Ok(());
+    }
+    let Some(to) = successor else { return Ok(()) };
     perform(etcd, &context.vms, &Act::MoveLeader { from: member.clone(), to }).await.map_err(|error| error.to_string())
 }
 
@@ -47,7 +55,8 @@ pub(crate) async fn lower_storage_version(context: &DrillContext, member: &NodeN
         }
     }
     // If the member never started with the new version, the cluster version has not risen.
-    let Some((node, now)) = answers.iter().find(|(_, now)| now.cluster.max(now.storage).minor > older) else { return Ok(()) };
+    let too_new = answers.iter().find(|(_, now)| now.cluster.max(now.storage).minor > older);
+    let Some((node, now)) = too_new else { return Ok(()) };
     // Only a running member converts its data.
     member_answers?;
     if now.cluster.minor > older {

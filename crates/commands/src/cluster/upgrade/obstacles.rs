@@ -2,6 +2,7 @@
 
 use crate::cluster::upgrade::apis::{Removed, kinds};
 use futures::future::join_all;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use ktcw_adapters::kube::retry_read;
 use ktcw_adapters::ssh::{Cmd, Guest, run_ok};
 use ktcw_engine::certs::encryption::NodeKeys;
@@ -21,47 +22,50 @@ use ktcw_model::spec::Component;
 use ktcw_model::version::{Product, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Free space that a node needs, in MiB: the new container images, and podman's temporary copy of each.
+/// The free space that a node needs, in MiB: the new container images, and podman's temporary copy of each.
 const NODE_DISK_MIB: u64 = 1024;
 
 /// The obstacles that one check found, or the reason why it could not look. That reason is an obstacle, too.
 type Found = Result<Vec<OpError>, OpError>;
 
+/// The checks before an upgrade, and what they share.
 pub(crate) struct Inspection<'a> {
     pub cluster: &'a LockedCluster,
     pub guests: &'a dyn Guest,
     pub etcd: &'a EtcdCluster,
     pub upgrade: &'a Upgrade,
+    /// Whether the upgrade has begun. One node may be broken then, and the snapshot exists.
+    pub is_midway: bool,
+    /// Whether the user accepts that clients have requested APIs which the new release does not serve.
     pub ignore_requests: bool,
 }
 
 impl Inspection<'_> {
-    /// `is_midway`: the upgrade has begun, so one node may be broken, and the snapshot exists.
+    /// Builds the new releases, runs all checks that apply, and returns the obstacles that they found.
     ///
     /// # Errors
     /// A release could not be built or run.
-    pub(crate) async fn obstacles(&self, is_midway: bool) -> Result<Vec<OpError>, OpError> {
+    pub(crate) async fn obstacles(&self) -> Result<Vec<OpError>, OpError> {
         let Session { plan, env, .. } = &self.cluster.session;
-        let (source, target) = (self.upgrade.source(), self.upgrade.target());
+        let target = self.upgrade.target();
         let build = |releases| versions::ensure_built(&plan.resolved.image, releases, &|text| env.status(text));
         let programs = build(target)?;
         let mut found = Vec::new();
-        if !is_midway {
+        if !self.is_midway {
             found.extend([self.health().await, self.disk_space().await, self.encryption_keys().await]);
         }
         if plan.control_planes().any(|node| plan.releases_of(&node.name).kubernetes != target.kubernetes) {
-            let (old, new) = (kinds(&build(source)?)?, kinds(&programs)?);
+            let old = kinds(&build(self.upgrade.source())?)?;
+            let new = kinds(&programs)?;
             let removed = Removed::between(&old, &new);
             found.push(self.stored_objects(&removed).await);
             // In a rollback, Kubernetes' own controllers have used every new API.
-            if !self.ignore_requests && !self.upgrade.rollback && !is_midway {
+            if !self.ignore_requests && !self.upgrade.rollback && !self.is_midway {
                 found.push(self.requests(&removed).await);
             }
-            found.extend([
-                Ok(self.configured_apis(&removed)),
-                Ok(settings::rejected_args(&plan.spec, Product::Kubernetes, &programs)),
-            ]);
-            if !is_midway && plan.kubelets().any(|node| self.upgrade.drains(plan, &node.name)) {
+            found.push(Ok(self.configured_apis(&removed)));
+            found.push(Ok(settings::rejected_args(&plan.spec, Product::Kubernetes, &programs)));
+            if !self.is_midway && plan.kubelets().any(|node| self.upgrade.drains(plan, &node.name)) {
                 found.push(self.disruption_budgets().await);
             }
         }
@@ -70,6 +74,7 @@ impl Inspection<'_> {
         Ok(found.into_iter().flat_map(|found| found.unwrap_or_else(|error| vec![error])).collect())
     }
 
+    /// The version of Kubernetes after the upgrade.
     fn kubernetes(&self) -> Version {
         self.upgrade.target().kubernetes
     }
@@ -77,21 +82,27 @@ impl Inspection<'_> {
     async fn health(&self) -> Found {
         let Session { plan, keyring, .. } = &self.cluster.session;
         let report = run_checks(plan, keyring, self.guests, &Events::discard()).await;
-        let describe = |check: &ktcw_health::Check| match &check.node {
-            Some(node) => format!("{} on {node}", check.id),
-            None => check.id.clone(),
-        };
-        let problems: Vec<String> = report.problems().map(describe).collect();
+        let problems: Vec<String> = report
+            .problems()
+            .map(|check| match &check.node {
+                Some(node) => format!("{} on {node}", check.id),
+                None => check.id.clone(),
+            })
+            .collect();
+        if problems.is_empty() {
+            return Ok(Vec::new());
+        }
         let error = OpError::failed(format!("these health checks do not pass: {}", examples(&problems)));
-        Ok(if problems.is_empty() { Vec::new() } else { vec![error.hint(format!("ktcw-vm verify -c {}", plan.cluster))] })
+        Ok(vec![error.hint(format!("ktcw-vm verify -c {}", plan.cluster))])
     }
 
-    /// The upgrade replaces the API server's unit, and its way back is a snapshot.
+    /// Finds encryption keys that only the nodes have. The upgrade replaces the API server's unit, and its way back is a snapshot.
     async fn encryption_keys(&self) -> Found {
         let Session { plan, keyring, .. } = &self.cluster.session;
         Ok(Vec::from_iter(NodeKeys::read(plan, self.guests, |_| true).await.ensure_stored(plan, keyring).err()))
     }
 
+    /// Finds nodes without room for the new container images, and hosts without room for the snapshot.
     async fn disk_space(&self) -> Found {
         let LockedCluster { session: Session { plan, .. }, vms, host, .. } = self.cluster;
         let on_nodes = plan.nodes.iter().map(|node| async move {
@@ -110,7 +121,8 @@ impl Inspection<'_> {
         Ok(found)
     }
 
-    /// Reads etcd itself, because the API does not show objects of a version that has been switched off.
+    /// Finds objects that the new release cannot decode. Reads them from the first etcd member that answers, because the API does not show
+    /// objects of a version that has been switched off.
     async fn stored_objects(&self, removed: &Removed<'_>) -> Found {
         let plan = &self.cluster.session.plan;
         let mut failure = String::new();
@@ -121,25 +133,25 @@ impl Inspection<'_> {
                     keys.entry(kind).or_default().push(one_line(&String::from_utf8_lossy(key)));
                 }
             };
-            let obstacle = |(kind, keys): (String, Vec<String>)| {
-                OpError::failed(format!(
-                    "Kubernetes {} cannot read the stored {kind} objects: {}",
-                    self.kubernetes(),
-                    examples(&keys)
-                ))
-                .hint(format!("delete them with kubectl or, if their API is off: ktcw-vm -c {} etcdctl del KEY", plan.cluster))
-            };
+
             match link.scan("/registry", plan.timers.probe_deadline(), visit).await {
-                Ok(()) => return Ok(keys.into_iter().map(obstacle).collect()),
+                Ok(()) => return Ok(keys.iter().map(|(kind, keys)| self.unreadable_objects(kind, keys)).collect()),
                 Err(error) => failure = error.to_string(),
             }
         }
         Err(OpError::failed(format!("could not read the objects in etcd: {failure}")))
     }
 
+    fn unreadable_objects(&self, kind: &str, keys: &[String]) -> OpError {
+        let cluster = &self.cluster.session.plan.cluster;
+        OpError::failed(format!("Kubernetes {} cannot read the stored {kind} objects: {}", self.kubernetes(), examples(keys)))
+            .hint(format!("delete them with kubectl or, if their API is off: ktcw-vm -c {cluster} etcdctl del KEY"))
+    }
+
+    /// Finds resources that clients have requested from any API server, and that the new release does not serve.
     async fn requests(&self, removed: &Removed<'_>) -> Found {
         let plan = &self.cluster.session.plan;
-        // Filtered on the node: all metrics together can have tens of megabytes.
+        // The node filters the lines, because all metrics together can have tens of megabytes.
         let line = "kubectl --kubeconfig /etc/kubernetes/admin.kubeconfig get --raw /metrics | grep '^apiserver_request_total'";
         let reads =
             plan.control_planes().map(|node| run_ok(self.guests, &node.name, Cmd::new(line, plan.timers.probe_deadline())));
@@ -147,54 +159,50 @@ impl Inspection<'_> {
         for metrics in join_all(reads).await {
             resources.extend(removed.requested(&metrics?.stdout_text()));
         }
-        let obstacle = |resource| {
+        let obstacles = resources.into_iter().map(|resource| {
             OpError::failed(format!("clients have requested {resource}, which Kubernetes {} does not serve", self.kubernetes()))
                 .hint("update these clients, then add --ignore-requests: an API server counts all requests since its start")
-        };
-        Ok(resources.into_iter().map(obstacle).collect())
+        });
+        Ok(obstacles.collect())
     }
 
+    /// Finds API versions that the user's arguments for the API server name, and that the new release does not have.
     fn configured_apis(&self, removed: &Removed<'_>) -> Vec<OpError> {
         let plan = &self.cluster.session.plan;
-        let obstacle = |api| {
-            OpError::failed(format!(
-                "the arguments in [apiserver] name {api}, which Kubernetes {} does not have",
-                self.kubernetes()
-            ))
-            .hint(format!("remove it from your config file, then run: ktcw-vm up --config FILE -c {}", plan.cluster))
-        };
-        plan.spec
-            .settings
-            .args
-            .get(&Component::Apiserver)
-            .iter()
-            .flat_map(|args| removed.configured(args))
-            .map(obstacle)
-            .collect()
+        let Some(args) = plan.spec.settings.args.get(&Component::Apiserver) else { return Vec::new() };
+        let version = self.kubernetes();
+        let obstacles = removed.configured(args).into_iter().map(|api| {
+            OpError::failed(format!("the arguments in [apiserver] name {api}, which Kubernetes {version} does not have"))
+                .hint(format!("remove it from your config file, then run: ktcw-vm up --config FILE -c {}", plan.cluster))
+        });
+        obstacles.collect()
     }
 
+    /// Finds PodDisruptionBudgets that would block a drain.
     async fn disruption_budgets(&self) -> Found {
         let api = self.cluster.session.api()?;
-        let path = "/apis/policy/v1/poddisruptionbudgets";
-        let list = retry_read(|| api.get_json(path)).await?;
-        let budgets = list["items"].as_array().into_iter().flatten();
-        let obstacle = |budget: &serde_json::Value| {
-            let [namespace, name] =
-                ["namespace", "name"].map(|field| one_line(budget["metadata"][field].as_str().unwrap_or_default()));
+        let budgets = retry_read(|| api.list_all::<PodDisruptionBudget>("")).await?;
+        let obstacles = budgets.iter().filter(|budget| blocks_drain(budget)).map(|budget| {
+            let namespace = one_line(budget.metadata.namespace.as_deref().unwrap_or_default());
+            let name = one_line(budget.metadata.name.as_deref().unwrap_or_default());
             OpError::failed(format!(
                 "the PodDisruptionBudget {namespace}/{name} allows no eviction, so a worker cannot be drained"
             ))
             .hint("add a replica, repair the pods that are not ready, or relax the budget")
-        };
-        Ok(budgets.filter(|budget| blocks_drain(budget)).map(obstacle).collect())
+        });
+        Ok(obstacles.collect())
     }
 }
 
 /// Whether a PodDisruptionBudget forbids an eviction. By default, an unmet budget also protects pods that are not ready.
-fn blocks_drain(budget: &serde_json::Value) -> bool {
-    let count = |field: &str| budget["status"][field].as_u64().unwrap_or_default();
-    let protects_unready = budget["spec"]["unhealthyPodEvictionPolicy"] != "AlwaysAllow" && count("desiredHealthy") > 0;
-    count("disruptionsAllowed") == 0 && (count("currentHealthy") > 0 || (count("expectedPods") > 0 && protects_unready))
+fn blocks_drain(budget: &PodDisruptionBudget) -> bool {
+    let Some(status) = &budget.status else { return false };
+    if status.disruptions_allowed > Some(0) {
+        return false;
+    }
+    let policy = budget.spec.as_ref().and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
+    let protects_unready = policy != Some("AlwaysAllow") && status.desired_healthy > Some(0);
+    status.current_healthy > Some(0) || (status.expected_pods > Some(0) && protects_unready)
 }
 
 #[cfg(test)]
@@ -215,7 +223,7 @@ mod tests {
                 "spec": { "unhealthyPodEvictionPolicy": policy },
                 "status": { "expectedPods": pods, "currentHealthy": ready, "desiredHealthy": desired, "disruptionsAllowed": allowed },
             });
-            assert_eq!(blocks_drain(&budget), blocks, "{budget}");
+            assert_eq!(blocks_drain(&serde_json::from_value(budget.clone()).expect("a budget")), blocks, "{budget}");
         }
     }
 }

@@ -39,7 +39,7 @@ pub struct Prepared {
     pub(super) cluster: LockedCluster,
     /// The old and the new versions, and the direction.
     pub upgrade: Upgrade,
-    /// An earlier command has begun the upgrade, and has not finished it.
+    /// Whether an earlier command has begun the upgrade, and has not finished it.
     pub is_midway: bool,
     /// The remaining steps, in the order in which they run.
     pub steps: Vec<UpgradeStep>,
@@ -71,11 +71,13 @@ impl Prepared {
         if self.obstacles.is_empty() {
             return Ok(());
         }
-        let entry = |error: &OpError| match &error.hint {
-            Some(hint) => format!("\n  - {}\n    hint: {hint}", error.message),
-            None => format!("\n  - {}", error.message),
-        };
-        let list: String = self.obstacles.iter().map(entry).collect();
+        let mut list = String::new();
+        for obstacle in &self.obstacles {
+            list += &format!("\n  - {}", obstacle.message);
+            if let Some(hint) = &obstacle.hint {
+                list += &format!("\n    hint: {hint}");
+            }
+        }
         Err(OpError::new(Kind::CheckFailed, format!("cannot change the versions:{list}")).left(UNCHANGED))
     }
 
@@ -93,7 +95,8 @@ impl Prepared {
 /// Obstacles are no errors until [`Prepared::check`]. See also the [common errors](crate#errors).
 pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Prepared, OpError> {
     let cluster = LockedCluster::new(env, Command::Upgrade.words(), |_| Ok(()))?;
-    let (plan, history) = (cluster.session.plan.clone(), cluster.session.dir.history()?);
+    let plan = cluster.session.plan.clone();
+    let history = cluster.session.dir.history()?;
     let mut upgrade = decide(goal, &plan, &history).map_err(|error| error.left(UNCHANGED))?;
     let is_midway = Upgrade::unfinished(&history).is_some();
     if upgrade.from == upgrade.to {
@@ -119,7 +122,9 @@ async fn inspect(
     let mut obstacles: Vec<OpError> = preconditions::check(Command::Upgrade, dir).err().into_iter().collect();
     if let Err(error) = cluster.check_vms(Command::Upgrade, &cluster.vms.power().await?) {
         // An upgrade that continues starts the VMs itself.
-        obstacles.extend((!continues).then_some(error));
+        if !continues {
+            obstacles.push(error);
+        }
         return Ok((Leaders::default(), obstacles));
     }
     if unfinished.is_none() {
@@ -130,15 +135,22 @@ async fn inspect(
     }
     let context = drill_context(cluster)?;
     // An interrupted step must be finished first, and its node may not answer.
-    let is_between_steps = steps(plan, upgrade, &Leaders::default(), |step| history.is_unfinished(step))
-        .first()
-        .is_some_and(|step| !history.is_unfinished(&step.id()));
+    let remaining = steps(plan, upgrade, &Leaders::default(), |step| history.is_unfinished(step));
+    let is_between_steps = remaining.first().is_some_and(|step| !history.is_unfinished(&step.id()));
     if !continues || is_between_steps {
         env.status("checking the cluster");
-        let (guests, etcd) = (&*context.vms.guest, &context.etcd_cluster);
-        obstacles.extend(Inspection { cluster, guests, etcd, upgrade, ignore_requests }.obstacles(unfinished.is_some()).await?);
+        let inspection = Inspection {
+            cluster,
+            guests: &*context.vms.guest,
+            etcd: &context.etcd_cluster,
+            upgrade,
+            is_midway: unfinished.is_some(),
+            ignore_requests,
+        };
+        obstacles.extend(inspection.obstacles().await?);
     }
-    Ok((Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await }, obstacles))
+    let leaders = Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await };
+    Ok((leaders, obstacles))
 }
 
 /// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
@@ -158,7 +170,8 @@ pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
     let record = may_restore(&cluster, &name).await.map_err(|error| error.hint(keep_data))?;
     let is_midway = Upgrade::unfinished(&history).is_some() || open_restore(&history).is_some();
     if !is_midway && !env.frontend.assumes_yes() {
-        let (versions, taken) = (record.restored_plan(plan).releases(), shown_time(record.taken));
+        let versions = record.restored_plan(plan).releases();
+        let taken = shown_time(record.taken);
         if !env.frontend.confirm(&format!("return to {versions} and discard everything written since {taken}?"))? {
             return Err(OpError::failed("the upgrade was not undone")
                 .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
@@ -167,20 +180,29 @@ pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
     restore_record(&cluster, record, true).await
 }
 
+/// Connects to the nodes, etcd and the API as a drill does, because an upgrade runs under a drill's load.
 pub(super) fn drill_context(cluster: &LockedCluster) -> Result<DrillContext, OpError> {
     DrillContext::new(Session::open(&cluster.session.env)?, &cluster.lock, cluster.host.clone(), Command::Upgrade.words())
 }
 
+/// The upgrade that `goal` asks for: a new one, the unfinished one if the requested versions match it, or the rollback of the last one.
 fn decide(goal: Goal, plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
-    let Goal::Versions(wanted) = goal else { return Ok(Upgrade { rollback: true, ..upgrade_to_undo(plan, history)? }) };
-    let (from, cluster) = (plan.releases(), plan.cluster.as_str());
-    match Upgrade::unfinished(history) {
-        None => Ok(Upgrade { from, to: wanted.target(from, cluster)?, rollback: false, cordoned: BTreeSet::new() }),
-        Some(open) if wanted.requests().iter().all(|(product, request)| request.matches(open.target().get(*product))) => Ok(open),
-        Some(open) => Err(OpError::usage(format!("the change to {} is not finished", open.target()))
-            .reason(Reason::Unfinished)
-            .hint(preconditions::unfinished_upgrade_hint(cluster))),
+    let wanted = match goal {
+        Goal::Rollback => return Ok(Upgrade { rollback: true, ..upgrade_to_undo(plan, history)? }),
+        Goal::Versions(wanted) => wanted,
+    };
+    let cluster = plan.cluster.as_str();
+    let Some(unfinished) = Upgrade::unfinished(history) else {
+        let from = plan.releases();
+        return Ok(Upgrade { from, to: wanted.target(from, cluster)?, rollback: false, cordoned: BTreeSet::new() });
+    };
+    let target = unfinished.target();
+    if wanted.requests().iter().all(|(product, request)| request.matches(target.get(*product))) {
+        return Ok(unfinished);
     }
+    Err(OpError::usage(format!("the change to {target} is not finished"))
+        .reason(Reason::Unfinished)
+        .hint(preconditions::unfinished_upgrade_hint(cluster)))
 }
 
 /// The last upgrade that has not been undone.
@@ -194,7 +216,7 @@ fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
     })
 }
 
-/// An upgrade replaces only the versions, so everything else must match the plan.
+/// Refuses a cluster with other unfinished changes. An upgrade replaces only the versions, so everything else must match the plan.
 fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
     let hint = match Upgrade::unfinished(history) {
         Some(_) => USE_SAME_PROGRAM,
@@ -204,6 +226,7 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
     preconditions::allowed(Command::Upgrade, &ClusterState::unfinished_changes(&plan.spec, history), plan.cluster.as_str())
 }
 
+/// The nodes that are cordoned now. The upgrade leaves them cordoned.
 async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {
     let api = session.api()?;
     let nodes = retry_read(|| api.nodes()).await?;

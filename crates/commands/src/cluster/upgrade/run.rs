@@ -23,6 +23,7 @@ use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::step::ClusterStep;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Ways to disturb an upgrade on purpose.
@@ -36,9 +37,9 @@ pub struct RunOptions {
 
 /// The result of an upgrade in which no step has failed. Its checks may still have failed.
 pub struct Upgraded {
-    /// More than 0 only if [`RunOptions::stop_after`] has ended it early.
+    /// How many steps are left. This is more than 0 only if [`RunOptions::stop_after`] has ended it early.
     pub remaining_steps: usize,
-    /// The result of the report's checks; `None`: no step was left to measure.
+    /// The result of the report's checks, or `None` if no step was left to measure.
     pub measured: Option<DrillOutcome>,
     /// The health checks after the last step that ran.
     pub health: ktcw_health::Report,
@@ -57,7 +58,7 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     let context = drill_context(cluster)?;
     upgrade.begin(&context.log.journal)?;
     let (steps, later) = steps.split_at(options.stop_after.unwrap_or(usize::MAX).min(steps.len()));
-    let power_cuts = steps.iter().map(|step| step.phase).filter(|_| options.cut_power).collect();
+    let power_cuts = if options.cut_power { steps.iter().map(|step| step.phase).collect() } else { BTreeSet::new() };
     let mut upgrader = NodeUpgrader { cluster, context: &context, upgrade, plan: (*session.plan).clone(), power_cuts };
 
     let unfinished = "The upgrade is not finished.";
@@ -74,8 +75,8 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     let measured =
         work.await.map_err(|error| error.left(unfinished).hint(unfinished_upgrade_hint(session.plan.cluster.as_str())))?;
     if later.is_empty() {
-        upgrader
-            .store(session.plan.with_versions(VersionSpec::uniform(upgrade.target(), session.plan.resolved.image.releases())))?;
+        let versions = VersionSpec::uniform(upgrade.target(), session.plan.resolved.image.releases());
+        upgrader.store(session.plan.with_versions(versions))?;
         context.log.journal.done(ClusterStep::Upgrade, None)?;
     }
 
@@ -86,9 +87,11 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     Ok(Upgraded { remaining_steps: later.len(), measured, health })
 }
 
-/// Replaces the snapshot of an earlier upgrade from the same versions. Returns how long the VMs were suspended, in ms of cluster time.
+/// Saves the snapshot that can undo the upgrade, in place of one that an earlier upgrade from the same versions has left.
+/// Returns how long the VMs were suspended, in ms of cluster time.
 async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64, OpError> {
-    let (name, env) = (upgrade.snapshot().map_err(OpError::failed)?, &cluster.session.env);
+    let name = upgrade.snapshot().map_err(OpError::failed)?;
+    let env = &cluster.session.env;
     if named(&cluster.session.dir, &name).is_ok() {
         let (journal, _) = cluster.journal(Command::Upgrade.words())?;
         snapshot::remove(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
@@ -101,8 +104,9 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
 
 /// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
 async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [UpgradeStep]) -> Result<&'a [UpgradeStep], OpError> {
-    let (context, power) = (upgrader.context, upgrader.cluster.vms.power().await?);
-    // A crash may have truncated one.
+    let context = upgrader.context;
+    let power = upgrader.cluster.vms.power().await?;
+    // A crash may have truncated a cloud-init seed.
     update_seeds(upgrader.cluster, &upgrader.plan, None).await?;
     try_join_all(power.not_running().map(|(node, _)| {
         context.env.status(&format!("starting {node}"));
@@ -122,13 +126,15 @@ async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [UpgradeSte
     Ok(steps)
 }
 
+/// Performs the steps under the load of a drill, then judges and saves the report. A failed step is an error after the report is saved.
 async fn measure(
     upgrader: &mut NodeUpgrader<'_>,
     steps: &[UpgradeStep],
     suspended_ms: Option<u64>,
     observer: &mut dyn RunObserver,
 ) -> Result<DrillOutcome, OpError> {
-    let (context, upgrade) = (upgrader.context, upgrader.upgrade);
+    let context = upgrader.context;
+    let upgrade = upgrader.upgrade;
     let name = if upgrade.rollback { "rollback" } else { "upgrade" };
     let suffix = if upgrader.power_cuts.is_empty() { "" } else { "-power-loss" };
     let drill = ktcw_drill::history::upgrade::drill(
@@ -152,19 +158,23 @@ async fn measure(
         upgrade.suspended_ms = suspended_ms;
     }
     let report = Report::new(record);
-    let (failure, outcome) = (report.record.aborted.clone(), outcome(&report));
     judged(&context.env, observer, &context.dir, &report);
-    failure.map_or(Ok(outcome), |why| Err(OpError::failed(why)))
+    match &report.record.aborted {
+        Some(why) => Err(OpError::failed(why)),
+        None => Ok(outcome(&report)),
+    }
 }
 
-/// Ignores whether the load ran on time, and the stalls of the host: a busy host spoils the measured gaps, but not the upgrade.
+/// The outcome of an upgrade's checks. Ignores whether the load ran on time (V2), and the stalls of the host: a busy host spoils the
+/// measured gaps, but not the upgrade.
 fn outcome(report: &Report) -> DrillOutcome {
-    let any = |verdict| {
-        report.judgement.checks.iter().any(|check| ![CheckId::V2, CheckId::Host].contains(&check.id) && check.verdict == verdict)
-    };
-    match (any(Verdict::Fail), any(Verdict::Unknown)) {
-        (true, _) => DrillOutcome::Fail,
-        (false, true) => DrillOutcome::Invalid,
-        (false, false) => DrillOutcome::Pass,
+    let relevant = report.judgement.checks.iter().filter(|check| ![CheckId::V2, CheckId::Host].contains(&check.id));
+    let verdicts: Vec<Verdict> = relevant.map(|check| check.verdict).collect();
+    if verdicts.contains(&Verdict::Fail) {
+        DrillOutcome::Fail
+    } else if verdicts.contains(&Verdict::Unknown) {
+        DrillOutcome::Invalid
+    } else {
+        DrillOutcome::Pass
     }
 }

@@ -15,49 +15,62 @@ use std::fmt;
 /// The versions on the command line.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted {
-    /// `None` keeps the version if `etcd` is set. Without either, both get the newest tested version that one upgrade can reach.
+    /// The requested version of Kubernetes. If only `etcd` is set, Kubernetes keeps its version.
     pub kubernetes: Option<VersionRequest>,
-    /// `None` keeps the version if `kubernetes` is set.
+    /// The requested version of etcd. If only `kubernetes` is set, etcd keeps its version.
     pub etcd: Option<VersionRequest>,
 }
 
 impl Wanted {
-    /// Only the products for which a version was named.
+    /// The products for which a version was named, each with that version.
     pub fn requests(self) -> Vec<(Product, VersionRequest)> {
         let both = [(Product::Kubernetes, self.kubernetes), (Product::Etcd, self.etcd)];
         both.into_iter().filter_map(|(product, request)| Some((product, request?))).collect()
     }
 
-    /// The versions after the upgrade. Without any request: the newest tested ones that a single upgrade can reach.
+    /// The versions after the upgrade. Without any request, they are the newest tested ones that a single upgrade can reach.
     pub(super) fn target(self, current: Releases, cluster: &str) -> Result<Releases, OpError> {
-        if self.requests().is_empty() {
-            let newest = |product| {
-                let now = current.get(product);
-                release::pinned(product)
-                    .into_iter()
-                    .filter(|pin| check_skew(now.minor, pin.minor).is_ok())
-                    .fold(now, Version::max)
-            };
-            return Ok(Releases { kubernetes: newest(Product::Kubernetes), etcd: newest(Product::Etcd) });
+        let requests = self.requests();
+        if requests.is_empty() {
+            return Ok(Releases {
+                kubernetes: newest_reachable(Product::Kubernetes, current.kubernetes),
+                etcd: newest_reachable(Product::Etcd, current.etcd),
+            });
         }
-        self.requests().into_iter().try_fold(current, |target, (product, request)| {
-            let now = current.get(product);
-            if let Err(skew) = check_skew(now.minor, request.minor) {
-                let is_known = |minor| release::pinned(product).iter().any(|pin| pin.minor == minor);
-                if !matches!(skew, Skew::Skips(next) if is_known(next) && next.0 == request.minor.0) {
-                    // For an unknown version, the list of the known ones helps more than the rule.
-                    release::choose(product, request)?;
-                }
-                return Err(explain(skew, product, now, request, cluster));
-            }
-            let chosen = release::choose(product, request)?;
-            // `1.37` must not take a cluster with a later patch release back to the pinned one.
-            Ok(target.with(product, if request.patch.is_some() { chosen } else { chosen.max(now) }))
-        })
+        let mut target = current;
+        for (product, request) in requests {
+            target = target.with(product, requested_version(product, current.get(product), request, cluster)?);
+        }
+        Ok(target)
     }
 }
 
-fn explain(skew: Skew, product: Product, now: Version, request: VersionRequest, cluster: &str) -> OpError {
+/// The newest tested version that one upgrade can reach from `now`, or `now` if there is no newer one.
+fn newest_reachable(product: Product, now: Version) -> Version {
+    let reachable = release::pinned(product).into_iter().filter(|pin| check_skew(now.minor, pin.minor).is_ok());
+    reachable.fold(now, Version::max)
+}
+
+/// The exact version that `request` means. Fails if it is unknown, or if one upgrade cannot reach it from `now`.
+fn requested_version(product: Product, now: Version, request: VersionRequest, cluster: &str) -> Result<Version, OpError> {
+    if let Err(skew) = check_skew(now.minor, request.minor) {
+        let can_go_stepwise = match skew {
+            Skew::Skips(next) => release::pinned(product).iter().any(|pin| pin.minor == next) && next.0 == request.minor.0,
+            Skew::Downgrade => false,
+        };
+        if !can_go_stepwise {
+            // For an unknown version, the list of the known ones helps more than the rule.
+            release::choose(product, request)?;
+        }
+        return Err(skew_error(skew, product, now, request, cluster));
+    }
+    let chosen = release::choose(product, request)?;
+    // `1.37` must not take a cluster with a later patch release back to the pinned one.
+    Ok(if request.patch.is_some() { chosen } else { chosen.max(now) })
+}
+
+/// Explains why the version skew policy forbids a change, and what to do instead.
+fn skew_error(skew: Skew, product: Product, now: Version, request: VersionRequest, cluster: &str) -> OpError {
     let back =
         format!("only an upgrade can be undone: ktcw-vm upgrade --back -c {cluster} (with --keep-data to keep later writes)");
     let (reason, hint) = match (skew, product) {
@@ -89,7 +102,7 @@ pub enum Phase {
 pub struct UpgradeStep {
     /// The node whose containers are replaced.
     pub node: NodeName,
-    /// Decides the product: etcd in its own phase, Kubernetes in the others.
+    /// The phase, which decides the product: etcd in its own phase, Kubernetes in the others.
     pub phase: Phase,
     /// The product's version before the step.
     pub from: Version,
@@ -109,8 +122,8 @@ impl UpgradeStep {
 
     /// The containers that are replaced, in the order in which they start.
     pub(super) fn containers(&self, plan: &Plan) -> Vec<&'static str> {
-        let is_replaced = |component: &Component| component.product() == self.product() && plan.spec.runs(&self.node, *component);
-        Component::ALL.into_iter().filter(is_replaced).map(Component::program).collect()
+        let of_product = Component::ALL.into_iter().filter(|component| component.product() == self.product());
+        of_product.filter(|component| plan.spec.runs(&self.node, *component)).map(Component::program).collect()
     }
 
     /// The plan after this step.
@@ -139,7 +152,8 @@ pub(super) struct Leaders {
     pub vip: Option<NodeName>,
 }
 
-/// The remaining steps. An interrupted step is repeated first, because its node may be down.
+/// The remaining steps, phase by phase, with the leaders last in their phase. A rollback reverses the phases.
+/// An interrupted step is repeated first, because its node may be down.
 pub(super) fn steps(
     plan: &Plan,
     upgrade: &Upgrade,
@@ -168,7 +182,8 @@ pub(super) fn steps(
     steps.sort_by_key(|step| {
         let phase = if upgrade.rollback { -(step.phase as i8) } else { step.phase as i8 };
         let leads_etcd = step.phase == Phase::Etcd && leaders.etcd.as_ref() == Some(&step.node);
-        (!is_interrupted(&step.id()), phase, leads_etcd, leaders.vip.as_ref() == Some(&step.node))
+        let holds_vip = leaders.vip.as_ref() == Some(&step.node);
+        (!is_interrupted(&step.id()), phase, leads_etcd, holds_vip)
     });
     steps
 }
@@ -221,18 +236,37 @@ mod tests {
         assert_eq!(steps(&before, &upgrade, &leaders, |_| false), []);
     }
 
+    fn target(current: Releases, kubernetes: &str) -> Result<Releases, OpError> {
+        Wanted { kubernetes: kubernetes.parse().ok(), etcd: None }.target(current, "lab")
+    }
+
     #[test]
     fn the_target_changes_only_what_was_requested() {
         let old = start().1.from;
-        let target = |current, text: &str| Wanted { kubernetes: text.parse().ok(), etcd: None }.target(current, "lab");
         let patched = target(old, "1.37.99").unwrap();
         assert_eq!(patched, old.with(Product::Kubernetes, "1.37.99".parse().unwrap()));
         assert_eq!(target(patched, "1.37").unwrap(), patched);
+    }
+
+    #[test]
+    fn without_a_request_the_target_is_the_next_minor_version() {
+        let old = start().1.from;
         assert_eq!(Wanted::default().target(old, "lab").unwrap().etcd.minor, old.etcd.minor.next());
+    }
+
+    #[test]
+    fn skipped_and_older_minor_versions_are_refused() {
+        let old = start().1.from;
+        let patched = target(old, "1.37.99").unwrap();
         for (current, refused) in [(old, "1.38"), (patched, "1.36")] {
             let error = target(current, refused).unwrap_err();
             assert_eq!((error.kind, error.reason), (Kind::Usage, Some(Reason::VersionSkew)));
         }
+    }
+
+    #[test]
+    fn an_unknown_version_is_not_blamed_on_the_skew_policy() {
+        let old = start().1.from;
         let newest = release::defaults();
         for (current, unknown) in [(newest, &*newest.kubernetes.minor.next().next().to_string()), (old, "3.7"), (old, "1.12")] {
             assert_ne!(target(current, unknown).unwrap_err().reason, Some(Reason::VersionSkew), "{unknown}");
