@@ -6,7 +6,7 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools::users_kubeconfig;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_model::plan::{Ca, PkiItem};
+use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
 use ktcw_pki::kubeconfig;
 use ktcw_pki::kubeconfig::Credentials;
@@ -27,32 +27,37 @@ pub fn kubeconfig(session: &Session) -> Result<Secret, OpError> {
 /// `Kind::Failed` if the API is in another network namespace (with `Reason::IsFork` for a fork), the admin's credentials are missing, or
 /// the user's file cannot be parsed or written. That file is unchanged.
 pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
-    let cluster = &session.plan.cluster;
-    let from_here = format!("ktcw-vm kubectl -c {cluster} …, or ktcw-vm proxy -c {cluster}");
-    let apart = match (session.plan.network.namespace, netns::runs_in_caller_network()) {
-        (true, _) => Some(("is a fork: its API can be reached only from its network namespace", from_here)),
-        (false, false) => {
-            let why = "is in libvirt's network namespace: its API cannot be reached from here";
-            Some((why, format!("run this command in the shell of `ktcw-vm libvirt exec`, or from here: {from_here}")))
-        }
-        (false, true) => None,
-    };
-    if let Some((why, solution)) = apart {
-        let error = OpError::failed(format!("cluster {cluster} {why}")).left("Your kubeconfig was not changed.").hint(solution);
-        return Err(OpError { reason: session.plan.network.namespace.then_some(Reason::IsFork), ..error });
-    }
+    ensure_api_is_reachable(&session.plan)?;
     let path = users_kubeconfig()?;
     let plan = session.plan.kubeconfigs.iter().find(|kubeconfig| kubeconfig.id == "admin");
-    let (Some(plan), Some(ca)) = (plan, session.keyring.ca_pem(Ca::Kubernetes)) else {
+    let Some((plan, ca)) = plan.zip(session.keyring.ca_pem(Ca::Kubernetes)) else {
         return Err(OpError::failed("the plan has no admin kubeconfig"));
     };
     let cert = item(&session.keyring, &PkiItem::Cert { id: plan.cert.clone() })?;
     let key = item(&session.keyring, &PkiItem::Key { id: plan.cert.clone() })?;
     let credentials = Credentials { ca, cert: cert.expose(), key: &key };
-    let merged = |there: &str| kubeconfig::merge(there, plan, credentials, true).map(Some).map_err(|error| error.to_string());
+    let merged =
+        |existing: &str| kubeconfig::merge(existing, plan, credentials, true).map(Some).map_err(|error| error.to_string());
     shared::edit(&path, merged).map_err(|error| {
         OpError::failed(format!("{}: {error}; it was not changed", path.display()))
             .hint("KUBECONFIG=… ktcw-vm kubeconfig --merge")
     })?;
     Ok(path)
+}
+
+/// Refuses a cluster whose API is in another network namespace than the user, whose `kubectl` could not reach it.
+fn ensure_api_is_reachable(plan: &Plan) -> Result<(), OpError> {
+    const UNCHANGED: &str = "Your kubeconfig was not changed.";
+    let cluster = &plan.cluster;
+    let from_here = format!("ktcw-vm kubectl -c {cluster} …, or ktcw-vm proxy -c {cluster}");
+    if plan.network.namespace {
+        let message = format!("cluster {cluster} is a fork: its API can be reached only from its network namespace");
+        return Err(OpError::failed(message).reason(Reason::IsFork).left(UNCHANGED).hint(from_here));
+    }
+    if !netns::runs_in_caller_network() {
+        let message = format!("cluster {cluster} is in libvirt's network namespace: its API cannot be reached from here");
+        let hint = format!("run this command in the shell of `ktcw-vm libvirt exec`, or from here: {from_here}");
+        return Err(OpError::failed(message).left(UNCHANGED).hint(hint));
+    }
+    Ok(())
 }

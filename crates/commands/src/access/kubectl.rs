@@ -11,8 +11,8 @@ use ktcw_model::{cluster_time, host_time};
 use std::process::Command;
 use std::time::Duration;
 
-/// Timeout for libvirt, which these programs do not need.
-const LIBVIRT: Duration = Duration::from_secs(1);
+/// How long to wait for libvirt. Its answer only serves a warning.
+const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `kubectl` of the image, with the admin kubeconfig.
 ///
@@ -33,35 +33,36 @@ pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpEr
 pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
     let mut command = Command::new(program(session, "etcdctl")?);
-    // etcdctl refuses a flag and its variable together.
-    let has_argument = |flag: &str| {
-        let value_follows = format!("{flag}=");
-        args.iter().any(|arg| arg == flag || arg.starts_with(&value_follows))
-    };
-    if !has_argument("--endpoints") {
+    // etcdctl refuses a flag and its variable together, so a variable is set only if the user has not passed the flag.
+    if !has_argument(args, "--endpoints") {
         command.env("ETCDCTL_ENDPOINTS", session.plan.etcd_endpoints().join(","));
     }
-    // etcdctl's default timeouts, in cluster time.
+    // These are etcdctl's default timeouts, which must pass in cluster time.
     for (flag, variable, seconds) in
         [("--dial-timeout", "ETCDCTL_DIAL_TIMEOUT", 2), ("--command-timeout", "ETCDCTL_COMMAND_TIMEOUT", 5)]
     {
         // `snapshot save` has no timeout unless one is set.
-        if !has_argument(flag) && !has_argument("snapshot") && var(variable).is_none() {
+        if !has_argument(args, flag) && !has_argument(args, "snapshot") && var(variable).is_none() {
             command.env(variable, format!("{}s", cluster_time::to_host(Duration::from_secs(seconds)).as_secs()));
         }
     }
-    let admin = || "etcd-admin".to_owned();
     for (flag, variable, item) in [
         ("--cacert", "ETCDCTL_CACERT", PkiItem::CaCert { ca: Ca::Etcd }),
-        ("--cert", "ETCDCTL_CERT", PkiItem::Cert { id: admin() }),
-        ("--key", "ETCDCTL_KEY", PkiItem::Key { id: admin() }),
+        ("--cert", "ETCDCTL_CERT", PkiItem::Cert { id: "etcd-admin".to_owned() }),
+        ("--key", "ETCDCTL_KEY", PkiItem::Key { id: "etcd-admin".to_owned() }),
     ] {
-        if !has_argument(flag) {
+        if !has_argument(args, flag) {
             command.env(variable, pki_path(session, &item)?);
         }
     }
     command.envs(no_proxy_variables(&session.plan, var)).args(args);
     Ok(command)
+}
+
+/// Whether `args` contain `flag`, alone or as `flag=value`.
+fn has_argument(args: &[String], flag: &str) -> bool {
+    let with_value = format!("{flag}=");
+    args.iter().any(|arg| arg == flag || arg.starts_with(&with_value))
 }
 
 /// Warns if the VMs are paused or off, because both programs would wait long without saying why. They run anyway: for example
@@ -70,14 +71,19 @@ async fn note_if_stopped(session: &Session) {
     let env = &session.env;
     // Asking other hosts would delay every call, by seconds if one is down.
     if session.plan.spec.placement.is_some() {
-        return routes::disconnected(&session.plan).iter().for_each(|message| env.status(message));
+        if let Some(message) = routes::disconnected(&session.plan) {
+            env.status(&message);
+        }
+        return;
     }
     let Ok(host) = env.connect_to(&session.dir) else { return };
     let vms = Vms { plan: session.plan.clone(), host, owner: session.owner() };
-    let Ok(Ok(power)) = host_time::timeout(LIBVIRT, vms.power()).await else { return };
-    if let (whole @ (ClusterPower::Paused | ClusterPower::Off), Some(verb)) = (power.summary(), power.summary().command_to_run())
+    let Ok(Ok(power)) = host_time::timeout(LIBVIRT_TIMEOUT, vms.power()).await else { return };
+    let state = power.summary();
+    if matches!(state, ClusterPower::Paused | ClusterPower::Off)
+        && let Some(verb) = state.command_to_run()
     {
         let name = &session.plan.cluster;
-        env.status(&format!("the VMs of cluster {name} are {whole}\nhint: ktcw-vm {verb} -c {name}"));
+        env.status(&format!("the VMs of cluster {name} are {state}\nhint: ktcw-vm {verb} -c {name}"));
     }
 }

@@ -16,8 +16,8 @@ pub struct Proxy {
     session: Session,
     listener: TcpListener,
     /// Where it listens, with the actual port if port 0 was requested.
-    pub at: SocketAddr,
-    /// The first request to type.
+    pub address: SocketAddr,
+    /// A command with which the user can try the proxy.
     pub request: String,
 }
 
@@ -34,10 +34,10 @@ pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
     let listener = listen_for_user(listen).map_err(|error| {
         OpError::failed(format!("--listen {}: {error}", listen)).hint("choose another port: --listen 127.0.0.1:16443")
     })?;
-    let at = listener.local_addr().map_err(OpError::failed)?;
-    let (us, typed_by) = (nix::unistd::geteuid().as_raw(), std::env::var("SUDO_UID").ok());
-    let request = first_request(at, &ca_path, us, typed_by.and_then(|uid| uid.parse().ok()));
-    Ok(Proxy { session, listener, at, request })
+    let address = listener.local_addr().map_err(OpError::failed)?;
+    let sudo_uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+    let request = first_request(address, &ca_path, nix::unistd::geteuid().as_raw(), sudo_uid);
+    Ok(Proxy { session, listener, address, request })
 }
 
 /// Serves until Ctrl-C.

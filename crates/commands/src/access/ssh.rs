@@ -29,12 +29,12 @@ pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit,
         (Err(error @ GuestError::Connect { .. }), Some(host)) => {
             Err(OpError::from(error).hint(format!("ktcw-vm status shows whether {node} and its host {host} are running")))
         }
-        (exit, _) => ended(exit),
+        (exit, _) => ignore_closed_pipe(exit),
     }
 }
 
 /// A closed output pipe, for example by `head`, is not an error.
-fn ended(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
+fn ignore_closed_pipe(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
     match exit {
         Err(GuestError::OutputClosed { .. }) => Ok(Exit::Code(0)),
         exit => Ok(exit?),
@@ -59,9 +59,9 @@ mod tests {
     #[test]
     fn a_closed_output_pipe_is_not_an_error() {
         let node = NodeName::controller(0);
-        assert!(matches!(ended(Err(GuestError::OutputClosed { node: node.clone() })), Ok(Exit::Code(0))));
-        assert!(matches!(ended(Ok(Exit::Code(7))), Ok(Exit::Code(7))));
+        assert!(matches!(ignore_closed_pipe(Err(GuestError::OutputClosed { node: node.clone() })), Ok(Exit::Code(0))));
+        assert!(matches!(ignore_closed_pipe(Ok(Exit::Code(7))), Ok(Exit::Code(7))));
         let full = GuestError::Local { node, reason: "No space left on device".to_owned() };
-        assert!(ended(Err(full)).expect_err("a fault of ours").message.contains("No space left"));
+        assert!(ignore_closed_pipe(Err(full)).expect_err("a fault of ours").message.contains("No space left"));
     }
 }

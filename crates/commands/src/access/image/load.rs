@@ -34,7 +34,7 @@ async fn open(env: &Env) -> Result<LockedCluster, OpError> {
 
 /// The result of `load`.
 pub struct Loaded {
-    /// One for each source, in the same order.
+    /// One archive for each source, in the same order.
     pub archives: Vec<LoadedArchive>,
     /// Whether new pods get these images even with `imagePullPolicy: Always`.
     pub overrides_pull_policy: bool,
@@ -66,14 +66,18 @@ pub async fn load(env: &Env, sources: &[String], name: Option<&str>) -> Result<L
     Ok(Loaded { archives, overrides_pull_policy: !opened.session.plan.spec.settings.keep_pull_policy })
 }
 
-async fn update_pull_policy(LockedCluster { session, stop, .. }: &LockedCluster) -> Result<(), OpError> {
-    let (api, archives) = (session.api()?, session.dir.load_images()?.unwrap_or_else(Vec::new));
+/// Makes the admission policy that overrides `imagePullPolicy` name the images that are loaded now.
+async fn update_pull_policy(cluster: &LockedCluster) -> Result<(), OpError> {
+    let LockedCluster { session, stop, .. } = cluster;
+    let api = session.api()?;
+    let archives: Vec<LoadedArchive> = session.dir.load_images()?.unwrap_or_default();
     let updating = pull_policy::ensure(&api, &session.plan, ImageSet::Loaded, &archives);
     let updated = or_interrupted(stop, "The admission policy for loaded images may be outdated.", updating).await?;
     updated.map_err(|error| error.hint(format!("ktcw-vm up -c {}", session.plan.cluster)))
 }
 
-/// `left`: what has changed if the source cannot be read.
+/// Copies one source into the cluster's directory and imports it on all workers. Records it as loaded only if every worker has it.
+/// `left` tells the user what has changed if the source cannot be read.
 async fn load_one(
     env: &Env,
     opened: &LockedCluster,
@@ -82,12 +86,12 @@ async fn load_one(
     left: &str,
 ) -> Result<LoadedArchive, OpError> {
     let LockedCluster { session, lock, .. } = opened;
-    let (dir, plan) = (&session.dir, session.plan.clone());
+    let dir = &session.dir;
+    let plan = session.plan.clone();
     let guests = session.guests()?;
-    let unchanged = |error: OpError| error.left(left);
 
     env.status(&format!("reading {}", describe(source)));
-    let (path, archive) = read_source(dir, lock, source, name).map_err(unchanged)?;
+    let (path, archive) = read_source(dir, lock, source, name).map_err(|error| error.left(left))?;
     let before: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     dir.keep_image_archive(lock, &path, &archive.file)?;
 
@@ -114,14 +118,16 @@ async fn load_one(
 /// not loaded again. See also the [common errors](crate#errors).
 pub async fn unload(env: &Env, name: &str) -> Result<(), OpError> {
     let opened = open(env).await?;
-    let (dir, plan) = (&opened.session.dir, &opened.session.plan);
+    let Session { dir, plan, .. } = &opened.session;
     let name = archive::full_name(name);
     let mut archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     if !archives.iter().flat_map(|archive| &archive.images).any(|image| image.name == name) {
         return Err(OpError::usage(format!("{name} was not loaded")).hint(format!("ktcw-vm image loaded -c {}", plan.cluster)));
     }
     let before = all_names(&archives);
-    archives.iter_mut().for_each(|archive| archive.images.retain(|image| image.name != name));
+    for archive in &mut archives {
+        archive.images.retain(|image| image.name != name);
+    }
     archives.retain(|archive| !archive.images.is_empty());
     save(dir, &opened.lock, &archives)?;
     update_pull_policy(&opened).await?;

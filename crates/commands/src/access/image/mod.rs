@@ -11,7 +11,7 @@ use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, bundle};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::spec::ClusterName;
 use ktcw_model::version::{Product, Version};
-use ktcw_state::ClusterDir;
+use ktcw_state::{ClusterDir, StoreError};
 use std::path::{Path, PathBuf};
 
 /// Builds releases and add-ons that are not part of the node image. Returns their directories.
@@ -23,14 +23,14 @@ pub fn build_extras(
     options: &BuildOptions,
     releases: &[(Product, Version)],
     addons: impl IntoIterator<Item = &'static str>,
-    on: &mut dyn FnMut(ImageEvent),
+    on_event: &mut dyn FnMut(ImageEvent),
 ) -> Result<Vec<PathBuf>, OpError> {
     let mut directories = Vec::new();
     for &(product, version) in releases {
-        directories.push(ktcw_image::build_release(options, product, version, on)?);
+        directories.push(ktcw_image::build_release(options, product, version, on_event)?);
     }
     for addon in addons {
-        directories.push(ktcw_image::build_addon(options, addon, on)?);
+        directories.push(ktcw_image::build_addon(options, addon, on_event)?);
     }
     Ok(directories)
 }
@@ -44,7 +44,7 @@ pub fn export(
     options: &BuildOptions,
     releases: &[(Product, Version)],
     file: &Path,
-    on: &mut dyn FnMut(ImageEvent),
+    on_event: &mut dyn FnMut(ImageEvent),
 ) -> Result<FileRecord, OpError> {
     // Check the destination before a build of many minutes.
     if file.symlink_metadata().is_ok() {
@@ -53,9 +53,12 @@ pub fn export(
     }
     nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK)
         .map_err(|error| OpError::usage(format!("cannot create {}: {}", file.display(), error.desc())))?;
-    let image = ktcw_image::find(&options.cache)?.map_or_else(|| ktcw_image::build(options, on), Ok)?;
-    let extras = build_extras(options, releases, ON_DEMAND, on)?;
-    Ok(bundle::export(&options.cache, &image, &extras, file, on)?)
+    let image = match ktcw_image::find(&options.cache)? {
+        Some(image) => image,
+        None => ktcw_image::build(options, on_event)?,
+    };
+    let extras = build_extras(options, releases, ON_DEMAND, on_event)?;
+    Ok(bundle::export(&options.cache, &image, &extras, file, on_event)?)
 }
 
 /// Deletes images that neither this program nor any cluster uses.
@@ -74,12 +77,12 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
 
 /// A cluster and the key of its VM image, which contains its kubectl and etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct User {
-    /// Unique only within its state directory.
+pub struct ImageUser {
+    /// The cluster's name, which is unique only within its state directory.
     pub cluster: ClusterName,
-    /// Identifies the image in the cache.
+    /// The key of the image in the cache.
     pub key: String,
-    /// Keys of its versions of Kubernetes and etcd, and of those before and after its last upgrade.
+    /// The keys of its versions of Kubernetes and etcd, and of those before and after its last upgrade.
     release_keys: Vec<String>,
 }
 
@@ -87,7 +90,7 @@ pub struct User {
 ///
 /// # Errors
 /// `Kind::Failed` if a cluster cannot be read. It is not skipped, because it may use any image.
-pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
+pub fn users(parent: &Path) -> Result<Vec<ImageUser>, OpError> {
     let mut users = Vec::new();
     for listed in ktcw_state::list(parent)? {
         users.extend(user(listed.name, listed.opened)?);
@@ -97,13 +100,11 @@ pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
 
 /// Clusters of other state directories with VMs in this libvirt. Skips directories that are missing or belong to other users, who have
 /// their own image cache.
-fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<User>, OpError> {
-    let owners = (seen.domains.iter().map(|domain| &domain.owner)).chain(seen.pools.iter().map(|pool| &pool.owner));
-    let mut others: Vec<(&str, &ClusterName)> = owners
-        .flatten()
-        .map(|owner| (owner.state_dir.as_str(), &owner.cluster))
-        .filter(|(dir, _)| Path::new(dir).is_dir())
-        .collect();
+fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<ImageUser>, OpError> {
+    let of_domains = seen.domains.iter().map(|domain| &domain.owner);
+    let of_pools = seen.pools.iter().map(|pool| &pool.owner);
+    let owners = of_domains.chain(of_pools).flatten().filter(|owner| Path::new(&owner.state_dir).is_dir());
+    let mut others: Vec<(&str, &ClusterName)> = owners.map(|owner| (owner.state_dir.as_str(), &owner.cluster)).collect();
     others.sort();
     others.dedup();
     let mut users = Vec::new();
@@ -116,21 +117,25 @@ fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<U
     Ok(users)
 }
 
-fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>) -> Result<Option<User>, OpError> {
-    match opened.and_then(|dir| Ok((dir.load_plan()?, dir.history()?))) {
-        Ok((plan, history)) => Ok(plan.map(|plan| {
-            let needed = Upgrade::newest_first(&history).flat_map(|upgrade| [upgrade.from, upgrade.to]).chain([plan.releases()]);
-            let keys =
-                needed.flat_map(|releases| Product::ALL.map(|product| ktcw_image::release::key(product, releases.get(product))));
-            User { cluster, release_keys: keys.flatten().collect(), key: plan.resolved.image.key }
-        })),
-        Err(error) => {
-            let error = OpError::from(error);
-            let message = format!("could not find out which image cluster {cluster} uses: {}", error.message);
-            let hint = format!("repair the file, or delete the cluster: ktcw-vm down -c {cluster}");
-            Err(OpError { message, left: Some("No changes were made.".to_owned()), hint: Some(hint), ..error })
+/// Reads which image and releases a cluster needs. Returns `None` if it has no plan yet.
+fn user(cluster: ClusterName, opened: Result<ClusterDir, StoreError>) -> Result<Option<ImageUser>, OpError> {
+    let records = opened.and_then(|dir| Ok((dir.load_plan()?, dir.history()?)));
+    let (plan, history) = records.map_err(|error| unreadable(&cluster, error.into()))?;
+    let Some(plan) = plan else { return Ok(None) };
+    let of_upgrades = Upgrade::newest_first(&history).flat_map(|upgrade| [upgrade.from, upgrade.to]);
+    let mut release_keys = Vec::new();
+    for releases in of_upgrades.chain([plan.releases()]) {
+        for product in Product::ALL {
+            release_keys.extend(ktcw_image::release::key(product, releases.get(product)));
         }
     }
+    Ok(Some(ImageUser { cluster, key: plan.resolved.image.key, release_keys }))
+}
+
+fn unreadable(cluster: &ClusterName, error: OpError) -> OpError {
+    let message = format!("could not find out which image cluster {cluster} uses: {}", error.message);
+    let hint = format!("repair the file, or delete the cluster: ktcw-vm down -c {cluster}");
+    OpError { message, left: Some("No changes were made.".to_owned()), hint: Some(hint), ..error }
 }
 
 #[cfg(test)]
@@ -147,7 +152,7 @@ mod tests {
         dir
     }
 
-    fn names(users: &[User]) -> Vec<&str> {
+    fn names(users: &[ImageUser]) -> Vec<&str> {
         assert!(users.iter().all(|user| user.key == samples::image().key));
         users.iter().map(|user| user.cluster.as_str()).collect()
     }

@@ -1,5 +1,6 @@
 //! Lists the routes that the add-on `ingress` serves.
 
+use k8s_openapi::api::networking::v1::Ingress;
 use ktcw_adapters::kube::retry_read;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
@@ -15,61 +16,82 @@ pub const TRAEFIK: &str = "traefik";
 /// One combination of host and path from an `Ingress` or an `HTTPRoute`.
 #[derive(Debug, Serialize)]
 pub struct Route {
-    /// For example `Ingress default/web`.
+    /// The object that defines the route, for example `Ingress default/web`.
     pub object: String,
-    /// `None`: any host.
+    /// The host name, or `None` for any host.
     pub host: Option<String>,
     /// The URL path as the rule has it, or `/` if it has none.
     pub path: String,
 }
 
+/// Lists the routes of all Ingresses and HTTPRoutes that Traefik serves.
+///
 /// # Errors
 /// The cluster does not have the add-on, or its API does not answer.
 pub async fn list(env: &Env) -> Result<Vec<Route>, OpError> {
     let session = Session::open(env)?;
-    let (plan, api) = (&session.plan, session.api()?);
+    let plan = &session.plan;
+    let api = session.api()?;
     if !plan.spec.settings.has_addon("ingress") {
         return Err(OpError::usage("name a service; without the add-on ingress, there are no routes to list")
             .hint(format!("to install it: ktcw-vm up -c {} --addons ingress", plan.cluster)));
     }
-    let get = async |path| retry_read(|| api.get_json(path)).await;
-    let ingresses = get("/apis/networking.k8s.io/v1/ingresses").await?;
-    let http_routes = get("/apis/gateway.networking.k8s.io/v1/httproutes").await?;
-    Ok(elements(&ingresses["items"])
-        .flat_map(of_ingress)
-        .chain(elements(&http_routes["items"]).flat_map(of_http_route))
-        .collect())
+    let ingresses = retry_read(|| api.list_all::<Ingress>("")).await?;
+    let http_routes = retry_read(|| api.list("/apis/gateway.networking.k8s.io/v1/httproutes")).await?;
+    Ok(ingresses.iter().flat_map(of_ingress).chain(http_routes.iter().flat_map(of_http_route)).collect())
 }
 
-fn route(kind: &str, object: &Value, host: &Value, path: &Value) -> Route {
-    let [namespace, name] = ["namespace", "name"].map(|field| object["metadata"][field].as_str().unwrap_or_default());
-    Route {
-        object: one_line(&format!("{kind} {namespace}/{name}")),
-        host: host.as_str().map(one_line),
-        path: one_line(path.as_str().unwrap_or("/")),
+impl Route {
+    /// Sanitizes the texts, which come from the cluster and are printed on the user's terminal.
+    fn new(object: &str, host: Option<&str>, path: Option<&str>) -> Route {
+        Route { object: one_line(object), host: host.map(one_line), path: one_line(path.unwrap_or("/")) }
     }
 }
 
-fn of_ingress(ingress: &Value) -> Vec<Route> {
-    let spec = &ingress["spec"];
-    if spec["ingressClassName"].as_str().is_some_and(|class| class != TRAEFIK) {
+/// The routes of an Ingress, unless it names another controller's class. A default backend is a route for any host.
+fn of_ingress(ingress: &Ingress) -> Vec<Route> {
+    let Some(spec) = &ingress.spec else { return Vec::new() };
+    if spec.ingress_class_name.as_deref().is_some_and(|class| class != TRAEFIK) {
         return Vec::new();
     }
-    let paths =
-        elements(&spec["rules"]).flat_map(|rule| elements(&rule["http"]["paths"]).map(|path| (&rule["host"], &path["path"])));
-    let default = spec["defaultBackend"].is_object().then_some((&Value::Null, &Value::Null));
-    paths.chain(default).map(|(host, path)| route("Ingress", ingress, host, path)).collect()
+    let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+    let name = ingress.metadata.name.as_deref().unwrap_or_default();
+    let object = format!("Ingress {namespace}/{name}");
+    let mut routes = Vec::new();
+    for rule in spec.rules.iter().flatten() {
+        for path in rule.http.iter().flat_map(|http| &http.paths) {
+            routes.push(Route::new(&object, rule.host.as_deref(), path.path.as_deref()));
+        }
+    }
+    if spec.default_backend.is_some() {
+        routes.push(Route::new(&object, None, None));
+    }
+    routes
 }
 
-fn of_http_route(object: &Value) -> Vec<Route> {
-    let ours =
-        elements(&object["status"]["parents"]).filter(|parent| parent["controllerName"] == "traefik.io/gateway-controller");
-    let mut conditions = ours.flat_map(|parent| elements(&parent["conditions"]));
-    if !conditions.any(|condition| condition["type"] == "Accepted" && condition["status"] == "True") {
+/// The routes of an HTTPRoute, which is a custom resource, if Traefik has accepted it.
+fn of_http_route(http_route: &Value) -> Vec<Route> {
+    if !is_accepted_by_traefik(http_route) {
         return Vec::new();
     }
-    let hosts =
-        object["spec"]["hostnames"].as_array().filter(|hosts| !hosts.is_empty()).map_or(&[Value::Null][..], Vec::as_slice);
-    let paths = elements(&object["spec"]["rules"]).flat_map(|rule| elements(&rule["matches"])).map(|one| &one["path"]["value"]);
-    paths.flat_map(|path| hosts.iter().map(|host| route("HTTPRoute", object, host, path))).collect()
+    let namespace = http_route["metadata"]["namespace"].as_str().unwrap_or_default();
+    let name = http_route["metadata"]["name"].as_str().unwrap_or_default();
+    let object = format!("HTTPRoute {namespace}/{name}");
+    let mut hosts: Vec<Option<&str>> = elements(&http_route["spec"]["hostnames"]).map(Value::as_str).collect();
+    if hosts.is_empty() {
+        hosts.push(None);
+    }
+    let mut routes = Vec::new();
+    for matcher in elements(&http_route["spec"]["rules"]).flat_map(|rule| elements(&rule["matches"])) {
+        let path = matcher["path"]["value"].as_str();
+        routes.extend(hosts.iter().map(|host| Route::new(&object, *host, path)));
+    }
+    routes
+}
+
+fn is_accepted_by_traefik(http_route: &Value) -> bool {
+    let parents = elements(&http_route["status"]["parents"]);
+    let of_traefik = parents.filter(|parent| parent["controllerName"] == "traefik.io/gateway-controller");
+    let mut conditions = of_traefik.flat_map(|parent| elements(&parent["conditions"]));
+    conditions.any(|condition| condition["type"] == "Accepted" && condition["status"] == "True")
 }
