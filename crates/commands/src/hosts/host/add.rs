@@ -22,16 +22,16 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
-/// For a known host, options that are not set keep their values.
+/// The options of `host add`. For a known host, options that are not set keep their values.
 #[derive(Debug, Clone)]
 pub struct AddRequest {
     /// What commands call the host. It need not be its DNS name.
     pub name: HostName,
-    /// For example `qemu+ssh://root@nuc1/system`. Required for a new host.
+    /// The URI of its libvirt, for example `qemu+ssh://root@nuc1/system`. A new host needs one.
     pub uri: Option<SshUri>,
-    /// The fingerprint that the host's key must have. Replaces the question.
+    /// The fingerprint that the host's key must have. With it, the user is not asked.
     pub fingerprint: Option<String>,
-    /// Where other computers send its VXLAN packets. If only `uri` is set: the address at which SSH reaches it.
+    /// Where other computers send its VXLAN packets. If only `uri` is set, this is the address at which SSH reaches it.
     pub address: Option<Ipv4Addr>,
     /// The failure domain. By default, a host is its own zone.
     pub zone: Option<HostName>,
@@ -41,7 +41,7 @@ pub struct AddRequest {
     pub power_on: Option<String>,
 }
 
-/// Returns the results of all checks. The host is recorded unless one of them is a missing requirement.
+/// Checks a host, and returns the results of all checks. The host is recorded unless one of them is a missing requirement.
 ///
 /// # Errors
 /// `Kind::Usage` if the URI, the key file or a usable address is missing, `Reason::Unreachable` if SSH cannot connect,
@@ -49,7 +49,8 @@ pub struct AddRequest {
 /// has another name already, `Reason::HostUnfit` if it was replaced while a cluster uses it. The host is not recorded then. It is recorded
 /// if only the deletion of leftover VMs fails.
 pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpError> {
-    let (name, registry) = (&request.name, Registry::load(&env.state_dir)?);
+    let name = &request.name;
+    let registry = Registry::load(&env.state_dir)?;
     let known = registry.find(name);
     let Some(uri) = request.uri.as_ref().or(known.map(|known| &known.uri)) else {
         return Err(OpError::usage(format!("host {name} is new, so its URI is needed"))
@@ -60,11 +61,8 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
     }
     // Other commands must not use the key before it is accepted.
     let scratch = tempfile::tempdir_in(host_registry::ensure_ssh_dir(&env.state_dir)?).map_err(OpError::failed)?;
-    let key_option = uri.key_file().map(|path| format!("-i {} ", path.display())).unwrap_or_default();
-    let try_ssh = |error: HostError| {
-        OpError::from(error).hint(format!("this must work without a password: ssh {key_option}{}", uri.login()))
-    };
-    let host_key = uri.fetch_key(name, scratch.path()).map_err(try_ssh)?;
+
+    let host_key = uri.fetch_key(name, scratch.path()).map_err(|error| ssh_failed(uri, error))?;
     accept_key(env, request, known, &host_key)?;
     let mut entry = HostEntry {
         name: name.clone(),
@@ -77,28 +75,40 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
         drained: false,
     };
     host_registry::write_ssh_files(&entry, scratch.path())?;
-    let reached_at = entry.shell(scratch.path()).server_address().map_err(try_ssh)?;
+    let reached_at = entry.shell(scratch.path()).server_address().map_err(|error| ssh_failed(uri, error))?;
     // Keep the stored address, which may come from --address, unless the URI is new.
     let kept = known.filter(|_| request.uri.is_none()).map(|known| known.address);
     entry.address = check_address(&registry, &entry, request.address.or(kept).or(reached_at.parse().ok()))?;
 
     let mut findings = examine(env, &entry, scratch.path())?;
-    if findings.iter().all(|finding| finding.ok || finding.optional) {
-        // Hosts that were installed from one disk image may share a key.
-        if known.is_some_and(|known| (&known.host_key, &known.uri, known.address) != (&entry.host_key, &entry.uri, entry.address))
-        {
-            ensure_same_host(env, &env.member_in(&entry, scratch.path())?)?;
-        }
-        findings.extend(reactivate(env, &entry)?);
-        Registry::edit(&env.state_dir, |registry| registry.put(entry.clone()))?;
-        remove_leftovers(env, Arc::new(env.member(&entry)?)).await?;
+    if findings.iter().any(|finding| !finding.ok && !finding.optional) {
+        return Ok(findings);
     }
+    if known.is_some_and(|known| may_be_another_computer(known, &entry)) {
+        ensure_same_host(env, &env.member_in(&entry, scratch.path())?)?;
+    }
+    findings.extend(reactivate(env, &entry)?);
+    Registry::edit(&env.state_dir, |registry| registry.put(entry.clone()))?;
+    remove_leftovers(env, Arc::new(env.member(&entry)?)).await?;
     Ok(findings)
 }
 
+/// Adds the `ssh` command with which the user can try the connection.
+fn ssh_failed(uri: &SshUri, error: HostError) -> OpError {
+    let key_option = uri.key_file().map(|path| format!("-i {} ", path.display())).unwrap_or_default();
+    OpError::from(error).hint(format!("this must work without a password: ssh {key_option}{}", uri.login()))
+}
+
+/// Whether a known name may now mean another computer. The key alone does not tell: hosts from one disk image may share it.
+fn may_be_another_computer(known: &HostEntry, new: &HostEntry) -> bool {
+    known.host_key != new.host_key || known.uri != new.uri || known.address != new.address
+}
+
+/// Accepts a host key that has the requested fingerprint, is the known one, or is new and trusted by the user.
 /// A changed key needs `--fingerprint`, so that neither `--yes` nor habit accepts an impostor.
 fn accept_key(env: &Env, request: &AddRequest, known: Option<&HostEntry>, key: &HostKey) -> Result<(), OpError> {
-    let (name, seen) = (&request.name, key.fingerprint());
+    let name = &request.name;
+    let seen = key.fingerprint();
     let compare = format!("ssh-keygen -lf {}", key.file());
     let refused = |message: String| OpError::host(message).reason(Reason::HostKeyChanged).left("No changes were made.");
     match (&request.fingerprint, known) {
@@ -113,10 +123,7 @@ fn accept_key(env: &Env, request: &AddRequest, known: Option<&HostEntry>, key: &
         }
         (None, None) => {
             env.status(&format!("the SSH host key of {name} is {seen}\nto compare it, run on {name}: {compare}"));
-            match env.frontend.approves("trust this key?")? {
-                true => Ok(()),
-                false => Err(OpError::failed("the host was not added")),
-            }
+            if env.frontend.approves("trust this key?")? { Ok(()) } else { Err(OpError::failed("the host was not added")) }
         }
     }
 }
@@ -129,8 +136,8 @@ fn check_address(registry: &Registry, entry: &HostEntry, address: Option<Ipv4Add
         return Err(OpError::usage(format!("could not find the IPv4 address at which other computers reach {name}"))
             .hint("add --address with that address"));
     };
-    match registry.hosts.iter().find(|other| other.name != *name && other.address == address && other.host_key == entry.host_key)
-    {
+    let mut others = registry.hosts.iter().filter(|other| other.name != *name);
+    match others.find(|other| other.address == address && other.host_key == entry.host_key) {
         None => Ok(address),
         Some(other) => Err(OpError::usage(format!("{address} is already the address of host {}", other.name))
             .reason(Reason::AlreadyExists)
@@ -138,17 +145,19 @@ fn check_address(registry: &Registry, entry: &HostEntry, address: Option<Ipv4Add
     }
 }
 
+/// Checks the host's system, then its libvirt, then the network path to it. Stops early if the later checks could not run.
 /// `ssh_dir` has the entry's files for `ssh`.
 fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>, OpError> {
     let member = env.member_in(entry, ssh_dir)?;
-    let missing = |refusal: Refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint);
+
     let system = match hosts::inspect(&member.shell, &system_pool_root()) {
         Ok(system) => system,
         Err(error) => return Ok(vec![Finding::missing("root", error.to_string(), error.hint().unwrap_or_default())]),
     };
     let mut findings = vec![Finding::ok("ssh", format!("{} at {}, with root privileges", entry.uri.login(), entry.address))];
-    findings.extend(preflight::hosts::system_refusals(&system, false).into_iter().map(missing));
-    if findings.len() > 1 {
+    let refusals = preflight::hosts::system_refusals(&system, false);
+    if !refusals.is_empty() {
+        findings.extend(refusals.into_iter().map(missing));
         return Ok(findings);
     }
     let facts = match member.facts() {
@@ -161,29 +170,38 @@ fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>,
             return Ok(findings);
         }
     };
-    let libvirt = &facts.libvirt;
-    findings.push(match preflight::hosts::version_refusal(libvirt) {
-        None => Finding::ok("libvirt", format!("{}, with QEMU {}", libvirt.libvirt_version, libvirt.qemu_version)),
-        Some(refusal) => missing(refusal),
-    });
-    findings.push(match libvirt.kvm_listed {
-        true => Finding::ok("kvm", "available; `up` tests it with the cluster's kernel"),
-        false => {
-            Finding::note("kvm", "not available, so clusters on this host are emulated", "enable virtualization in the firmware")
-        }
-    });
-    let disk = facts.system.free_disk_mib.map_or_else(String::new, |free| format!(", {free} MiB of disk space"));
-    findings.push(Finding::ok("free", format!("{} of {} MiB of memory{disk}", libvirt.free_memory_mib, libvirt.memory_mib)));
-    findings.push(match preflight::hosts::clock_problem(&facts.system) {
-        None => Finding::ok("clock", "agrees with this computer's"),
-        Some(problem) => Finding::note("clock", problem, preflight::hosts::SET_CLOCK),
-    });
-    findings.extend(network(&facts)?);
+    findings.extend(libvirt_findings(&facts));
+    findings.extend(network_findings(&facts)?);
     Ok(findings)
 }
 
-/// The path between this computer and the host. `up` checks the paths between the hosts.
-fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
+fn missing(refusal: Refusal) -> Finding {
+    Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)
+}
+
+/// Judges the versions, KVM, the free capacity and the clock of a host whose libvirt answers.
+fn libvirt_findings(facts: &MemberFacts) -> [Finding; 4] {
+    let libvirt = &facts.libvirt;
+    let versions = match preflight::hosts::version_refusal(libvirt) {
+        None => Finding::ok("libvirt", format!("{}, with QEMU {}", libvirt.libvirt_version, libvirt.qemu_version)),
+        Some(refusal) => missing(refusal),
+    };
+    let kvm = if libvirt.kvm_listed {
+        Finding::ok("kvm", "available; `up` tests it with the cluster's kernel")
+    } else {
+        Finding::note("kvm", "not available, so clusters on this host are emulated", "enable virtualization in the firmware")
+    };
+    let disk = facts.system.free_disk_mib.map_or_else(String::new, |free| format!(", {free} MiB of disk space"));
+    let free = Finding::ok("free", format!("{} of {} MiB of memory{disk}", libvirt.free_memory_mib, libvirt.memory_mib));
+    let clock = match preflight::hosts::clock_problem(&facts.system) {
+        None => Finding::ok("clock", "agrees with this computer's"),
+        Some(problem) => Finding::note("clock", problem, preflight::hosts::SET_CLOCK),
+    };
+    [versions, kvm, free, clock]
+}
+
+/// Checks the path between this computer and the host. `up` checks the paths between the hosts.
+fn network_findings(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
     let Some(address) = links::own_address(&[facts.endpoint.address])? else {
         return Ok(vec![Finding::ok("network", "this host is this computer")]);
     };
@@ -196,7 +214,8 @@ fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
 
 /// Refuses a reinstalled or different computer under a name that clusters use: they would create empty VMs with the old identities on it.
 fn ensure_same_host(env: &Env, member: &Member) -> Result<(), OpError> {
-    let (name, seen) = (member.name(), member.call(|host| host.observe())?);
+    let name = member.name();
+    let seen = member.call(|host| host.observe())?;
     for dir in host_registry::placed_clusters(&env.state_dir)? {
         let is_intact = dir.load_plan()?.is_some() && !preconditions::is_being_deleted(&dir.history()?);
         if is_intact && host_registry::uses_host(&dir, name) && !has_parts_of(&seen, &dir.owner()) {
@@ -229,9 +248,10 @@ fn reactivate(env: &Env, entry: &HostEntry) -> Result<Vec<Finding>, OpError> {
     Ok(notes)
 }
 
-/// A host that was removed as lost may come back with VMs that have been replaced or deleted since.
+/// Offers to delete VMs that no cluster uses. A host that was removed as lost may come back with VMs that were replaced or deleted.
 async fn remove_leftovers(env: &Env, member: Arc<Member>) -> Result<(), OpError> {
-    let (name, clusters) = (member.name(), host_registry::placed_clusters(&env.state_dir)?);
+    let name = member.name();
+    let clusters = host_registry::placed_clusters(&env.state_dir)?;
     let seen = member.call(|host| host.observe())?;
     for left in possible_leftovers(&Registry::load(&env.state_dir)?, &clusters, &member.entry) {
         // After an adoption, the other computer may have added this host to the cluster.

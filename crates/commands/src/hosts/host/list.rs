@@ -22,7 +22,7 @@ pub struct HostRow {
     pub drained: bool,
     /// The clusters of this state directory that use it.
     pub clusters: Vec<ClusterName>,
-    /// `None`: the host is unreachable.
+    /// What it can offer to VMs, or `None` if it is unreachable.
     pub capacity: Option<Capacity>,
     /// Why it is unreachable.
     pub problem: Option<String>,
@@ -33,10 +33,10 @@ pub struct HostRow {
 /// What a host that answers can offer to VMs.
 #[derive(Debug, Serialize)]
 pub struct Capacity {
-    /// As its libvirt reports it.
+    /// The free memory, as its libvirt reports it.
     pub free_memory_mib: u64,
     pub(crate) memory_mib: u64,
-    /// In the directory of the storage pools; `None`: unknown.
+    /// The free space in the directory of the storage pools, if it is known.
     pub free_disk_mib: Option<u64>,
     /// Whether libvirt lists KVM. That does not prove that it works.
     pub kvm: bool,
@@ -55,7 +55,8 @@ pub fn list(env: &Env) -> Result<Vec<HostRow>, OpError> {
     let clusters = host_registry::readable_placed_clusters(&env.state_dir)?;
     let members = Registry::load(&env.state_dir)?.hosts.iter().map(|entry| env.member(entry)).collect::<Result<Vec<_>, _>>()?;
     Ok(in_parallel(&members, |member| {
-        let (entry, facts) = (&member.entry, member.facts());
+        let entry = &member.entry;
+        let facts = member.facts();
         HostRow {
             name: entry.name.clone(),
             address: entry.address,

@@ -32,17 +32,26 @@ pub(super) fn check_state(dir: &ClusterDir) -> Result<(), OpError> {
 
 /// The snapshot that the remaining nodes must return to: that of the open lab, or else that of an interrupted restore.
 pub(super) fn snapshot_to_restore(dir: &ClusterDir) -> Result<Option<Name>, OpError> {
-    let of_lab = lab::load_lab_records(dir)?.open.filter(|open| open.phase != lab::Phase::Closing);
-    let of_lab = of_lab.and_then(|open| Name::parse(&open.lab.snapshot()).ok());
-    let of_lab = of_lab.filter(|name| lookup::named(dir, name).is_ok_and(|record| record.state == State::Complete));
-    Ok(of_lab.or(open_restore(&dir.history()?).and_then(|open| Name::parse(&open.snapshot).ok())))
+    let of_lab = snapshot_of_open_lab(dir)?;
+    let of_restore = open_restore(&dir.history()?).and_then(|open| Name::parse(&open.snapshot).ok());
+    Ok(of_lab.or(of_restore))
 }
 
-/// Restores that snapshot, and closes the lab. The hosts must already be recorded as lost.
+/// The snapshot of the open lab, if it is complete and the lab is not already closing.
+fn snapshot_of_open_lab(dir: &ClusterDir) -> Result<Option<Name>, OpError> {
+    let open = lab::load_lab_records(dir)?.open.filter(|open| open.phase != lab::Phase::Closing);
+    let name = open.and_then(|open| Name::parse(&open.lab.snapshot()).ok());
+    Ok(name.filter(|name| lookup::named(dir, name).is_ok_and(|record| record.state == State::Complete)))
+}
+
+/// Restores the snapshot of [`snapshot_to_restore`] on the remaining nodes, and closes the lab. Also marks the unfinished upgrade steps of
+/// lost nodes as done. The hosts must already be recorded as lost.
 pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let name = snapshot_to_restore(&dir)?;
-    if let Some(saved) = name.as_ref().map(|name| etcd_snapshot::named(&dir, name)).transpose()?.flatten() {
+    if let Some(name) = &name
+        && let Some(saved) = etcd_snapshot::named(&dir, name)?
+    {
         return Box::pin(restore_etcd::restore(env, &saved, false)).await.map(drop);
     }
     let mut cluster = LockedCluster::new(env, "host remove", |_| Ok(()))?;
@@ -67,11 +76,14 @@ pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
 /// During an upgrade, gives a new node the oldest versions among the remaining controllers. An older etcd could not join, and a
 /// kubelet must not be newer than an API server.
 pub(super) fn choose_versions(dir: &mut ClusterDir, lock: &Lock, node: &NodeName) -> Result<(), OpError> {
-    let (Some(_), Some(plan)) = (Upgrade::unfinished(&dir.history()?), dir.load_plan()?) else { return Ok(()) };
+    let is_upgrading = Upgrade::unfinished(&dir.history()?).is_some();
+    let Some(plan) = dir.load_plan()?.filter(|_| is_upgrading) else { return Ok(()) };
     let remaining = plan.without_lost_nodes();
     let etcd = remaining.controllers().map(|other| plan.releases_of(&other.name).etcd).min();
     let kubernetes = remaining.control_planes().map(|other| plan.releases_of(&other.name).kubernetes).min();
     let mut versions = plan.spec.versions.clone();
-    versions.nodes.extend(kubernetes.zip(etcd).map(|(kubernetes, etcd)| (node.clone(), Releases { kubernetes, etcd })));
+    if let Some((kubernetes, etcd)) = kubernetes.zip(etcd) {
+        versions.nodes.insert(node.clone(), Releases { kubernetes, etcd });
+    }
     Ok(dir.save_target(lock, &plan.with_versions(versions))?)
 }

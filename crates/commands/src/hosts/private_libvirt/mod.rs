@@ -23,9 +23,9 @@ const SUBDIRECTORIES: [&str; 6] = ["lib", "log", "cache", "run", "etc", "pids"];
 
 /// The location of a private libvirt, which need not exist yet.
 pub struct PrivateLibvirt {
-    /// Name of its network namespace: `$KTCW_NETNS`, or `ktcw`.
+    /// The name of its network namespace: `$KTCW_NETNS`, or `ktcw`.
     pub namespace: String,
-    /// Holds its configuration and the disks of its VMs: `$KTCW_LIBVIRT_DIR`, or `/var/lib/ktcw-vm/libvirt`.
+    /// The directory with its configuration and the disks of its VMs: `$KTCW_LIBVIRT_DIR`, or `/var/lib/ktcw-vm/libvirt`.
     pub directory: PathBuf,
 }
 
@@ -44,11 +44,12 @@ impl PrivateLibvirt {
         ["etc/host-uuid", "pids"].iter().all(|name| self.directory.join(name).exists())
     }
 
-    /// Whether a command must run inside it. `may_create`: the command needs a libvirt even if there is no cluster yet.
+    /// Whether a command must run inside it. With `may_create`, the command needs a libvirt even if there is no cluster yet.
     pub fn must_enter(&self, may_create: bool) -> bool {
-        let is_needed =
-            || distro::init_system() == Init::None && !system_libvirt_is_usable() && ktcw_image::installed("libvirtd");
-        nix::unistd::geteuid().is_root() && !is_inside() && (self.exists() || (may_create && is_needed()))
+        if !nix::unistd::geteuid().is_root() || is_inside() {
+            return false;
+        }
+        self.exists() || (may_create && host_needs_private_libvirt())
     }
 
     /// Starts the daemons that do not run, and returns when libvirt answers.
@@ -130,23 +131,25 @@ impl PrivateLibvirt {
         replace_process(self.script(&["exec"]).arg(program).args(args))
     }
 
-    /// Quicker than `start` if it runs.
+    /// Starts it unless its socket answers, which is quicker to find out than running `start`.
     fn start_if_down(&self) -> Result<(), OpError> {
         UnixStream::connect(self.directory.join("run/libvirt-sock")).map(drop).or_else(|_| self.start())
     }
 
+    /// The command that runs `daemons.sh` for this libvirt.
     fn script(&self, args: &[&str]) -> Command {
         let mut command = Command::new("bash");
         command.args(["-c", include_str!("daemons.sh"), "daemons.sh", &self.namespace]).arg(&self.directory).args(args);
         command
     }
 
+    /// Runs `daemons.sh`, and returns its standard output.
     fn run(&self, args: &[&str]) -> Result<String, OpError> {
         let output = self.script(args).output().map_err(|error| OpError::host(format!("could not run bash: {error}")))?;
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(OpError::host(String::from_utf8_lossy(&output.stderr).trim())),
+        if !output.status.success() {
+            return Err(OpError::host(String::from_utf8_lossy(&output.stderr).trim()));
         }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 
@@ -155,6 +158,11 @@ pub fn is_local(env: &Env) -> bool {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok();
     let uri = env.libvirt.as_deref().or(dir.as_ref().and_then(ClusterDir::libvirt));
     uri.is_none_or(|uri| uri == "qemu:///system") && dir.is_none_or(|dir| dir.spec().placement.is_none())
+}
+
+/// Whether libvirt is installed, but neither runs nor has an init system that could start it.
+fn host_needs_private_libvirt() -> bool {
+    distro::init_system() == Init::None && !system_libvirt_is_usable() && ktcw_image::installed("libvirtd")
 }
 
 fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
@@ -170,11 +178,17 @@ fn is_inside() -> bool {
 
 /// Whether the system's libvirt runs, and not in another network namespace, where its VMs could not be reached.
 pub fn system_libvirt_is_usable() -> bool {
-    let network_of = |pid: &str| std::fs::read_link(format!("/proc/{}/ns/net", pid.trim())).ok();
+    let sockets = ["libvirt-sock", "virtqemud-sock"];
+    if !sockets.iter().any(|name| UnixStream::connect(Path::new(RUN_DIR).join(name)).is_ok()) {
+        return false;
+    }
     let pid_files = ["/run/libvirtd.pid", "/run/libvirt/libvirtd.pid", "/run/virtnetworkd.pid", "/run/libvirt/virtnetworkd.pid"];
-    let mut networks = pid_files.iter().filter_map(|file| network_of(&std::fs::read_to_string(file).ok()?));
-    ["libvirt-sock", "virtqemud-sock"].iter().any(|name| UnixStream::connect(Path::new(RUN_DIR).join(name)).is_ok())
-        && networks.all(|network| Some(network) == network_of("self"))
+    let pids = pid_files.iter().filter_map(|file| std::fs::read_to_string(file).ok());
+    pids.filter_map(|pid| network_namespace_of(pid.trim())).all(|namespace| Some(namespace) == network_namespace_of("self"))
+}
+
+fn network_namespace_of(pid: &str) -> Option<PathBuf> {
+    std::fs::read_link(format!("/proc/{pid}/ns/net")).ok()
 }
 
 #[cfg(test)]
