@@ -27,7 +27,7 @@ const RESERVE_MIB: u64 = 1024;
 const MERGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Refuses a cluster on other hosts: a fork copies disk files on this computer.
-pub(crate) fn is_local(plan: &Plan) -> Result<(), OpError> {
+pub(crate) fn ensure_local(plan: &Plan) -> Result<(), OpError> {
     if plan.spec.placement.is_none() {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(crate) fn is_local(plan: &Plan) -> Result<(), OpError> {
 }
 
 /// Refuses a snapshot that does not exist or has only etcd's data.
-pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
+pub(crate) fn ensure_snapshot_has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     let of_vms = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
     if !of_vms && etcd_snapshot::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
@@ -48,18 +48,13 @@ pub(crate) fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
 }
 
 /// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many new forks.
-pub(crate) async fn host(origin: &LockedCluster, record: &SnapshotRecord, plan: &Plan, new_forks: usize) -> Result<(), OpError> {
-    let mut missing = netns::missing_requirements();
-    if !ktcw_image::installed("qemu-img") {
-        missing.push("the program qemu-img (package qemu-utils)".to_owned());
-    }
-    if !missing.is_empty() {
-        let error = OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED);
-        return Err(match nix::unistd::geteuid().is_root() {
-            true => error,
-            false => error.hint("root cannot use your clusters, so create the original as root too"),
-        });
-    }
+pub(crate) async fn ensure_host_fits(
+    origin: &LockedCluster,
+    record: &SnapshotRecord,
+    plan: &Plan,
+    new_forks: usize,
+) -> Result<(), OpError> {
+    ensure_requirements()?;
     if let Some(taken) = netns::existing_namespace(&plan.network) {
         return Err(OpError::host(format!("network namespace {taken} already exists"))
             .hint(format!("choose another name or, if it is unused: ip netns delete {taken}")));
@@ -71,7 +66,7 @@ pub(crate) async fn host(origin: &LockedCluster, record: &SnapshotRecord, plan: 
     refusals.retain(|refusal| refusal.about != Subject::Memory);
     preflight::refuse(&refusals)?;
 
-    // If another QEMU cannot load the memory, the fork boots.
+    // Ignore the version of QEMU: if another one cannot load the memory, the fork boots.
     let facts = HostFacts { qemu_version: record.fits.qemu_version.clone(), ..facts };
     let differs = record.fits.differs(&Compatibility::of(&record.restored_plan(&origin.session.plan), &facts));
     if !differs.is_empty() {
@@ -89,26 +84,41 @@ pub(crate) async fn host(origin: &LockedCluster, record: &SnapshotRecord, plan: 
     await_capacity(origin, &record.name).await
 }
 
-/// Waits if only memory is missing, and KSM may still free some.
+/// Refuses a host without the privileges and programs that a fork needs.
+fn ensure_requirements() -> Result<(), OpError> {
+    let mut missing = netns::missing_requirements();
+    if !ktcw_image::installed("qemu-img") {
+        missing.push("the program qemu-img (package qemu-utils)".to_owned());
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let error = OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED);
+    if nix::unistd::geteuid().is_root() {
+        return Err(error);
+    }
+    Err(error.hint("root cannot use your clusters, so create the original as root too"))
+}
+
+/// Refuses a host without enough memory or disk space for the snapshot. Waits first if only memory is missing, and KSM, the kernel's
+/// merging of equal pages, may still free some.
 async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpError> {
-    let (host, plan, name) = (origin.host.clone(), origin.session.plan.clone(), name.to_string());
+    let host = origin.host.clone();
+    let plan = origin.session.plan.clone();
+    let name = name.to_string();
     let sizes: Vec<SnapshotSize> = blocking(move || {
         let disks = plan.nodes.iter().flat_map(|node| node.domain.writable_disks());
         disks.map(|disk| host.snapshot_size(&plan.storage, &disk.volume, &name)).collect()
     })
     .await?;
-    let current_refusals = || async {
-        let host = origin.host.clone();
-        let facts = blocking(move || host.facts()).await?;
-        Ok::<_, OpError>(capacity(&origin.session.plan, &sizes, facts.free_memory_mib, origin.host.free_disk_mib()))
-    };
+
     let merged = until(
         "enough memory",
         cluster_time::from_host(MERGE_TIMEOUT),
         cluster_time::from_host(Duration::from_secs(2)),
         |text| origin.session.env.status(text),
         || async {
-            match current_refusals().await.as_deref() {
+            match current_capacity(origin, &sizes).await.as_deref() {
                 Ok([Refusal { about: Subject::Memory, .. }]) if Ksm::of_host().is_on() => Readiness::NotYet(format!(
                     "too little free memory; waiting up to {} s for KSM to free some",
                     MERGE_TIMEOUT.as_secs()
@@ -119,22 +129,31 @@ async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpErr
     );
     // The refusal says more than a timeout.
     let _ = merged.await;
-    preflight::refuse(&current_refusals().await?)
+    preflight::refuse(&current_capacity(origin, &sizes).await?)
 }
 
-/// The saved memory also takes disk space until it is loaded.
+/// Applies [`capacity`] to what is free on the host now.
+async fn current_capacity(origin: &LockedCluster, sizes: &[SnapshotSize]) -> Result<Vec<Refusal>, OpError> {
+    let host = origin.host.clone();
+    let facts = blocking(move || host.facts()).await?;
+    Ok(capacity(&origin.session.plan, sizes, facts.free_memory_mib, origin.host.free_disk_mib()))
+}
+
+/// The refusals for too little memory or disk space. The saved memory also takes disk space until it is loaded.
 pub(crate) fn capacity(plan: &Plan, sizes: &[SnapshotSize], free_memory_mib: u64, free_disk_mib: Option<u64>) -> Vec<Refusal> {
-    let (guests, disks) = sizes.iter().fold((0, 0), |sum, size| (sum.0 + (size.memory >> 20), sum.1 + (size.disk >> 20)));
+    let guests: u64 = sizes.iter().map(|size| size.memory >> 20).sum();
+    let disks: u64 = sizes.iter().map(|size| size.disk >> 20).sum();
     let qemu: u64 = plan.nodes.iter().map(|node| QEMU_OVERHEAD_MIB + node.domain.translations_mib.map_or(0, u64::from)).sum();
-    let refusal = |(about, need, free): (Subject, u64, Option<u64>)| {
-        free.filter(|free| *free < need + RESERVE_MIB).map(|free| Refusal {
-            about,
-            message: format!("the fork needs {need} MiB and a reserve of {RESERVE_MIB} MiB, but only {free} MiB are free"),
-            hint: "delete another cluster; `ktcw-vm list` shows them".to_owned(),
-        })
-    };
-    [(Subject::Memory, guests + qemu, Some(free_memory_mib)), (Subject::Disk, guests + disks, free_disk_mib)]
-        .into_iter()
-        .filter_map(refusal)
-        .collect()
+    let memory = shortage(Subject::Memory, guests + qemu, free_memory_mib);
+    let disk = free_disk_mib.and_then(|free| shortage(Subject::Disk, guests + disks, free));
+    memory.into_iter().chain(disk).collect()
+}
+
+/// A refusal if `free` MiB do not cover `need` MiB and the reserve.
+fn shortage(about: Subject, need: u64, free: u64) -> Option<Refusal> {
+    (free < need + RESERVE_MIB).then(|| Refusal {
+        about,
+        message: format!("the fork needs {need} MiB and a reserve of {RESERVE_MIB} MiB, but only {free} MiB are free"),
+        hint: "delete another cluster; `ktcw-vm list` shows them".to_owned(),
+    })
 }

@@ -1,5 +1,6 @@
 //! `ktcw-vm fork`: creates, starts and verifies a fork. A fork that fails or is interrupted is deleted.
 
+use crate::state::fork::copy::Startup;
 use crate::state::fork::{check, copy, identity};
 use jiff::Timestamp;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
@@ -27,8 +28,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How a fork is started.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
-    /// Do not use the snapshot's memory.
+pub struct ForkOptions {
+    /// Boot the VMs from the snapshot's disks, instead of resuming them from its memory.
     pub boot: bool,
     /// Run the health checks once its VMs run.
     pub verify: bool,
@@ -36,8 +37,8 @@ pub struct Options {
     pub pause: bool,
     /// Switch on KSM, with which the host's kernel merges equal memory pages of VMs.
     pub share_memory: bool,
-    /// How many forks the caller will start and leave running, including this one. An emulated cluster gets a warning if its time dilation is too small for
-    /// them. 0 skips that check, which takes some seconds.
+    /// How many forks the caller will start and leave running, including this one. An emulated cluster gets a warning if its time
+    /// dilation is too small for them. 0 skips that check, which takes some seconds.
     pub new_forks: usize,
 }
 
@@ -45,11 +46,11 @@ pub struct Options {
 pub struct Forked {
     /// Whether the VMs resumed from the snapshot's memory instead of booting.
     pub from_memory: bool,
-    /// The health checks; `None` without [`Options::verify`].
+    /// The health checks; `None` without [`ForkOptions::verify`].
     pub report: Option<Report>,
 }
 
-/// `prefix` with the numbers from 1 to `count`.
+/// The names that consist of `prefix` and the numbers from 1 to `count`.
 ///
 /// # Errors
 /// `Kind::Usage` if one of the results is not a valid cluster name.
@@ -60,13 +61,14 @@ pub fn numbered(prefix: &str, count: u8) -> Result<Vec<ClusterName>, OpError> {
 
 /// Whether `name` is a complete fork of this snapshot, which a repeated `fork --count` keeps.
 pub fn is_fork_of(env: &Env, snapshot: &Name, name: &ClusterName) -> bool {
-    let compare = || {
-        let record = named(&ClusterDir::open(&env.state_dir, &env.cluster)?, snapshot)?;
-        let history = ClusterDir::open(&env.state_dir, name)?.history()?;
-        let is_whole = !is_interrupted_fork(&history) && !history.is_unfinished(&ClusterStep::RemoveCluster.into());
-        Ok::<_, OpError>(is_whole && copy::began_as_fork(&history, &env.cluster, &record))
-    };
-    compare().unwrap_or(false)
+    try_is_fork_of(env, snapshot, name).unwrap_or(false)
+}
+
+fn try_is_fork_of(env: &Env, snapshot: &Name, name: &ClusterName) -> Result<bool, OpError> {
+    let record = named(&ClusterDir::open(&env.state_dir, &env.cluster)?, snapshot)?;
+    let history = ClusterDir::open(&env.state_dir, name)?.history()?;
+    let is_whole = !is_interrupted_fork(&history) && !history.is_unfinished(&ClusterStep::RemoveCluster.into());
+    Ok(is_whole && copy::began_as_fork(&history, &env.cluster, &record))
 }
 
 /// Checks that a new fork may take this name: it is unused, or that of an incomplete fork.
@@ -84,6 +86,7 @@ pub fn check_name(env: &Env, name: &ClusterName) -> Result<(), OpError> {
         .hint(format!("choose another name for the fork{or_delete}")))
 }
 
+/// Whether a directory is that of an interrupted fork, or has neither a journal record nor a plan yet.
 fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
     let history = dir.history()?;
     Ok(is_interrupted_fork(&history) || (history.records.is_empty() && dir.load_plan()?.is_none()))
@@ -95,26 +98,28 @@ fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
 /// Those of [`check_name`]. `Reason::NotFound` for an unknown snapshot. `Reason::Incompatible` if it has only etcd's data or no longer
 /// fits, or the cluster runs on other hosts. `Kind::Host` if privileges, programs, memory or disk space are missing. A fork that fails
 /// later is deleted; the error says so if that fails too. See also the [common errors](crate#errors).
-pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Options) -> Result<Forked, OpError> {
+pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: ForkOptions) -> Result<Forked, OpError> {
     check_name(env, name)?;
     let origin = lock_origin(env, snapshot).await?;
     let env = &env.of(name);
     remove_leftover(env).await?;
     let record = named(&origin.session.dir, snapshot)?;
     let plan = copy::forked(&record.restored_plan(&origin.session.plan), name);
-    or_interrupted(&origin.stop, "No changes were made.", check::host(&origin, &record, &plan, options.new_forks)).await??;
+    or_interrupted(&origin.stop, "No changes were made.", check::ensure_host_fits(&origin, &record, &plan, options.new_forks))
+        .await??;
 
     env.status(&format!("{name}: copying snapshot {snapshot}"));
     let creating = async move {
         let fork = copy::directory(env, &origin, &plan, &record)?;
-        let from_memory = copy::vms(&origin.session.plan, &fork, snapshot, !options.boot).await?;
+        let wanted = if options.boot { Startup::Boot } else { Startup::FromMemory };
+        let startup = copy::vms(&origin.session.plan, &fork, snapshot, wanted).await?;
         // Only now does the next fork see how much memory this one has taken.
         drop(origin);
         let stop = fork.stop.clone();
         let report =
-            fork_namespace::run_inside(env, async move || or_interrupted(&stop, "", start(fork, options, from_memory)).await?)
+            fork_namespace::run_inside(env, async move || or_interrupted(&stop, "", start(fork, options, startup)).await?)
                 .await?;
-        Ok::<_, OpError>(Forked { from_memory, report })
+        Ok::<_, OpError>(Forked { from_memory: startup == Startup::FromMemory, report })
     };
     match creating.await {
         Ok(forked) => {
@@ -130,12 +135,13 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Optio
     }
 }
 
-/// Waits for other commands, so that several forks can be started at once.
+/// Locks the cluster to fork. Waits for other commands, so that several forks can be started at once.
 async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpError> {
     let check = |session: &Session| {
-        check::is_local(&session.plan)?;
+        check::ensure_local(&session.plan)?;
         check_same_program(&session.plan, MIGRATE)?;
-        preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_vms(&session.dir, snapshot))
+        preconditions::check(Command::Fork, &session.dir)?;
+        check::ensure_snapshot_has_vms(&session.dir, snapshot)
     };
     LockedCluster::when_free(env, &format!("fork {snapshot}"), LOCK_TIMEOUT, check).await
 }
@@ -153,18 +159,29 @@ pub(super) async fn remove_leftover(env: &Env) -> Result<(), OpError> {
     Ok(())
 }
 
-/// Must run in the fork's network namespace.
-async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> Result<Option<Report>, OpError> {
-    let (env, plan) = (fork.session.env.clone(), fork.session.plan.clone());
-    env.status(&format!("{}: {} the VMs", plan.cluster, if from_memory { "resuming" } else { "booting" }));
+/// Runs the copied VMs, corrects their clocks, gives them their own identities and the loaded images, and marks the fork as complete.
+/// Returns the health checks if they were requested. Must run in the fork's network namespace.
+async fn start(mut fork: LockedCluster, options: ForkOptions, startup: Startup) -> Result<Option<Report>, OpError> {
+    let env = fork.session.env.clone();
+    let plan = fork.session.plan.clone();
+    let verb = match startup {
+        Startup::FromMemory => "resuming",
+        Startup::Boot => "booting",
+    };
+    env.status(&format!("{}: {verb} the VMs", plan.cluster));
     fork.vms.ensure_running().await?;
-    let since = if from_memory { Since::restored(Timestamp::now()) } else { Since::resumed(Timestamp::now()) };
-    let (guests, nodes): (_, Vec<NodeName>) = (fork.session.guests()?, plan.nodes.iter().map(|node| node.name.clone()).collect());
+    let since = match startup {
+        Startup::FromMemory => Since::restored(Timestamp::now()),
+        Startup::Boot => Since::resumed(Timestamp::now()),
+    };
+    let guests = fork.session.guests()?;
+    let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     for (node, shift) in sync_clocks_after_boot(&plan, &*guests, Timestamp::now, &nodes).await {
         shift.map_err(|why| OpError::failed(format!("{node}: could not correct the clock: {why}")))?;
     }
     identity::renew(&mut fork, &*guests).await?;
 
+    // The nodes have new host keys now.
     let guests = fork.session.guests()?;
     reload(&fork.session.dir, &plan, &*guests, &fork.session.keyring, &|line| env.status(line)).await?;
     let mut report = None;

@@ -1,6 +1,6 @@
 //! `ktcw-vm run`: gives one command a fork of its own.
 
-use crate::state::fork::create::{self, Options};
+use crate::state::fork::create::{self, ForkOptions};
 use ktcw_adapters::netns;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
@@ -31,10 +31,10 @@ pub struct RunRequest {
     pub snapshot: Name,
     /// A path, or a name on `PATH`, which also has the cluster's `kubectl` and `etcdctl`.
     pub program: OsString,
-    /// Passed to the program as they are, without a shell.
+    /// The program gets these arguments as they are, without a shell.
     pub args: Vec<OsString>,
-    /// With `verify`, the command runs only if the fork is healthy.
-    pub options: Options,
+    /// How the fork is started. With `verify`, the command runs only if the fork is healthy.
+    pub options: ForkOptions,
 }
 
 /// Creates a fork, runs the command in its network namespace, and deletes the fork.
@@ -45,8 +45,9 @@ pub struct RunRequest {
 pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> {
     let name = ClusterName::parse(&format!("run-{:08x}", ktcw_state::random_id().as_fields().0)).map_err(OpError::failed)?;
     check_program(&Session::open(env)?, Path::new(&request.program))?;
+    let fork_env = env.of(&name);
     // While `stop` exists, Ctrl-C does not end this process before the cleanup.
-    let (fork_env, stop) = (env.of(&name), env.frontend.interrupted());
+    let stop = env.frontend.interrupted();
     let cleaner =
         spawn_cleaner(&fork_env).map_err(|error| OpError::failed(format!("could not start the cleanup process: {error}")))?;
     let result = async {
@@ -62,7 +63,7 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
         fork_namespace::run_inside(&fork_env, async move || run_to_end(command, stop).await).await
     };
     let result = result.await;
-    // Waiting closes its standard input.
+    // Waiting closes the cleaner's standard input, which makes it delete the fork.
     if !cleaner.wait_with_output().await.is_ok_and(|output| output.status.success()) {
         env.status(&format!("could not delete cluster {name}\nhint: ktcw-vm down -c {name}"));
     }
@@ -71,7 +72,9 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
 
 /// The command, as the user for whom this program has become root. That user needs copies of the credentials while it runs.
 fn user_command(fork: &Session, program: &OsStr, args: &[OsString]) -> Result<(Command, Option<UserFiles>), OpError> {
-    let (mut command, mut environment, mut credentials) = (Command::new(program), tools::environment(fork)?, None);
+    let mut command = Command::new(program);
+    let mut environment = tools::environment(fork)?;
+    let mut credentials = None;
     if let Some(caller) = Caller::find() {
         let failed = |error| OpError::failed(format!("could not copy the credentials for the command: {error}"));
         command = caller.setpriv();
@@ -102,16 +105,13 @@ fn check_program(origin: &Session, program: &Path) -> Result<(), OpError> {
 /// Starts a process that cleans up when its standard input closes, so also if this process is killed. It ends what still runs in the fork's
 /// network namespace, and retries `down` while the cluster is busy (exit code 75), for example with a drill that the command has started.
 fn spawn_cleaner(env: &Env) -> std::io::Result<Child> {
-    let script = r#"read -r _
-        ip netns pids "$0" | xargs --no-run-if-empty kill
-        for _ in $(seq 120); do "$@"; code=$?; [ $code = 75 ] || break; sleep 1; done
-        exit $code"#;
     let mut command = Command::new("sh");
-    command.args(["-c", script, &identity::network(&env.cluster)]).arg(std::env::current_exe()?);
+    command.args(["-c", include_str!("cleaner.sh"), &identity::network(&env.cluster)]).arg(std::env::current_exe()?);
     command.args(["down", "--yes"]).args(env.arguments());
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 
+/// Runs the command until it exits. After an interruption, it gets SIGTERM, and is killed when the grace period is over.
 async fn run_to_end(mut command: Command, mut stop: Stop) -> Result<ExitStatus, OpError> {
     let program = command.as_std().get_program().display().to_string();
     let failed = |error| OpError::failed(format!("could not run {program}: {error}"));

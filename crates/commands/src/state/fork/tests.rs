@@ -1,7 +1,7 @@
 //! Forks: what differs from the original cluster, and recovery from a crash at any point.
 
 use crate::state::fork::check::capacity;
-use crate::state::fork::copy::{self, forked};
+use crate::state::fork::copy::{self, Startup, forked};
 use crate::state::fork::create::{check_name, is_fork_of, numbered, remove_leftover};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -176,7 +176,11 @@ impl TestHost {
         let origin = LockedCluster::new(&env, "fork", |_| Ok(()))?;
         let record = named(&origin.session.dir, &snapshot())?;
         let fork = copy::directory(&env.of(&second()), &origin, &forked(&lab(), &second()), &record)?;
-        assert!(block_on(copy::vms(&lab(), &fork, &snapshot(), true))?, "the memory is loaded");
+        assert_eq!(
+            block_on(copy::vms(&lab(), &fork, &snapshot(), Startup::FromMemory))?,
+            Startup::FromMemory,
+            "the memory is loaded"
+        );
         Ok(fork.journal("fork")?.0.done(ClusterStep::Fork, None)?)
     }
 

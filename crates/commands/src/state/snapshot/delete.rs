@@ -3,7 +3,6 @@
 use crate::state::snapshot::etcd_only;
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::preconditions::{self, Command};
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -21,29 +20,13 @@ use ktcw_state::ClusterDir;
 /// `Reason::NotFound` for an unknown snapshot, `Reason::Unfinished` or `Reason::LabOpen` if an upgrade, a restore or a lab needs it. If
 /// libvirt fails, the snapshot may be partly deleted, and another call deletes the rest. See also the [common errors](crate#errors).
 pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
-    // Unreadable and incomplete snapshots can be deleted too.
-    let exists = |dir: &ClusterDir| -> Result<bool, OpError> {
-        Ok(dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str()))
-    };
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
-    let broken = etcd_snapshot::unreadable(&dir)?.iter().any(|(known, _)| known == name.as_str());
-    if broken || etcd_snapshot::named(&dir, name)?.is_some() {
+    let is_unreadable_etcd_snapshot = etcd_snapshot::unreadable(&dir)?.iter().any(|(known, _)| known == name.as_str());
+    if is_unreadable_etcd_snapshot || etcd_snapshot::named(&dir, name)?.is_some() {
         return etcd_only::delete(env, name);
     }
-    let wrong = |session: &Session| {
-        preconditions::check(Command::DeleteSnapshot, &session.dir)?;
-        if Upgrade::unfinished(&session.dir.history()?).is_some_and(|upgrade| upgrade.snapshot().as_ref() == Ok(name)) {
-            return Err(OpError::failed(format!("the unfinished upgrade needs snapshot {name} to go back"))
-                .reason(Reason::Unfinished)
-                .hint(preconditions::unfinished_upgrade_hint(env.cluster.as_str())));
-        }
-        match exists(&session.dir)? {
-            true if lab::needs(&session.dir, name)? => preconditions::check(Command::RestoreSnapshot, &session.dir),
-            true => Ok(()),
-            false => named(&session.dir, name).map(|_| ()),
-        }
-    };
-    let opened = LockedCluster::new(env, &format!("snapshot delete {name}"), wrong)?;
+    let opened =
+        LockedCluster::new(env, &format!("snapshot delete {name}"), |session| ensure_deletable(env, &session.dir, name))?;
     let cluster = &opened.session.plan.cluster;
     let (journal, _) = opened.journal("snapshot")?;
     let on_progress = |text: &str| env.status(text);
@@ -57,7 +40,27 @@ pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     Ok(deleted_message(name, cluster.as_str()))
 }
 
-/// Message after a deletion, with the consequence of deleting the golden snapshot.
+/// Refuses a snapshot of all VMs that does not exist, or that an upgrade or a lab needs. An unreadable or incomplete one can be deleted.
+fn ensure_deletable(env: &Env, dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
+    preconditions::check(Command::DeleteSnapshot, dir)?;
+    if Upgrade::unfinished(&dir.history()?).is_some_and(|upgrade| upgrade.snapshot().as_ref() == Ok(name)) {
+        return Err(OpError::failed(format!("the unfinished upgrade needs snapshot {name} to go back"))
+            .reason(Reason::Unfinished)
+            .hint(preconditions::unfinished_upgrade_hint(env.cluster.as_str())));
+    }
+    let exists = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
+    if !exists {
+        // The lookup has the usual error for an unknown name.
+        return named(dir, name).map(drop);
+    }
+    if lab::needs(dir, name)? {
+        // An open lab forbids a restore, and that refusal explains how to close the lab.
+        preconditions::check(Command::RestoreSnapshot, dir)?;
+    }
+    Ok(())
+}
+
+/// The message after a deletion, with the consequence of deleting the golden snapshot.
 fn deleted_message(name: &Name, cluster: &str) -> String {
     let deleted = format!("snapshot {name} of cluster {cluster} deleted");
     if name.as_str() != golden_record::NAME {

@@ -16,10 +16,10 @@ pub struct Listing {
     /// Snapshots of all VMs, including incomplete ones.
     pub records: Vec<SnapshotRecord>,
     /// Snapshots of etcd's data alone.
-    pub stores: Vec<etcd_snapshot::EtcdSnapshot>,
-    /// The one that was saved or restored last.
+    pub etcd_snapshots: Vec<etcd_snapshot::EtcdSnapshot>,
+    /// The name of the snapshot that was saved or restored last.
     pub current: Option<String>,
-    /// Why a snapshot cannot be restored now. Empty where libvirt does not answer.
+    /// Why a snapshot cannot be restored now. The map is empty if libvirt does not answer.
     pub obstacles: BTreeMap<Name, String>,
     /// Records that cannot be read, with the reason.
     pub unreadable: Vec<(String, String)>,
@@ -32,7 +32,8 @@ pub struct Listing {
 /// into [`Listing::unreadable`].
 pub async fn list(env: &Env) -> Result<Listing, OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
-    let (mut records, mut unreadable) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut unreadable = Vec::new();
     for (name, record) in dir.load_snapshots::<SnapshotRecord>()? {
         match record {
             Ok(record) => records.push(record),
@@ -41,7 +42,7 @@ pub async fn list(env: &Env) -> Result<Listing, OpError> {
     }
     unreadable.extend(etcd_snapshot::unreadable(&dir)?);
     let obstacles = obstacles(env, &dir, &records).await;
-    Ok(Listing { records, stores: etcd_snapshot::all(&dir)?, current: dir.current_snapshot()?, obstacles, unreadable })
+    Ok(Listing { records, etcd_snapshots: etcd_snapshot::all(&dir)?, current: dir.current_snapshot()?, obstacles, unreadable })
 }
 
 /// Why snapshots cannot be restored now. Empty if libvirt does not answer.
@@ -55,18 +56,24 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[SnapshotRecord]) -> B
     let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, parts::parts(&vms).await) else {
         return BTreeMap::new();
     };
-    let now = |record: &SnapshotRecord| Compatibility::of(&record.restored_plan(&vms.plan), &facts);
-    complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now(record), &parts)?))).collect()
+    let mut obstacles = BTreeMap::new();
+    for record in complete {
+        let now = Compatibility::of(&record.restored_plan(&vms.plan), &facts);
+        if let Some(why) = obstacle(record, &now, &parts) {
+            obstacles.insert(record.name.clone(), why);
+        }
+    }
+    obstacles
 }
 
-/// Why a complete snapshot cannot be restored; `None`: it can.
+/// Why a complete snapshot cannot be restored, or `None` if it can.
 fn obstacle(record: &SnapshotRecord, now: &Compatibility, parts: &Parts) -> Option<String> {
-    let mut against = record.fits.differs(now);
+    let mut reasons = record.fits.differs(now);
     let missing = parts.missing(&record.name);
-    if against.is_empty() && !missing.is_empty() {
-        against.push(format!("it does not include the current VM of {}", listed(&missing)));
+    if reasons.is_empty() && !missing.is_empty() {
+        reasons.push(format!("it does not include the current VM of {}", listed(&missing)));
     }
-    (!against.is_empty()).then(|| format!("cannot be restored: {}", against.join("; ")))
+    (!reasons.is_empty()).then(|| format!("cannot be restored: {}", reasons.join("; ")))
 }
 
 #[cfg(test)]

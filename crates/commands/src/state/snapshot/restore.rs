@@ -15,10 +15,10 @@ use ktcw_state::ClusterDir;
 ///
 /// # Errors
 /// The [common errors](crate#errors) of opening a cluster and, if there is such a snapshot, of a state that forbids restoring it.
-pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnapshot>, OpError> {
+pub fn find_etcd_snapshot(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnapshot>, OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let found = etcd_snapshot::named(&dir, name)?;
-    // Refused here already, before waiting for the lock.
+    // Refuse the restore now, before waiting for the lock.
     if found.is_some() {
         preconditions::check(Command::RestoreEtcd, &dir)?;
     }

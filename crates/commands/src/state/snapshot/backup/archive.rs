@@ -15,7 +15,7 @@ use std::io::{self, Read, Seek as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-/// The name includes the version of the format.
+/// The name of the first entry. It includes the version of the format.
 const MANIFEST: &str = "ktcw-backup-1.json";
 const DIRECTORIES: [&str; 4] = ["pki", "etcd-snapshots", "images", "volumes"];
 
@@ -24,8 +24,9 @@ const DIRECTORIES: [&str; 4] = ["pki", "etcd-snapshots", "images", "volumes"];
 const WORK_FACTOR: u8 = if cfg!(test) { 2 } else { 18 };
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// What a backup says about its cluster and about its other entries.
 pub(super) struct Manifest {
-    /// With `resolved`, the input of the cluster's plan.
+    /// Together with `resolved`, this is the input of the cluster's plan.
     pub spec: ClusterSpec,
     pub resolved: Resolved,
     pub etcd: EtcdSnapshot,
@@ -46,25 +47,27 @@ pub(super) enum ReadError {
     Unpack(io::Error),
 }
 
-/// Writes a backup. `files`: each with its path in the archive.
+/// Writes a backup. Each of the `files` comes with its path in the archive.
 pub(super) fn write(output: &File, passphrase: &Secret, manifest: &Manifest, files: Vec<(PathBuf, File)>) -> io::Result<()> {
     let mut recipient = scrypt::Recipient::new(passphrase.expose().into());
     recipient.set_work_factor(WORK_FACTOR);
     let encryptor = Encryptor::with_recipients(std::iter::once(&recipient as _)).map_err(io::Error::other)?;
     let mut archive = tar::Builder::new(encryptor.wrap_output(output)?);
-    let mut append = |path: &Path, bytes: u64, content: &mut dyn Read| {
-        let mut header = tar::Header::new_gnu();
-        header.set_mode(SECRET);
-        header.set_size(bytes);
-        archive.append_data(&mut header, path, content)
-    };
+
     let json = serde_json::to_vec_pretty(manifest)?;
-    append(Path::new(MANIFEST), json.len() as u64, &mut json.as_slice())?;
+    append(&mut archive, Path::new(MANIFEST), json.len() as u64, &mut json.as_slice())?;
     for (path, mut file) in files {
         file.rewind()?;
-        append(&path, file.metadata()?.len(), &mut file)?;
+        append(&mut archive, &path, file.metadata()?.len(), &mut file)?;
     }
     archive.into_inner()?.finish()?.sync_all()
+}
+
+fn append(archive: &mut tar::Builder<impl io::Write>, path: &Path, bytes: u64, content: &mut dyn Read) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(SECRET);
+    header.set_size(bytes);
+    archive.append_data(&mut header, path, content)
 }
 
 /// Reads and authenticates a whole backup. With a `destination`, also unpacks its files there, readable only by their owner.
@@ -73,7 +76,7 @@ pub(super) fn read(file: &Path, passphrase: &Secret, destination: Option<&Path>)
     let mut entries = archive.entries()?;
     let first = entries.next().transpose()?.filter(|entry| *entry.path_bytes() == *MANIFEST.as_bytes());
     let manifest: Manifest = serde_json::from_reader(first.ok_or(ReadError::NotABackup)?).map_err(io::Error::from)?;
-    let is_archive_name = |name: &str| name.strip_suffix(".tar").is_some_and(|stem| stem.chars().all(|c| c.is_ascii_hexdigit()));
+
     if !manifest.images.iter().all(|archive| is_archive_name(&archive.file)) {
         return Err(ReadError::NotABackup);
     }
@@ -106,6 +109,11 @@ fn decrypt(file: &Path, passphrase: &Secret) -> Result<impl Read, ReadError> {
 fn is_expected(path: &Path) -> bool {
     let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
     is_plain && DIRECTORIES.iter().any(|directory| path.starts_with(directory))
+}
+
+/// Whether `name` is that of a loaded image's archive, which is a digest. Any other name could point outside the cluster's directory.
+fn is_archive_name(name: &str) -> bool {
+    name.strip_suffix(".tar").is_some_and(|stem| stem.chars().all(|c| c.is_ascii_hexdigit()))
 }
 
 fn unpack(content: &mut dyn Read, path: &Path) -> io::Result<()> {

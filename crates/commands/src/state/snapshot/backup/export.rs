@@ -17,7 +17,7 @@ use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::ClusterSpec;
-use ktcw_state::Lock;
+use ktcw_state::{ClusterDir, Lock};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,13 +57,10 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
     Ok(written.metadata().map_err(OpError::failed)?.len())
 }
 
-/// Opens all files of the backup, each with its path in the archive.
+/// Downloads etcd's data and the volumes. Returns the manifest, and all files of the backup, each open and with its path in the archive.
 async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Result<(Manifest, Vec<(PathBuf, File)>), OpError> {
     let DrillContext { env, dir, plan, .. } = context;
-    let entry = |source: &Path, target: &Path| match File::open(source) {
-        Ok(file) => Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file)),
-        Err(error) => Err(OpError::failed(format!("{}: {error}", source.display()))),
-    };
+
     let encryption = Some(etcd_only::adopt_keys(context).await?);
     env.status("saving etcd's data");
     // No snapshot of the user can have this name.
@@ -71,19 +68,11 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
     let revision = etcd_only::download(context, &database).await?;
     let name = Name::parse("imported").map_err(OpError::failed)?;
     let etcd = EtcdSnapshot { encryption, ..etcd_only::describe(&database, &name, None, revision).await? };
-    let mut files = vec![entry(&database, &dir.etcd_snapshot_file(lock, name.as_str())?)?];
+    let mut files = vec![open_entry(dir, &database, &dir.etcd_snapshot_file(lock, name.as_str())?)?];
 
-    // A full disk would pause all VMs. The volumes are on it twice until the backup is complete.
     let images: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     let sizes = try_join_all(plan.kubelets().map(|worker| volumes::size(guests, &worker.name))).await?;
-    let parts = sizes.iter().chain(&sizes).copied().chain(images.iter().map(|archive| archive.bytes));
-    let (needed, free) = (parts.fold(etcd.bytes + RESERVE, u64::saturating_add) >> 20, dir.free_bytes()? >> 20);
-    if free < needed {
-        return Err(OpError::host(format!(
-            "the export needs {needed} MiB in {}, but only {free} MiB are free",
-            dir.path().display()
-        )));
-    }
+    ensure_disk_space(dir, &etcd, &sizes, &images)?;
 
     env.status("copying the volumes");
     let archives = try_join_all(plan.kubelets().map(|worker| volumes::download(guests, &worker.name, dir.path()))).await?;
@@ -91,8 +80,32 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
 
     let image_files = images.iter().map(|archive| dir.images().join(&archive.file));
     for path in image_files.chain(context.vms.keyring.irreplaceable_files()) {
-        files.push(entry(&path, &path)?);
+        files.push(open_entry(dir, &path, &path)?);
     }
     let spec = ClusterSpec { placement: None, ..plan.spec.settled().as_initial_cluster() };
     Ok((Manifest { spec, resolved: plan.resolved.clone(), etcd, images }, files))
+}
+
+/// Opens `source`. Its path in the archive is that of `target` within the cluster's directory.
+fn open_entry(dir: &ClusterDir, source: &Path, target: &Path) -> Result<(PathBuf, File), OpError> {
+    let file = File::open(source).map_err(|error| OpError::failed(format!("{}: {error}", source.display())))?;
+    Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file))
+}
+
+/// Refuses an export that could fill the disk, which would pause all VMs.
+fn ensure_disk_space(
+    dir: &ClusterDir,
+    etcd: &EtcdSnapshot,
+    volume_bytes: &[u64],
+    images: &[LoadedArchive],
+) -> Result<(), OpError> {
+    // The volumes are on the disk twice until the backup is complete.
+    let parts = volume_bytes.iter().chain(volume_bytes).copied().chain(images.iter().map(|archive| archive.bytes));
+    let needed = parts.fold(etcd.bytes + RESERVE, u64::saturating_add) >> 20;
+    let free = dir.free_bytes()? >> 20;
+    if free < needed {
+        let place = dir.path().display();
+        return Err(OpError::host(format!("the export needs {needed} MiB in {place}, but only {free} MiB are free")));
+    }
+    Ok(())
 }

@@ -29,7 +29,7 @@ use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
 use std::path::Path;
 
-/// Creates the cluster of `env` from a backup. `options`: the settings that depend on this host (subnet, accelerator, kernel and hosts).
+/// Creates the cluster of `env` from a backup. `options` has the settings that depend on this host: subnet, accelerator, kernel and hosts.
 ///
 /// # Errors
 /// `Reason::WrongPassphrase` or `Reason::Damaged` for the backup, `Kind::Usage` for an unreadable file or invalid settings,
@@ -44,18 +44,8 @@ pub async fn import(
 ) -> Result<ApplyOutcome, OpError> {
     let name = &env.cluster;
     let unchanged = |error: OpError| error.left("No changes were made.");
-    let read = |destination| {
-        archive::read(file, passphrase, destination).map_err(|error| {
-            let reason = match &error {
-                archive::ReadError::Passphrase => Some(Reason::WrongPassphrase),
-                archive::ReadError::Damaged(_) => Some(Reason::Damaged),
-                _ => None,
-            };
-            OpError { reason, ..OpError::usage(format!("{}: {error}", file.display())) }
-        })
-    };
     events.note(format!("checking {}", file.display()));
-    let manifest = read(None).map_err(unchanged)?;
+    let manifest = read_backup(file, passphrase, None).map_err(unchanged)?;
     let spec = spec_for_host(&manifest, name, options.clone()).map_err(unchanged)?;
     let spec = placement::choose(env, &options, spec, None)?;
     let spec = prefer_old_subnet(env, spec, &manifest).await?;
@@ -66,7 +56,7 @@ pub async fn import(
         if planned {
             events.note("continuing the interrupted import with its original options");
         } else {
-            read(Some(dir.path()))?;
+            read_backup(file, passphrase, Some(dir.path()))?;
             dir.save_images(&lock, &manifest.images)?;
             dir.save_etcd_snapshot(&lock, manifest.etcd.name.as_str(), &manifest.etcd)?;
         }
@@ -77,15 +67,33 @@ pub async fn import(
         error.left(format!("Cluster {name} is incomplete.")).hint(hint)
     })?;
 
-    let (dir, lock) = ClusterDir::open_locked(&env.state_dir, name, Command::Import.words())?;
-    dir.journal(&lock, ktcw_state::random_id(), Command::Import.words())?.0.done(ClusterStep::Import, None)?;
-    // Updates the add-ons, whose addresses and versions are still those of the backup.
-    let (spec, files) = (dir.spec().clone(), SettingsFiles::default());
-    let request = UpRequest { command: Command::Up, verify: true, golden: true, ..request(&spec, &files) };
-    let outcome = create_or_update(env, &request, Some((dir, lock)), events).await?;
+    let outcome = finish(env, events).await?;
     Ok(ApplyOutcome { changed: changed + outcome.changed, ..outcome })
 }
 
+/// Authenticates the whole backup, and unpacks it if there is a `destination`.
+fn read_backup(file: &Path, passphrase: &Secret, destination: Option<&Path>) -> Result<Manifest, OpError> {
+    archive::read(file, passphrase, destination).map_err(|error| {
+        let reason = match &error {
+            archive::ReadError::Passphrase => Some(Reason::WrongPassphrase),
+            archive::ReadError::Damaged(_) => Some(Reason::Damaged),
+            _ => None,
+        };
+        OpError { reason, ..OpError::usage(format!("{}: {error}", file.display())) }
+    })
+}
+
+/// Marks the import as complete, then runs `up`. That updates the add-ons, whose addresses and versions are still those of the backup.
+async fn finish(env: &Env, events: &Events) -> Result<ApplyOutcome, OpError> {
+    let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, Command::Import.words())?;
+    dir.journal(&lock, ktcw_state::random_id(), Command::Import.words())?.0.done(ClusterStep::Import, None)?;
+    let spec = dir.spec().clone();
+    let files = SettingsFiles::default();
+    let request = UpRequest { command: Command::Up, verify: true, golden: true, ..request(&spec, &files) };
+    create_or_update(env, &request, Some((dir, lock)), events).await
+}
+
+/// A request to create the empty cluster, which is neither verified nor saved as a golden snapshot.
 fn request<'a>(spec: &'a ClusterSpec, files: &'a SettingsFiles) -> UpRequest<'a> {
     UpRequest {
         spec,
@@ -135,7 +143,8 @@ async fn prefer_old_subnet(env: &Env, spec: ClusterSpec, manifest: &Manifest) ->
 
 /// Creates the cluster's directory if the host can run it, or opens that of an interrupted import of the same backup.
 async fn begin(env: &Env, spec: &ClusterSpec, manifest: &Manifest) -> Result<(ClusterDir, Lock), OpError> {
-    let (name, command) = (&env.cluster, Command::Import.words());
+    let name = &env.cluster;
+    let command = Command::Import.words();
     let backup = json!({ "backup": manifest.etcd.sha256 });
     if let Some(dir) = existing(env)? {
         let lock = dir.lock(command)?;

@@ -14,12 +14,12 @@ const PACK: &[u8] = include_bytes!("pack-volumes.sh");
 const UNPACK: &str = "systemctl start var-lib-volumes.mount && \
     tar --extract --numeric-owner --xattrs --xattrs-include='*' --directory /var/lib/volumes && sync";
 
-/// Path of a worker's archive in a backup.
+/// The path of a worker's archive in a backup.
 pub(super) fn path(worker: &NodeName) -> PathBuf {
     format!("volumes/{worker}.tar").into()
 }
 
-/// Approximate size of a worker's volumes in bytes.
+/// The approximate size of a worker's volumes in bytes.
 pub(super) async fn size(guests: &dyn Guest, worker: &NodeName) -> Result<u64, OpError> {
     // Ignores the exit code: files may vanish meanwhile, and the directory does not exist before the first claim.
     let output = guests.run(worker, Cmd::new("du --summarize --block-size=1 /var/lib/volumes", TIMEOUT)).await?;
@@ -29,7 +29,8 @@ pub(super) async fn size(guests: &dyn Guest, worker: &NodeName) -> Result<u64, O
 /// Returns the archive as a file without a name, on the file system of `directory`.
 pub(super) async fn download(guests: &SshGuests, worker: &NodeName, directory: &Path) -> Result<File, OpError> {
     let mut file = tokio::fs::File::from_std(tempfile::tempfile_in(directory).map_err(OpError::failed)?);
-    let (shell, mut stderr) = (format!("timeout {} bash -s", TIMEOUT.as_secs()), Vec::new());
+    let shell = format!("timeout {} bash -s", TIMEOUT.as_secs());
+    let mut stderr = Vec::new();
     let exit = guests.exec_stream(worker, &shell, PACK, &mut file, &mut stderr).await?;
     succeeded(worker, "tar --create", Output { exit, stdout: Vec::new(), stderr, truncated: false })?;
     Ok(file.into_std().await)

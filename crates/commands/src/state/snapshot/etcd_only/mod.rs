@@ -26,6 +26,7 @@ use std::path::Path;
 /// Disk space that a save must leave free, for the journal and other state files.
 const RESERVE_MIB: u64 = 64;
 
+/// Locks the cluster, deletes what an interrupted save has left, and connects to etcd as a drill does.
 fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError> {
     let precheck = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
     let (session, lock) = Session::open(env)?.lock(verb, precheck)?;
@@ -43,10 +44,10 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
 pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdSnapshot, OpError> {
     ensure_not_golden(name)?;
     let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
-    let (dir, plan) = (&context.dir, &context.plan);
-    let cluster = &plan.cluster;
-    let taken = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
-    if taken || named(dir, name)?.is_some() {
+    let dir = &context.dir;
+    let cluster = &context.plan.cluster;
+    let names_vm_snapshot = dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name.as_str());
+    if names_vm_snapshot || named(dir, name)?.is_some() {
         return Err(OpError::usage(format!("snapshot {name} already exists"))
             .reason(Reason::AlreadyExists)
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
@@ -54,7 +55,8 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
     let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
     let encryption = adopt_keys(&context).await?;
     let revision = download(&context, &path).await?;
-    let record = recorded(dir, &lock, &path, name, note, (revision, Some(encryption))).await;
+    let download = Download { path: &path, revision, encryption: Some(encryption) };
+    let record = write_record(dir, &lock, name, note, download).await;
     record.map_err(|error| delete_after_failure(dir, &lock, name, error))
 }
 
@@ -70,10 +72,12 @@ pub(crate) async fn adopt_keys(context: &DrillContext) -> Result<String, OpError
     })
 }
 
-/// Writes etcd's database to a file in the cluster's directory. Returns a revision that it contains.
+/// Writes etcd's database to a file in the cluster's directory, if all members answer and the disk has room.
+/// Returns a revision that the file contains.
 pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
-    let (dir, plan, cluster) = (&context.dir, &context.plan, &context.plan.cluster);
-    let (there, silent) = members(plan, &context.vms.keyring, &*context.vms.guest).await;
+    let DrillContext { dir, plan, .. } = context;
+    let cluster = &plan.cluster;
+    let (answering, silent) = members(plan, &context.vms.keyring, &*context.vms.guest).await;
     if let Some((node, why)) = silent.first() {
         return Err(OpError::new(Kind::CheckFailed, format!("{node}: etcd does not answer: {why}"))
             .left("No changes were made.")
@@ -86,7 +90,7 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
             .left("No changes were made.")
             .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
     })?;
-    let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
+    let revision = answering.values().map(|member| member.revision).min().unwrap_or(0);
     ktcw_fault::kinds::restore::save_snapshot(&context.etcd_cluster, &path.display().to_string())
         .await
         .map_err(|error| not_saved(error.message))?;
@@ -106,24 +110,34 @@ fn not_saved(message: String) -> OpError {
     OpError::failed(message).left("No snapshot was saved.")
 }
 
-/// Refuses to save a database of `store` bytes if too little of the `free` bytes would be left.
-fn check_disk_space(store: u64, free: u64) -> Result<(), String> {
-    let (need, free) = (store.div_ceil(1 << 20) + RESERVE_MIB, free >> 20);
+/// Refuses to save a database if too little disk space would be left.
+fn check_disk_space(database_bytes: u64, free_bytes: u64) -> Result<(), String> {
+    let need = database_bytes.div_ceil(1 << 20) + RESERVE_MIB;
+    let free = free_bytes >> 20;
     if need <= free {
         return Ok(());
     }
     Err(format!("the etcd snapshot needs {need} MiB of disk space, but only {free} MiB are free"))
 }
 
+/// A database file that etcd has sent.
+struct Download<'a> {
+    path: &'a Path,
+    /// A revision that the file contains.
+    revision: i64,
+    /// The SHA-256 of the file with the keys that decrypt it.
+    encryption: Option<String>,
+}
+
 /// Checks the file that etcd sent and writes its record, which completes the save.
-async fn recorded(
+async fn write_record(
     dir: &ClusterDir,
     lock: &Lock,
-    path: &Path,
     name: &Name,
     note: Option<&String>,
-    (revision, encryption): (i64, Option<String>),
+    download: Download<'_>,
 ) -> Result<EtcdSnapshot, OpError> {
+    let Download { path, revision, encryption } = download;
     let releases = dir.load_plan()?.map(|plan| plan.releases());
     let record = EtcdSnapshot { releases, encryption, ..describe(path, name, note, revision).await? };
     dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
@@ -158,14 +172,10 @@ fn delete_after_failure(dir: &ClusterDir, lock: &Lock, name: &Name, error: OpErr
 
 /// Deletes a snapshot of etcd, unless an interrupted restore needs it.
 pub(crate) fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
-    let needed = |session: &Session| match session.dir.history()? {
-        // The interrupted restore needs it.
-        history if open_restore(&history).is_some_and(|open| open.snapshot == name.as_str()) => {
-            preconditions::check(Command::DeleteSnapshot, &session.dir)
-        }
-        _ => Ok(()),
-    };
-    let (session, lock) = Session::open(env)?.lock(&format!("snapshot delete {name}"), needed)?;
+    let (session, lock) = Session::open(env)?.lock(&format!("snapshot delete {name}"), |session| {
+        let is_being_restored = open_restore(&session.dir.history()?).is_some_and(|open| open.snapshot == name.as_str());
+        if is_being_restored { preconditions::check(Command::DeleteSnapshot, &session.dir) } else { Ok(()) }
+    })?;
     let cluster = session.plan.cluster.as_str();
     remove_incomplete(env, &session.dir, &lock)?;
     session.dir.remove_etcd_snapshot(&lock, name.as_str())?;
@@ -182,6 +192,10 @@ mod tests {
         assert_eq!(check_disk_space(20 << 20, 84 << 20), Ok(()));
         let message = |store, free| check_disk_space(store, free).expect_err("no room");
         insta::assert_snapshot!([message(20 << 20, (84 << 20) - 1), message((20 << 20) + 1, 84 << 20)].join("\n"));
+    }
+
+    #[test]
+    fn the_free_space_of_a_cluster_directory_can_be_read() {
         let place = tempfile::tempdir().expect("a directory");
         let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
         let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
@@ -198,12 +212,15 @@ mod tests {
         let mut whole = vec![7u8; 1024];
         whole.extend(Sha256::digest(&whole));
         std::fs::write(&path, &whole[..1000]).expect("written");
-        let error = recorded(&dir, &lock, &path, &name, None, (7, None)).await.expect_err("cut short");
+        let error = write_record(&dir, &lock, &name, None, Download { path: &path, revision: 7, encryption: None })
+            .await
+            .expect_err("cut short");
         let error = delete_after_failure(&dir, &lock, &name, error);
         insta::assert_snapshot!(error.text());
         assert!(!path.exists(), "it holds every secret");
         std::fs::write(&path, &whole).expect("written");
-        let record = recorded(&dir, &lock, &path, &name, None, (7, None)).await.expect("whole");
+        let record =
+            write_record(&dir, &lock, &name, None, Download { path: &path, revision: 7, encryption: None }).await.expect("whole");
         assert_eq!(named(&dir, &name).expect("readable"), Some(record));
         assert!(path.exists());
     }
