@@ -20,14 +20,9 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    pub(crate) fn choose(json: bool) -> Mode {
-        if json {
-            Mode::Json
-        } else if std::io::stderr().is_terminal() && std::env::var_os("NO_PROGRESS").is_none() {
-            Mode::Bars
-        } else {
-            Mode::Lines
-        }
+    /// The mode for text output: bars on a terminal, unless `$NO_PROGRESS` is set.
+    pub(crate) fn for_text() -> Mode {
+        if std::io::stderr().is_terminal() && std::env::var_os("NO_PROGRESS").is_none() { Mode::Bars } else { Mode::Lines }
     }
 }
 
@@ -37,49 +32,75 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 /// Shows events until the channel closes. Returns how long each step took.
 pub(crate) fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timings> {
     tokio::spawn(async move {
-        let begin = host_time::now();
-        let mut timings = Timings::default();
-        let mut bars = (mode == Mode::Bars).then(Bars::new);
-        let mut estimate: Option<Estimate> = None;
+        let mut view = View::new(mode);
         let mut reminders = host_time::interval(REMINDER_INTERVAL);
         reminders.reset();
         loop {
-            let event = tokio::select! {
+            tokio::select! {
                 received = events.recv() => match received {
-                    Some(event) => event,
-                    None => break,
+                    Some(event) => view.handle(&event),
+                    None => return view.finish(),
                 },
-                _ = reminders.tick() => {
-                    if let (Mode::Lines, Some(estimate)) = (mode, estimate) {
-                        log(begin.elapsed(), &estimate.time_left(begin.elapsed()));
-                    }
-                    continue;
-                }
-            };
-            timings.record(&event, begin.elapsed());
-            if let Some(revised) = Estimate::after(&event, begin.elapsed(), estimate) {
-                estimate = Some(revised);
-                if let Some(bars) = &mut bars {
-                    bars.show_estimate(begin.elapsed(), revised);
-                }
-            }
-            match (mode, &mut bars) {
-                (Mode::Json, _) => write_line(&mut std::io::stdout(), &json(&event, begin.elapsed())),
-                _ if is_detail(&event) && !tracing::enabled!(tracing::Level::DEBUG) => {}
-                (Mode::Bars, Some(bars)) => bars.take(&event),
-                (Mode::Lines, _) => {
-                    if let Some(line) = line(&event) {
-                        log(begin.elapsed(), &line);
-                    }
-                }
-                _ => {}
+                _ = reminders.tick() => view.remind(),
             }
         }
-        if let Some(bars) = bars {
+    })
+}
+
+/// What the display of progress remembers between events.
+struct View {
+    mode: Mode,
+    begin: Instant,
+    timings: Timings,
+    /// The bars exist only in [`Mode::Bars`].
+    bars: Option<Bars>,
+    estimate: Option<Estimate>,
+}
+
+impl View {
+    fn new(mode: Mode) -> View {
+        let begin = host_time::now();
+        View { mode, begin, timings: Timings::default(), bars: (mode == Mode::Bars).then(Bars::new), estimate: None }
+    }
+
+    /// Records an event, revises the estimate, and shows the event.
+    fn handle(&mut self, event: &Event) {
+        self.timings.record(event, self.begin.elapsed());
+        if let Some(revised) = Estimate::after(event, self.begin.elapsed(), self.estimate) {
+            self.estimate = Some(revised);
+            if let Some(bars) = &mut self.bars {
+                bars.show_estimate(self.begin.elapsed(), revised);
+            }
+        }
+        if self.mode == Mode::Json {
+            write_line(&mut std::io::stdout(), &json(event, self.begin.elapsed()));
+            return;
+        }
+        if is_detail(event) && !tracing::enabled!(tracing::Level::DEBUG) {
+            return;
+        }
+        if let Some(bars) = &mut self.bars {
+            bars.handle(event);
+        } else if let Some(line) = line(event) {
+            log(self.begin.elapsed(), &line);
+        }
+    }
+
+    /// Repeats the estimate as a log line. The bars show it all the time.
+    fn remind(&self) {
+        if self.mode == Mode::Lines
+            && let Some(estimate) = self.estimate
+        {
+            log(self.begin.elapsed(), &estimate.time_left(self.begin.elapsed()));
+        }
+    }
+
+    fn finish(self) -> Timings {
+        if let Some(bars) = self.bars {
             bars.finish();
         }
-        timings
-    })
+        self.timings
+    }
 }
 
 /// Whether only `-v` shows an event. Checks fail while a cluster starts; the command prints their final results.
@@ -98,7 +119,7 @@ impl Estimate {
     /// The new estimate, if the event changes it. The first one is rough, so the actual progress
     /// replaces it.
     fn after(event: &Event, now: Duration, current: Option<Estimate>) -> Option<Estimate> {
-        // Measured with emulated clusters of four and five VMs.
+        // These shares were measured with emulated clusters of four and five VMs.
         let percent_done = match event {
             Event::Estimate { remaining } => return Some(Estimate { begin: now, end: now + *remaining }),
             Event::StageFinished { stage: Stage::Etcd, changed: true, .. } => 36,
@@ -126,7 +147,7 @@ fn write_line(to: &mut dyn Write, text: &str) {
     let _ = to.flush();
 }
 
-/// `{"at_ms": …, "event": …, …}`
+/// An event as a JSON line, `{"at_ms": …, "event": …, …}`, with its durations in milliseconds.
 fn json(event: &Event, at: Duration) -> String {
     let mut value = serde_json::to_value(event).unwrap_or_default();
     if let Some(object) = value.as_object_mut() {
@@ -145,7 +166,6 @@ fn json(event: &Event, at: Duration) -> String {
 
 /// The log line for an event. `None` for events that only matter live, such as steps that changed nothing.
 fn line(event: &Event) -> Option<String> {
-    let name = |node: &Option<NodeName>| node.as_ref().map_or_else(|| "cluster".to_owned(), NodeName::to_string);
     Some(match event {
         Event::StageStarted { stage } => format!("── {stage}"),
         Event::StageFinished { stage, elapsed, changed } => {
@@ -154,19 +174,24 @@ fn line(event: &Event) -> Option<String> {
         }
         Event::StepStarted { .. } | Event::Estimate { .. } => return None,
         Event::StepStatus { node, status, .. } | Event::StepDetail { node, detail: status, .. } => {
-            format!("{:<14} … {status}", name(node))
+            format!("{:<14} … {status}", label(node.as_ref()))
         }
         Event::StepFinished { node, step, elapsed, changed: true, .. } => {
-            format!("{:<14} ✓ {step} ({:.1} s)", name(node), elapsed.as_secs_f64())
+            format!("{:<14} ✓ {step} ({:.1} s)", label(node.as_ref()), elapsed.as_secs_f64())
         }
         Event::StepFinished { .. } => return None,
-        Event::StepFailed { node, step, error, .. } => format!("{:<14} ✗ {step}: {error}", name(node)),
+        Event::StepFailed { node, step, error, .. } => format!("{:<14} ✗ {step}: {error}", label(node.as_ref())),
         Event::Checked { check, node, verdict, evidence } if *verdict != Verdict::Pass => {
-            format!("{:<14} {verdict} {check}: {evidence}", name(node))
+            format!("{:<14} {verdict} {check}: {evidence}", label(node.as_ref()))
         }
         Event::Checked { .. } => return None,
         Event::Note { text } => text.clone(),
     })
+}
+
+/// The node that an event concerns, or else the cluster.
+fn label(node: Option<&NodeName>) -> String {
+    node.map_or_else(|| "cluster".to_owned(), NodeName::to_string)
 }
 
 const BUSY: &str = "{spinner:.cyan} {prefix:<14} {elapsed:>5} {wide_msg}";
@@ -177,13 +202,17 @@ fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
 }
 
-/// Running steps with their start times.
-type Running = Vec<(String, Instant)>;
+/// The line of one node, or of the cluster.
+struct NodeBar {
+    bar: ProgressBar,
+    /// The steps that run now, with their start times.
+    running: Vec<(String, Instant)>,
+}
 
 /// One bar for the cluster and one per node, created with its first event.
 struct Bars {
     all: MultiProgress,
-    bars: BTreeMap<Option<NodeName>, (ProgressBar, Running)>,
+    bars: BTreeMap<Option<NodeName>, NodeBar>,
     stages: BTreeSet<Stage>,
     /// The last line, with the elapsed time and the estimate.
     total: ProgressBar,
@@ -194,17 +223,17 @@ impl Bars {
         Bars { all: MultiProgress::new(), bars: BTreeMap::new(), stages: BTreeSet::new(), total: ProgressBar::hidden() }
     }
 
-    /// Bars are sorted by node, after the one of the cluster.
-    fn bar(&mut self, node: &Option<NodeName>) -> &mut (ProgressBar, Running) {
+    /// The bar of a node, which is created if necessary. The bars are sorted by node, after that of the cluster.
+    fn bar(&mut self, node: &Option<NodeName>) -> &mut NodeBar {
         if !self.bars.contains_key(node) {
             let index = self.bars.range(..node.clone()).count();
             let bar = self.all.insert(index, ProgressBar::new_spinner());
             bar.set_style(style(BUSY));
-            bar.set_prefix(node.as_ref().map_or_else(|| "cluster".to_owned(), NodeName::to_string));
+            bar.set_prefix(label(node.as_ref()));
             bar.enable_steady_tick(Duration::from_millis(120));
-            self.bars.insert(node.clone(), (bar, Vec::new()));
+            self.bars.insert(node.clone(), NodeBar { bar, running: Vec::new() });
         }
-        self.bars.entry(node.clone()).or_insert_with(|| (ProgressBar::hidden(), Vec::new()))
+        self.bars.entry(node.clone()).or_insert_with(|| NodeBar { bar: ProgressBar::hidden(), running: Vec::new() })
     }
 
     fn show_estimate(&mut self, elapsed: Duration, estimate: Estimate) {
@@ -217,7 +246,8 @@ impl Bars {
         self.total.enable_steady_tick(Duration::from_secs(1));
     }
 
-    fn take(&mut self, event: &Event) {
+    /// Updates the bar of the event's node. Finished stages, failures and notes are printed above the bars, where they stay.
+    fn handle(&mut self, event: &Event) {
         match event {
             Event::StageStarted { stage } => {
                 self.stages.insert(*stage);
@@ -227,17 +257,17 @@ impl Bars {
                 let _ = self.all.println(format!("  {:<22} {:>6.1} s", stage.title(), elapsed.as_secs_f64()));
             }
             Event::StepStarted { node, what, step, .. } => {
-                let (bar, running) = self.bar(node);
+                let NodeBar { bar, running } = self.bar(node);
                 running.push((step.clone(), host_time::now()));
                 bar.set_style(style(BUSY));
                 bar.reset_elapsed();
                 bar.set_message(what.clone());
             }
             Event::StepStatus { node, status, step, .. } | Event::StepDetail { node, detail: status, step } => {
-                self.bar(node).0.set_message(format!("{step}: {status}"));
+                self.bar(node).bar.set_message(format!("{step}: {status}"));
             }
             Event::StepFinished { node, step, .. } => {
-                let (bar, running) = self.bar(node);
+                let NodeBar { bar, running } = self.bar(node);
                 running.retain(|(other, _)| other != step);
                 if let Some((other, since)) = running.last() {
                     bar.set_elapsed(since.elapsed());
@@ -249,7 +279,7 @@ impl Bars {
             }
             Event::StepFailed { node, step, error, .. } => {
                 let text = format!("✗ {step}: {error}");
-                self.bar(node).0.set_message(text.clone());
+                self.bar(node).bar.set_message(text.clone());
                 let _ = self.all.println(text);
             }
             Event::Checked { .. } => {
@@ -266,7 +296,7 @@ impl Bars {
 
     fn finish(self) {
         self.total.finish_and_clear();
-        for (bar, _) in self.bars.values() {
+        for NodeBar { bar, .. } in self.bars.values() {
             bar.finish_and_clear();
         }
     }

@@ -2,12 +2,14 @@
 
 use terminal_size::{Width, terminal_size_of};
 
-/// Longer lines are hard to read.
+/// The most columns of any text. Longer lines are hard to read.
 const MAX_WIDTH: usize = 114;
-/// Narrower terminals break lines themselves.
+/// The most columns of a paragraph of prose.
+const MAX_PARAGRAPH_WIDTH: usize = 98;
+/// The fewest columns. Narrower terminals break lines themselves.
 const MIN_WIDTH: usize = 40;
 
-/// Columns for text: those of the terminal, within limits. `MAX_WIDTH` if standard output is not a terminal.
+/// The width of the terminal, within limits, or `MAX_WIDTH` if standard output is not a terminal.
 pub(crate) fn width() -> usize {
     terminal_size_of(std::io::stdout()).map_or(MAX_WIDTH, |(Width(columns), _)| usize::from(columns)).clamp(MIN_WIDTH, MAX_WIDTH)
 }
@@ -27,9 +29,9 @@ pub(crate) fn wrap<'a>(words: impl IntoIterator<Item = &'a str>, width: usize) -
     lines
 }
 
-/// Wraps a paragraph to the width of the terminal, but to at most 98 columns.
+/// Wraps a paragraph to the width of the terminal, within a limit.
 pub(crate) fn paragraph(text: &str) -> String {
-    wrap(text.split_whitespace(), width().min(98)).join("\n")
+    wrap(text.split_whitespace(), width().min(MAX_PARAGRAPH_WIDTH)).join("\n")
 }
 
 #[cfg(test)]

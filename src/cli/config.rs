@@ -3,9 +3,9 @@
 use ktcw_model::spec::{Problem, RawSpec, line_of, parse_config};
 use std::path::{Path, PathBuf};
 
-/// Maximum size in bytes.
-const LIMIT: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
+/// A config file, as far as it could be read.
 pub(crate) struct Config {
     /// The settings that could be read. Relative paths in them are relative to the file.
     pub settings: RawSpec,
@@ -15,8 +15,9 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// Reads and parses the file. Problems go into `errors`, so that the user sees them together with those of the options.
     pub(crate) fn read(path: &Path) -> Config {
-        let text = match ktcw_model::input_file::read_text(path, LIMIT) {
+        let text = match ktcw_model::input_file::read_text(path, MAX_FILE_BYTES) {
             Ok(text) => text,
             Err(error) => {
                 let errors = vec![format!("--config: {}: {error}; accepted: a TOML file", path.display())];
@@ -24,11 +25,10 @@ impl Config {
             }
         };
         let (mut settings, errors) = parse_config(&text);
-        let dir = path
-            .parent()
-            .and_then(|parent| std::path::absolute(if parent == Path::new("") { Path::new(".") } else { parent }).ok());
-        for named in settings.files_mut() {
-            *named = dir.as_ref().map_or_else(|| named.clone(), |dir| dir.join(&*named));
+        if let Some(dir) = absolute_parent(path) {
+            for file in settings.files_mut() {
+                *file = dir.join(&*file);
+            }
         }
         let errors = errors.iter().map(|error| format!("--config: {}: {error}", path.display())).collect();
         Config { settings, errors, path: path.to_owned(), text }
@@ -40,6 +40,12 @@ impl Config {
         let line = line_of(&self.text, field).filter(|_| !flags.has(field))?;
         Some(format!("--config: {}: line {line}: {field}: {message}", self.path.display()))
     }
+}
+
+/// The absolute path of the directory that contains `file`.
+fn absolute_parent(file: &Path) -> Option<PathBuf> {
+    let parent = file.parent()?;
+    std::path::absolute(if parent == Path::new("") { Path::new(".") } else { parent }).ok()
 }
 
 #[cfg(test)]

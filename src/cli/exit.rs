@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 pub(crate) const OK: u8 = 0;
 /// An operation failed. The message says what it left behind.
 pub(crate) const FAILED: u8 = 1;
-/// Invalid command line or config file. Nothing was changed.
+/// The command line or the config file is invalid. Nothing was changed.
 pub(crate) const USAGE: u8 = 2;
 /// A health check or a drill failed, or a lab is not solved.
 pub(crate) const CHECK_FAILED: u8 = 3;
@@ -17,7 +17,7 @@ pub(crate) const INVALID: u8 = 4;
 pub(crate) const HOST: u8 = 69;
 /// Another process is working on the cluster, or has just changed it. Nothing was changed.
 pub(crate) const BUSY: u8 = 75;
-/// Interrupted by a signal, e.g. Ctrl-C.
+/// A signal, such as Ctrl-C, has interrupted the command.
 pub(crate) const INTERRUPTED: u8 = 130;
 
 pub(crate) fn of(kind: Kind) -> u8 {

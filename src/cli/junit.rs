@@ -7,9 +7,10 @@ use ktcw_engine::error::Kind;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+/// One `testcase` element.
 pub(crate) struct Case {
     pub name: String,
-    /// `None`: it has passed.
+    /// Why the case has not passed, or `None` if it has.
     pub problem: Option<Problem>,
     pub details: String,
 }
@@ -89,7 +90,7 @@ impl Suite<'_> {
             }
         }
         let mut xml = self.render().map_err(OpError::failed)?;
-        // XML 1.0 cannot even escape these.
+        // XML 1.0 cannot contain these characters, not even escaped.
         xml.retain(|c| c == '\n' || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')));
         std::fs::create_dir_all(path.with_file_name(""))
             .and_then(|()| std::fs::write(path, xml + "\n"))

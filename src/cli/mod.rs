@@ -19,7 +19,7 @@ mod spec;
 pub(crate) mod state;
 mod terminal;
 
-use args::{CertsCommand, Cli, DrillCommand, FaultCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
+use args::{CertsCommand, Cli, DrillCommand, FaultCommand, Format, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use hosts::host;
 use hosts::libvirt::enter_if_needed;
@@ -34,7 +34,7 @@ pub use completions::visible_commands;
 /// Runs the command in the process's arguments, and prints its result or error. `docs/formats.md` lists the exit codes.
 pub fn main() -> ExitCode {
     let code = match Cli::try_parse() {
-        Ok(cli) => run(&cli).unwrap_or_else(|error| print_error(&error, cli.json())),
+        Ok(cli) => run(&cli).unwrap_or_else(|error| print_error(&error, cli.format())),
         Err(error) => print_clap_error(&error),
     };
     let Some(error) = render::output_error() else { return ExitCode::from(code) };
@@ -43,8 +43,9 @@ pub fn main() -> ExitCode {
     ExitCode::from(if code == exit::OK { exit::of(error.kind) } else { code })
 }
 
+/// Enters the namespaces that the command needs, and runs it. Afterwards, updates the copies of the cluster's state on its hosts.
 fn run(cli: &Cli) -> Result<u8, OpError> {
-    log(cli.global.verbose);
+    init_logging(cli.global.verbose);
     if let Verb::Drill(args::DrillArgs { command: DrillCommand::SendSockets }) = &cli.verb {
         // It must stay in the network namespace in which it was started.
         return practice::drill::send_sockets();
@@ -56,16 +57,20 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     fork_namespace::leave()
         .map_err(|error| OpError::failed(format!("the `ktcw-vm run` that started this command has ended: {error}")))?;
     enter_if_needed(cli)?;
-    if connects_to_nodes(&cli.verb) {
-        // A wrong name or directory is reported by the command itself.
-        cli.global.env().map_or(Ok(()), |env| fork_namespace::enter(&env))?;
+    // The command itself reports a wrong name or directory.
+    if connects_to_nodes(&cli.verb)
+        && let Ok(env) = cli.global.env()
+    {
+        fork_namespace::enter(&env)?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(OpError::failed)?;
     let result = runtime.block_on(dispatch(cli));
     // Reads from a terminal cannot be cancelled, so do not wait for their threads.
     runtime.shutdown_background();
-    // Also after an error: the command may have changed something before it.
-    if let (true, Ok(env)) = (may_change_state(&cli.verb), cli.global.env()) {
+    // Do this after an error too, because the command may have changed something before it failed.
+    if may_change_state(&cli.verb)
+        && let Ok(env) = cli.global.env()
+    {
         state_copy::store_after_command(&env);
     }
     result
@@ -121,15 +126,15 @@ fn connects_to_nodes(verb: &Verb) -> bool {
 }
 
 /// Prints the error on standard error and, for JSON output, as the last line of standard output.
-fn print_error(error: &OpError, json: bool) -> u8 {
+fn print_error(error: &OpError, format: Format) -> u8 {
     render::error(error);
-    if json {
+    if format == Format::Json {
         render::print_line(&render::error_json(error));
     }
     exit::of(error.kind)
 }
 
-/// clap also reports `--help` and `--version` as errors, with exit code 0.
+/// Prints an error of the argument parser. clap also reports `--help` and `--version` as errors, with exit code 0.
 fn print_clap_error(error: &clap::Error) -> u8 {
     render::record(error.print());
     let code = u8::try_from(error.exit_code()).unwrap_or(exit::USAGE);
@@ -150,6 +155,7 @@ fn wants_json() -> bool {
         || args.iter().any(|arg| ["--format=json", "-ojson", "-o=json"].contains(arg))
 }
 
+/// Calls the function that runs the command and prints its result. Returns the exit code.
 async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
     let global = &cli.global;
     match &cli.verb {
@@ -198,8 +204,8 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
     }
 }
 
-/// Secrets are never logged: their types print `<redacted>`.
-fn log(verbose: u8) {
+/// Logs to standard error, as `$KTCW_LOG` or the number of `-v` says. Secrets are never logged: their types print `<redacted>`.
+fn init_logging(verbose: u8) {
     let filter = match verbose {
         0 => "warn,russh=error,kube=off",
         1 => "info,ktcw=debug,russh=warn",

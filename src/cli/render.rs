@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 /// The first error from writing to standard output.
 static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 
-/// Columns of a table in a file or a pipe.
+/// The width of a table in a file or a pipe.
 const PIPE_WIDTH: u16 = 140;
 
 pub(crate) fn print(text: &str) {
@@ -31,7 +31,7 @@ pub(crate) fn record(result: io::Result<()>) -> bool {
     result.is_ok()
 }
 
-/// `None` for a closed pipe: its reader needs no more output.
+/// The message for a failed write, or `None` for a closed pipe, whose reader needs no more output.
 fn message(error: &io::Error) -> Option<String> {
     (error.kind() != io::ErrorKind::BrokenPipe).then(|| error.to_string())
 }
@@ -43,6 +43,18 @@ pub(crate) fn output_error() -> Option<OpError> {
 
 pub(crate) fn print_line(text: &str) {
     print(&format!("{text}\n"));
+}
+
+pub(crate) fn print_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) {
+    for line in lines {
+        print_line(line.as_ref());
+    }
+}
+
+/// Prints a value as an indented JSON document.
+pub(crate) fn print_pretty_json(value: &(impl serde::Serialize + ?Sized)) -> Result<(), OpError> {
+    print_line(&serde_json::to_string_pretty(value).map_err(OpError::failed)?);
+    Ok(())
 }
 
 /// An empty table. Its cells wrap at the width of the terminal, or at `PIPE_WIDTH` without one.

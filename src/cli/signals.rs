@@ -10,34 +10,37 @@ use tokio::sync::watch;
 static ABORT_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Sets the message to print if a signal ends the process at once, e.g. what it leaves behind.
-pub(crate) fn set_abort_message(words: Option<String>) {
-    *ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) = words;
+pub(crate) fn set_abort_message(message: Option<String>) {
+    *ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) = message;
 }
 
 /// Becomes true at the first signal. A lost SSH connection sends SIGHUP; under `nohup` it stays ignored.
 pub(crate) fn interrupted() -> watch::Receiver<bool> {
-    // One for the process: a command may consist of several operations.
+    // The whole process has one sender, because a command may consist of several operations.
     static SENDER: LazyLock<watch::Sender<bool>> = LazyLock::new(forward_signals);
     SENDER.subscribe()
 }
 
+/// Starts a task that sends `true` at each signal. It ends the process at the second signal, or at the first if nobody listens.
 fn forward_signals() -> watch::Sender<bool> {
     let shared = watch::Sender::new(false);
     let sender = shared.clone();
     // Install the handlers now: a signal may arrive before the task starts.
-    let installed = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    let interrupt = signal(SignalKind::interrupt());
+    let terminate = signal(SignalKind::terminate());
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mut hangup = if ignored(&status, HANGUP) { None } else { signal(SignalKind::hangup()).ok() };
     tokio::spawn(async move {
-        let (Ok(mut int), Ok(mut term)) = installed else { return };
+        let Ok(mut interrupt) = interrupt else { return };
+        let Ok(mut terminate) = terminate else { return };
         for _ in 0..2 {
-            tokio::select! { _ = int.recv() => {}, _ = term.recv() => {}, () = next_signal(&mut hangup) => {} }
+            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = next_signal(&mut hangup) => {} }
             if sender.send(true).is_err() {
                 break;
             }
         }
-        if let Some(words) = &*ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) {
-            render::status(words);
+        if let Some(message) = &*ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) {
+            render::status(message);
         }
         #[expect(clippy::exit, clippy::disallowed_methods, reason = "a second Ctrl-C ends the process at once")]
         std::process::exit(i32::from(exit::INTERRUPTED));
@@ -45,7 +48,7 @@ fn forward_signals() -> watch::Sender<bool> {
     shared
 }
 
-/// Never returns for `None`.
+/// Waits for a signal, or forever if it is not handled.
 async fn next_signal(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => {
@@ -55,6 +58,7 @@ async fn next_signal(signal: &mut Option<Signal>) {
     }
 }
 
+/// The number of SIGHUP.
 const HANGUP: u32 = 1;
 
 /// Whether a process ignores a signal, by its `/proc/PID/status`.

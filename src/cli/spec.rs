@@ -7,7 +7,7 @@ use ktcw_engine::preflight::settings::{self, SettingsFiles};
 use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::{ClusterDir, existing};
 use ktcw_engine::{OpError, Reason};
-use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
+use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec, validate_existing};
 
 /// What a command was asked for.
 pub(crate) struct RequestedSpec {
@@ -24,24 +24,22 @@ pub(crate) fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec,
     let config = args.config.as_deref().map(Config::read);
     let mut raw = flags.clone().or(config.as_ref().map(|config| config.settings.clone()).unwrap_or_default());
     let mut problems = resolve::kernel_problems(raw.kernel.as_deref(), raw.initrd.as_deref());
-    let mut cluster = None;
-    // `validate_existing` below reports an invalid name.
-    if let Ok(name) = ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw"))
-        && let Some(dir) = existing(&global.env_of(name)?)?
-    {
+    let cluster = existing_cluster(global, &raw)?;
+    if let Some(dir) = &cluster {
         // Naming the factor that `up` has chosen is not a change, which would invalidate the snapshots.
-        let chosen = || Some(u64::from(dir.load_plan().ok()??.resolved.dilation.factor()));
-        raw.time_dilation.take_if(|wanted| Some(*wanted) == chosen());
+        raw.time_dilation.take_if(|wanted| Some(*wanted) == chosen_dilation(dir));
         raw = raw.or(RawSpec::from(dir.spec()));
-        cluster = Some(dir);
     }
-    let spec = ktcw_model::spec::validate_existing(&raw, cluster.as_ref().map(ClusterDir::spec));
-    let spec = spec.and_then(|spec| versions::choose(&raw, spec, cluster.as_ref()));
-    let wanted = spec.and_then(|mut spec| settings::read_files(&raw, &mut spec).map(|files| (spec, files)));
-    let wanted = wanted.map_err(|found| problems.extend(found));
-    let with_line = |problem| config.as_ref().and_then(|config| config.locate(problem, &flags));
+    let wanted = validate_existing(&raw, cluster.as_ref().map(ClusterDir::spec))
+        .and_then(|spec| versions::choose(&raw, spec, cluster.as_ref()))
+        .and_then(|mut spec| settings::read_files(&raw, &mut spec).map(|files| (spec, files)))
+        .map_err(|found| problems.extend(found));
+
     let mut messages: Vec<String> = config.iter().flat_map(|config| config.errors.clone()).collect();
-    messages.extend(problems.iter().map(|problem| with_line(problem).unwrap_or_else(|| problem.to_string())));
+    for problem in &problems {
+        let with_line = config.as_ref().and_then(|config| config.locate(problem, &flags));
+        messages.push(with_line.unwrap_or_else(|| problem.to_string()));
+    }
     match wanted {
         Ok((spec, files)) if messages.is_empty() => {
             let spec = placement::choose(&global.env_of(spec.name.clone())?, &raw, spec, cluster.as_ref())?;
@@ -52,4 +50,18 @@ pub(crate) fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec,
             Err(OpError::usage(messages.join("\n       ")).reason(Reason::InvalidSettings).hint(help))
         }
     }
+}
+
+/// The cluster that the settings name, if it exists. An invalid name is no error here, because the validation reports it.
+fn existing_cluster(global: &Global, raw: &RawSpec) -> Result<Option<ClusterDir>, OpError> {
+    match ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw")) {
+        Ok(name) => existing(&global.env_of(name)?),
+        Err(_) => Ok(None),
+    }
+}
+
+/// The time dilation in the cluster's plan, if it has a readable one.
+fn chosen_dilation(dir: &ClusterDir) -> Option<u64> {
+    let plan = dir.load_plan().ok().flatten()?;
+    Some(u64::from(plan.resolved.dilation.factor()))
 }

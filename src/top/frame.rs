@@ -7,12 +7,15 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table, Widget};
 
+/// An etcd member that lags by more raft entries is highlighted.
+const NOTABLE_LAG: u64 = 100;
+
 const HEADER: [&str; 9] = ["node", "VM", "etcd", "term", "index", "lag", "MiB", "API", "units"];
 const WIDTHS: [u16; 9] = [13, 8, 9, 4, 8, 5, 4, 8, 13];
 
 /// The height at which all nodes are shown.
 pub(crate) fn full_height(state: &State) -> u16 {
-    // Heading, table header, lease holders and active faults.
+    // The other lines are for the heading, the table's header, the lease holders and the active faults.
     u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(8)
 }
 
@@ -21,7 +24,7 @@ pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
     let rows = u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
-    let [title, table, held, open, events] = Layout::vertical([
+    let [title, table, held, faults, events] = Layout::vertical([
         Constraint::Length(2),
         Constraint::Max(rows),
         Constraint::Length(3),
@@ -35,7 +38,7 @@ pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     members(state, &shown).render(table, &mut buffer);
     Paragraph::new(summary.unwrap_or_default()).render(more, &mut buffer);
     holders(state).render(held, &mut buffer);
-    Paragraph::new(Line::styled(format!("active faults: {}", state.open.join(", ")), bad())).render(open, &mut buffer);
+    Paragraph::new(Line::styled(format!("active faults: {}", state.open.join(", ")), bad())).render(faults, &mut buffer);
     recent_events(state, usize::from(events.height)).render(events, &mut buffer);
     buffer
 }
@@ -79,8 +82,8 @@ fn heading(state: &State) -> Paragraph<'static> {
         ),
         Span::raw(format!("  {}", state.at.strftime("%H:%M:%S UTC"))),
     ]);
-    let is_low = |node: &&Node| node.memory.is_some_and(|memory| memory.is_low());
-    let low: Vec<&str> = state.nodes.iter().filter(is_low).map(|node| node.name.as_str()).collect();
+    let low = state.nodes.iter().filter(|node| node.memory.is_some_and(|memory| memory.is_low()));
+    let low: Vec<&str> = low.map(|node| node.name.as_str()).collect();
     let warning = if low.is_empty() { String::new() } else { format!("low on memory: {}", low.join(", ")) };
     Paragraph::new(vec![title, Line::styled(warning, caution())])
 }
@@ -95,7 +98,8 @@ fn select_nodes(state: &State, max_rows: usize) -> (Vec<&Node>, Option<Line<'sta
     nodes.sort_by_key(|node| node.health());
     let rest = nodes.split_off(max_rows - 1);
     let count = |health| rest.iter().filter(|node| node.health() == health).count();
-    let (unhealthy, unknown) = (count(NodeHealth::Unhealthy), count(NodeHealth::Unknown));
+    let unhealthy = count(NodeHealth::Unhealthy);
+    let unknown = count(NodeHealth::Unknown);
     let parts = [(unhealthy, "unhealthy"), (unknown, "unknown")].into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = parts.map(|(count, label)| format!("{count} {label}")).collect();
     let (label, style) = match (unhealthy, unknown) {
@@ -113,8 +117,8 @@ fn members(state: &State, nodes: &[&Node]) -> Table<'static> {
     Table::new(rows, WIDTHS.map(Constraint::Length)).header(header).column_spacing(1)
 }
 
+/// The cells of one node, in the order of `HEADER`.
 fn row(state: &State, node: &Node) -> Row<'static> {
-    let number = |value: Option<String>| value.unwrap_or_default();
     let etcd = node.etcd.value();
     let role = node.role();
     let role_style = match role {
@@ -132,13 +136,18 @@ fn row(state: &State, node: &Node) -> Row<'static> {
         Cell::from(node.name.clone()),
         cell(vm, if node.runs() { Style::new() } else { bad() }),
         cell(role, role_style),
-        Cell::from(number(etcd.map(|etcd| etcd.term.to_string()))),
-        Cell::from(number(etcd.map(|etcd| etcd.index.to_string()))),
-        cell(number(lag.map(|lag| lag.to_string())), if lag.is_some_and(|lag| lag > 100) { caution() } else { Style::new() }),
-        Cell::from(number(etcd.map(|etcd| (etcd.db_bytes >> 20).to_string()))),
+        Cell::from(number(etcd.map(|etcd| etcd.term))),
+        Cell::from(number(etcd.map(|etcd| etcd.index))),
+        cell(number(lag), if lag.is_some_and(|lag| lag > NOTABLE_LAG) { caution() } else { Style::new() }),
+        Cell::from(number(etcd.map(|etcd| etcd.db_bytes >> 20))),
         cell(api, api_style),
         cell(units, units_style),
     ])
+}
+
+/// The text for a number that may be unknown.
+fn number(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
 }
 
 fn cell(text: impl Into<String>, style: Style) -> Cell<'static> {
@@ -146,6 +155,7 @@ fn cell(text: impl Into<String>, style: Style) -> Cell<'static> {
     Cell::from(text).style(style)
 }
 
+/// The cell of the column API: how the node's API server answers or, on a node without one, whether the Node is Ready.
 fn api(node: &Node) -> (String, Style) {
     match (&node.api, &node.ready) {
         _ if !node.runs() && node.vm != "?" => (String::new(), Style::new()),
@@ -183,17 +193,17 @@ fn short_name(unit: &str) -> &str {
     }
 }
 
+/// The lines that say who holds the virtual IP and the leases.
 fn holders(state: &State) -> Paragraph<'static> {
-    let none = || "none".to_owned();
     let leases = state.leases.iter().map(|(lease, holder)| {
         let short = lease.trim_start_matches("kube-");
-        format!("{short}: {}", holder.clone().unwrap_or_else(none))
+        format!("{short}: {}", holder.as_deref().unwrap_or("none"))
     });
     let leases: Vec<String> = leases.collect();
     let address = match state.vip_holder() {
-        Some(holder) => holder.to_owned(),
-        None if state.vip_is_known() => none(),
-        None => "unknown".to_owned(),
+        Some(holder) => holder,
+        None if state.vip_is_known() => "none",
+        None => "unknown",
     };
     Paragraph::new(vec![Line::raw(""), Line::raw(format!("VIP holder: {address}")), Line::raw(leases.join("   "))])
 }

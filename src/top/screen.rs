@@ -3,6 +3,7 @@
 use super::frame::{footer, frame};
 use ktcw_commands::inspect::top::state::State;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::layout::Rect;
 use ratatui::{DefaultTerminal, Frame};
 use std::io;
 use std::sync::Arc;
@@ -33,20 +34,7 @@ impl Screen {
         let (sender, inputs) = mpsc::unbounded_channel();
         let reading = Arc::new(AtomicBool::new(true));
         let keep_reading = reading.clone();
-        // A blocking read cannot be cancelled, so poll with a timeout.
-        std::thread::spawn(move || {
-            while keep_reading.load(Ordering::SeqCst) {
-                match event::poll(POLL_INTERVAL) {
-                    Ok(false) => {}
-                    Ok(true) => match event::read().map(|event| input(&event)) {
-                        Ok(Some(input)) if sender.send(input).is_err() => return,
-                        Ok(_) => {}
-                        Err(_) => break,
-                    },
-                    Err(_) => break,
-                }
-            }
-        });
+        std::thread::spawn(move || read_inputs(&keep_reading, &sender));
         Ok(Screen { terminal, reading, inputs })
     }
 
@@ -62,9 +50,26 @@ impl Drop for Screen {
     }
 }
 
+/// Sends the user's inputs until `keep_reading` is false, nobody receives them, or the terminal fails.
+fn read_inputs(keep_reading: &AtomicBool, sender: &mpsc::UnboundedSender<Input>) {
+    while keep_reading.load(Ordering::SeqCst) {
+        // A blocking read cannot be cancelled, so poll with a timeout.
+        let Ok(has_event) = event::poll(POLL_INTERVAL) else { return };
+        if !has_event {
+            continue;
+        }
+        let Ok(event) = event::read() else { return };
+        if let Some(input) = input(&event)
+            && sender.send(input).is_err()
+        {
+            return;
+        }
+    }
+}
+
 /// Draws the state, and the key help in the last line.
 pub(crate) fn paint(state: &State, target: &mut Frame<'_>) {
-    let (width, height) = (target.area().width, target.area().height);
+    let Rect { width, height, .. } = target.area();
     let view = frame(state, width, height.saturating_sub(1));
     let mut footer = footer(width);
     footer.area.y = height.saturating_sub(1);

@@ -16,9 +16,11 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Other commands", &["completions"]),
 ];
 
+/// The template of clap's top-level help, with the commands listed under the titles of their groups.
 pub(super) fn help_template() -> String {
     let all = Verb::augment_subcommands(Command::new(""));
-    let (heading, literal) = (all.get_styles().get_header(), all.get_styles().get_literal());
+    let heading = all.get_styles().get_header();
+    let literal = all.get_styles().get_literal();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (title, names) in GROUPS {
         text += &format!("\n{heading}{title}:{heading:#}\n");

@@ -80,14 +80,14 @@ pub(crate) struct Global {
 const GLOBAL_OPTIONS: &str = "Global options";
 
 impl Cli {
-    /// Whether the output is JSON.
-    pub(crate) fn json(&self) -> bool {
+    /// The format of the output, which some commands also accept as `-o`.
+    pub(crate) fn format(&self) -> Format {
         let own = match &self.verb {
             Verb::Status(output) | Verb::List(output) => output.output,
             Verb::Snapshot(SnapshotArgs { command: SnapshotCommand::List(output) }) => output.output,
             _ => None,
         };
-        own.unwrap_or(self.global.format) == Format::Json
+        own.unwrap_or(self.global.format)
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
             (&["ktcw-vm", "--format", "json", "list", "-o", "text"], false),
             (&["ktcw-vm", "snapshot", "list", "-ojson"], true),
         ] {
-            assert_eq!(Cli::try_parse_from(words).expect("good words").json(), json, "{words:?}");
+            assert_eq!(Cli::try_parse_from(words).expect("good words").format() == Format::Json, json, "{words:?}");
         }
     }
 }

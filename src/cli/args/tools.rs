@@ -55,7 +55,7 @@ impl PassthroughArgs {
     /// Whether the arguments ask for help. Those after `--` belong to a third program.
     pub(crate) fn asks_for_help(&self) -> bool {
         let mut own = self.args.iter().map(String::as_str).take_while(|word| *word != "--").enumerate();
-        own.any(|(at, word)| matches!((at, word), (_, "--help" | "-h") | (0, "help")))
+        own.any(|(position, word)| matches!((position, word), (_, "--help" | "-h") | (0, "help")))
     }
 }
 

@@ -1,6 +1,6 @@
 //! `ktcw-vm certs`. Only the kubeconfig of a new user contains a secret.
 
-use super::up::shown;
+use super::up::ChangeOutput;
 use crate::cli::args::{CaName, CertsCommand, Format, Global};
 use crate::cli::{exit, render};
 use comfy_table::ColumnConstraint;
@@ -13,6 +13,7 @@ use ktcw_health::render::Show;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::{Ca, PkiItem};
 
+/// Runs a subcommand of `certs`, by default `list`.
 pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Result<u8, OpError> {
     let env = global.env()?;
     match command.unwrap_or(CertsCommand::List) {
@@ -25,8 +26,19 @@ pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Resul
             }
             Ok(exit::of_checks(report.verdict() == Verdict::Pass))
         }
-        CertsCommand::Renew { within, timings, no_verify } => renew(global, env, within, timings, !no_verify).await,
-        CertsCommand::Sign { watch } => sign(global, &env, watch).await,
+        CertsCommand::Renew { within, timings, no_verify } => {
+            let name = &env.cluster;
+            let Some(renewal) = certs::prepare_renewal(&env, within).await? else {
+                let days = within.unwrap_or_default();
+                render::print_line(&format!("no certificate of cluster {name} expires within {days} days; nothing to do"));
+                return Ok(exit::OK);
+            };
+            let env = &env;
+            let output = ChangeOutput { global, cluster: name, timings };
+            output.show(|events| async move { certs::renew(env, renewal, !no_verify, &events).await }).await
+        }
+        CertsCommand::Sign { watch: true } => sign_until_interrupted(global, &env).await,
+        CertsCommand::Sign { watch: false } => sign_once(global, &env).await,
         CertsCommand::User(args) => {
             let user = user::create(&env, &args.name, &args.groups, args.days)?;
             render::print(user.kubeconfig.expose());
@@ -47,33 +59,26 @@ pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Resul
     }
 }
 
-async fn renew(global: &Global, env: Env, within: Option<u16>, timings: bool, verify: bool) -> Result<u8, OpError> {
-    let name = env.cluster.clone();
-    let Some(renewal) = certs::prepare_renewal(&env, within).await? else {
-        let days = within.unwrap_or_default();
-        render::print_line(&format!("no certificate of cluster {name} expires within {days} days; nothing to do"));
-        return Ok(exit::OK);
-    };
-    shown(global, &name, timings, |events| async move { certs::renew(&env, renewal, verify, &events).await }).await
+async fn sign_until_interrupted(global: &Global, env: &Env) -> Result<u8, OpError> {
+    let session = Session::open(env)?;
+    if global.format == Format::Text {
+        render::status("issuing certificates for approved requests; press Ctrl-C to stop");
+    }
+    keep_signing(env, &session, |answered| match global.format {
+        Format::Json => render::print_line(&serde_json::json!(answered).to_string()),
+        Format::Text => render::print_line(&answered.to_string()),
+    })
+    .await?;
+    Ok(exit::OK)
 }
 
-async fn sign(global: &Global, env: &Env, watch: bool) -> Result<u8, OpError> {
+/// Answers the requests that are approved now. Prints the answers even if an error follows them.
+async fn sign_once(global: &Global, env: &Env) -> Result<u8, OpError> {
     let session = Session::open(env)?;
-    if watch {
-        if global.format == Format::Text {
-            render::status("issuing certificates for approved requests; press Ctrl-C to stop");
-        }
-        keep_signing(env, &session, |answered| match global.format {
-            Format::Json => render::print_line(&serde_json::json!(answered).to_string()),
-            Format::Text => render::print_line(&answered.to_string()),
-        })
-        .await?;
-        return Ok(exit::OK);
-    }
     let mut answered = Vec::new();
-    let result = answer_all(&session, |one| answered.push(one)).await;
+    let result = answer_all(&session, |answer| answered.push(answer)).await;
     match global.format {
-        Format::Json => render::print_line(&serde_json::to_string_pretty(&answered).map_err(OpError::failed)?),
+        Format::Json => render::print_pretty_json(&answered)?,
         Format::Text if answered.is_empty() && result.is_ok() => render::print_line("no approved requests without a certificate"),
         Format::Text => answered.iter().for_each(|answered| render::print_line(&answered.to_string())),
     }
@@ -85,14 +90,14 @@ async fn sign(global: &Global, env: &Env, watch: bool) -> Result<u8, OpError> {
 fn list(global: &Global, session: &Session) -> Result<u8, OpError> {
     let rows = session.keyring.list(&session.plan.certs, jiff::Timestamp::now());
     if global.format == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(&rows).map_err(OpError::failed)?);
+        render::print_pretty_json(&rows)?;
         return Ok(exit::OK);
     }
     let mut table = render::table(["certificate", "CA", "names", "expires"]);
     // Never wrap the identifiers.
-    table.column_mut(0).into_iter().for_each(|ids| {
-        ids.set_constraint(ColumnConstraint::ContentWidth);
-    });
+    if let Some(identifiers) = table.column_mut(0) {
+        identifiers.set_constraint(ColumnConstraint::ContentWidth);
+    }
     for row in rows {
         table.add_row([
             row.id,

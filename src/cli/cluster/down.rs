@@ -8,6 +8,7 @@ use ktcw_engine::apply::Removed;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 
+/// Deletes the cluster, or all clusters with a prefix, or everything but the cluster's golden snapshot.
 pub(crate) async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
     let env = global.env()?;
     let name = &env.cluster;
@@ -45,6 +46,7 @@ pub(crate) async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
+/// Deletes all clusters with a prefix. Prints each error, and fails at the end if there was one.
 async fn by_prefix(global: &Global, prefix: &str) -> Result<u8, OpError> {
     let results = down::down_by_prefix(&global.env()?, prefix).await?;
     if results.is_empty() {
@@ -66,6 +68,7 @@ async fn by_prefix(global: &Global, prefix: &str) -> Result<u8, OpError> {
     Err(OpError::failed(format!("could not delete {}", failed.join(", "))).hint(format!("ktcw-vm down --prefix {prefix}")))
 }
 
+/// Prints what was deleted of a cluster, and which storage pools had to be kept.
 pub(crate) fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
     if global.format == Format::Json {
         let mut line = serde_json::json!({ "event": "removed", "cluster": name });

@@ -1,6 +1,6 @@
 //! `ktcw-vm node add` and `node remove`.
 
-use super::up::shown;
+use super::up::ChangeOutput;
 use crate::cli::args::{Global, NodeAdd, NodeCommand, NodeRemove, NodeRole};
 use ktcw_commands::cluster::node::{self, AddRequest, prepare_removal};
 use ktcw_engine::OpError;
@@ -21,16 +21,17 @@ async fn add(global: &Global, args: &NodeAdd) -> Result<u8, OpError> {
         NodeRole::Worker => Role::Worker,
         NodeRole::Etcd => Role::Controller,
     };
-    let name = env.cluster.clone();
     let nodes = AddRequest { role, count: args.count, verify: !args.no_verify, allow_unsafe: args.allow_unsafe_placement };
-    let work = |events| async move { node::add(&env, nodes, &events).await };
-    shown(global, &name, args.timings, work).await
+    let env = &env;
+    let output = ChangeOutput { global, cluster: &env.cluster, timings: args.timings };
+    output.show(|events| async move { node::add(env, nodes, &events).await }).await
 }
 
 async fn remove(global: &Global, args: &NodeRemove) -> Result<u8, OpError> {
     let env = global.env()?;
     let request = RemoveRequest { node: args.node.clone(), force: args.force, verify: !args.no_verify };
     let removal = prepare_removal(&env, request).await?;
-    let name = env.cluster.clone();
-    shown(global, &name, args.timings, |events| async move { remove_node::remove(&env, removal, &events).await }).await
+    let env = &env;
+    let output = ChangeOutput { global, cluster: &env.cluster, timings: args.timings };
+    output.show(|events| async move { remove_node::remove(env, removal, &events).await }).await
 }

@@ -9,10 +9,10 @@ use ktcw_engine::apply::render as plan_render;
 use ktcw_model::plan::{Content, NodePlan, Plan, user_data};
 use ktcw_model::spec::NodeName;
 
+/// Prints the plan and its steps, or one planned file, or the schema of the config file.
 pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
     if args.config_schema {
-        let schema = serde_json::to_string_pretty(&ktcw_model::spec::schema()).map_err(OpError::failed)?;
-        render::print_line(&schema);
+        render::print_pretty_json(&ktcw_model::spec::schema())?;
         return Ok(exit::OK);
     }
     let RequestedSpec { spec, existing, .. } = spec_of(global, &args.spec)?;
@@ -32,7 +32,7 @@ pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
                 render::print_line(&format!("\nnote: {note}"));
             }
         }
-        Format::Json => render::print_line(&serde_json::to_string_pretty(&planned).map_err(OpError::failed)?),
+        Format::Json => render::print_pretty_json(&planned)?,
     }
     Ok(exit::OK)
 }
@@ -61,7 +61,7 @@ fn show(plan: &Plan, what: &str) -> Result<String, OpError> {
     }
 }
 
-/// What cloud-init reads.
+/// The documents that cloud-init reads.
 const DOCUMENTS: [&str; 3] = ["meta-data", "user-data", "network-config"];
 
 /// One of `DOCUMENTS` with placeholders for secrets, or `None` for another name.

@@ -15,15 +15,24 @@ use ktcw_engine::provision::{UpRequest, create_or_update};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::host_time;
 use ktcw_model::plural::counted;
-use ktcw_model::spec::ClusterName;
+use ktcw_model::spec::{ClusterName, ClusterSpec};
+use serde_json::{Value, json};
+use std::time::Duration;
 
+/// Creates or updates the cluster that the settings describe. With `--preflight`, only checks whether this host could create it.
 pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;
     check_entered(&global.env()?, &env)?;
-    let (verify, golden, has_kernel_flag) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
-    let (command, preflight_only) = (Command::Up, up.preflight);
-    let request = UpRequest { spec: &spec, command, verify, golden, has_kernel_flag, preflight_only, files: &files };
+    let request = UpRequest {
+        spec: &spec,
+        command: Command::Up,
+        verify: !up.no_verify,
+        golden: !up.no_golden,
+        has_kernel_flag: up.spec.host.kernel.is_some(),
+        preflight_only: up.preflight,
+        files: &files,
+    };
     if up.preflight {
         // Preflight exists to fail before a long image build. An existing cluster has its image.
         if existing.is_none() {
@@ -33,15 +42,14 @@ pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     }
     // Lock now: the settings above were read from this cluster, and connecting to libvirt can take a while.
     let existing = existing.map(|dir| dir.lock(Command::Up.words()).map(|lock| (dir, lock))).transpose()?;
-    let nodes = spec.kubelet_nodes();
-    if !nodes.is_empty() && nodes.iter().all(|node| spec.taints_of(node).iter().any(|taint| taint.effect != "PreferNoSchedule")) {
+    if taints_keep_pods_off_all_nodes(&spec) {
         env.status(
             "note: the settings give every Node a taint, which ordinary pods do not tolerate; see [nodes] in the config file",
         );
     }
     let env = &env;
-    let work = |events| async move { create_or_update(env, &request, existing, &events).await };
-    let result = shown(global, &spec.name, up.timings, work).await;
+    let output = ChangeOutput { global, cluster: &spec.name, timings: up.timings };
+    let result = output.show(|events| async move { create_or_update(env, &request, existing, &events).await }).await;
     if spec.placement.is_some() {
         state_copy::store_after_command(env);
         if let Some(key) = state_copy::recovery_key(env).filter(|_| result.is_ok()) {
@@ -54,68 +62,84 @@ pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     result
 }
 
+fn taints_keep_pods_off_all_nodes(spec: &ClusterSpec) -> bool {
+    let nodes = spec.kubelet_nodes();
+    !nodes.is_empty() && nodes.iter().all(|node| spec.taints_of(node).iter().any(|taint| taint.effect != "PreferNoSchedule"))
+}
+
 pub(crate) async fn start(global: &Global, args: &Start) -> Result<u8, OpError> {
     let env = global.env()?;
-    let name = env.cluster.clone();
-    let work = |events| async move { start::start(&env, args.node.as_ref(), !args.no_verify, &events).await };
-    shown(global, &name, args.timings, work).await
+    let env = &env;
+    let output = ChangeOutput { global, cluster: &env.cluster, timings: args.timings };
+    output.show(|events| async move { start::start(env, args.node.as_ref(), !args.no_verify, &events).await }).await
 }
 
-/// Shows progress while `work` changes a cluster, then prints the result as text or JSON.
-pub(crate) async fn shown<F: Future<Output = Result<ApplyOutcome, OpError>>>(
-    global: &Global,
-    name: &ClusterName,
-    timings: bool,
-    work: impl FnOnce(Events) -> F,
-) -> Result<u8, OpError> {
-    let begin = host_time::now();
-    let (events, receiver) = Events::channel();
-    let shown = progress::show(progress::Mode::choose(global.format == Format::Json), receiver);
-    let result = work(events).await;
-    let measured = shown.await.unwrap_or_default();
-    if let (true, Format::Text) = (timings, global.format) {
-        render::print(&measured.table());
-    }
-    let outcome = result?;
-    if let Some(removed) = &outcome.replaced {
-        down::print_removed(global, name, removed);
-    }
-    if global.format == Format::Json {
-        let mut summary = serde_json::json!({
-            "event": "summary", "cluster": name, "changed": outcome.changed, "elapsed_ms": begin.elapsed().as_millis() as u64,
-        });
-        if let Some(report) = &outcome.report {
-            summary["verify"] = serde_json::to_value(report).unwrap_or_default();
-        }
-        match &outcome.golden {
-            Some(Golden::Used) => {
-                summary["golden"] = "used".into();
-                summary["as_recorded"] = outcome.as_recorded.into();
-            }
-            Some(Golden::Kept { took, bytes }) => {
-                summary["golden"] = serde_json::json!({ "kept_ms": took.as_millis() as u64, "bytes": bytes });
-            }
-            None => {}
-        }
-        if timings {
-            summary["timings"] = serde_json::to_value(measured.steps()).unwrap_or_default();
-            summary["stages"] = serde_json::to_value(measured.stages()).unwrap_or_default();
-        }
-        render::print_line(&summary.to_string());
-    } else {
-        if let Some(report) = &outcome.report {
-            render::print(&ktcw_health::render::table(report));
-        }
-        render::print(&summary(&outcome, begin.elapsed()));
-    }
-    Ok(match &outcome.report {
-        Some(report) if report.verdict() != Verdict::Pass => exit::CHECK_FAILED,
-        _ if !outcome.as_recorded => exit::CHECK_FAILED,
-        _ => exit::OK,
-    })
+/// Shows the progress and the result of a command that changes a cluster step by step.
+pub(crate) struct ChangeOutput<'a> {
+    pub global: &'a Global,
+    pub cluster: &'a ClusterName,
+    /// Whether to print how long each step took.
+    pub timings: bool,
 }
 
-fn summary(outcome: &ApplyOutcome, elapsed: std::time::Duration) -> String {
+impl ChangeOutput<'_> {
+    /// Shows progress while `work` runs, then prints the result as text or JSON. Returns the exit code.
+    pub(crate) async fn show<F>(self, work: impl FnOnce(Events) -> F) -> Result<u8, OpError>
+    where
+        F: Future<Output = Result<ApplyOutcome, OpError>>,
+    {
+        let format = self.global.format;
+        let begin = host_time::now();
+        let (events, receiver) = Events::channel();
+        let mode = if format == Format::Json { progress::Mode::Json } else { progress::Mode::for_text() };
+        let showing = progress::show(mode, receiver);
+        let result = work(events).await;
+        let timings = showing.await.unwrap_or_default();
+        if self.timings && format == Format::Text {
+            render::print(&timings.table());
+        }
+        let outcome = result?;
+        if let Some(removed) = &outcome.replaced {
+            down::print_removed(self.global, self.cluster, removed);
+        }
+        if format == Format::Json {
+            let mut summary = json_summary(self.cluster, &outcome, begin.elapsed());
+            if self.timings {
+                summary["timings"] = serde_json::to_value(timings.steps()).unwrap_or_default();
+                summary["stages"] = serde_json::to_value(timings.stages()).unwrap_or_default();
+            }
+            render::print_line(&summary.to_string());
+        } else {
+            if let Some(report) = &outcome.report {
+                render::print(&ktcw_health::render::table(report));
+            }
+            render::print(&text_summary(&outcome, begin.elapsed()));
+        }
+        let is_healthy = outcome.report.as_ref().is_none_or(|report| report.verdict() == Verdict::Pass);
+        Ok(exit::of_checks(is_healthy && outcome.as_recorded))
+    }
+}
+
+/// The last line of the JSON output, without the timings.
+fn json_summary(cluster: &ClusterName, outcome: &ApplyOutcome, elapsed: Duration) -> Value {
+    let mut summary =
+        json!({ "event": "summary", "cluster": cluster, "changed": outcome.changed, "elapsed_ms": elapsed.as_millis() as u64 });
+    if let Some(report) = &outcome.report {
+        summary["verify"] = serde_json::to_value(report).unwrap_or_default();
+    }
+    match &outcome.golden {
+        Some(Golden::Used) => {
+            summary["golden"] = "used".into();
+            summary["as_recorded"] = outcome.as_recorded.into();
+        }
+        Some(Golden::Kept { took, bytes }) => summary["golden"] = json!({ "kept_ms": took.as_millis() as u64, "bytes": bytes }),
+        None => {}
+    }
+    summary
+}
+
+/// The end of the text output: the size of the cluster, what was done, its API, and commands to try next.
+fn text_summary(outcome: &ApplyOutcome, elapsed: Duration) -> String {
     let plan = &outcome.plan;
     let name = &plan.cluster;
     let flag = if name.as_str() == "ktcw" { String::new() } else { format!(" -c {name}") };

@@ -16,8 +16,10 @@ use ktcw_model::version::Product;
 use serde_json::json;
 use std::time::Instant;
 
+/// Restores the snapshot of the last upgrade, or else shows the steps and obstacles of an upgrade or a rollback, and runs it.
 pub(crate) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
-    let (env, begin) = (global.env()?, host_time::now());
+    let env = global.env()?;
+    let begin = host_time::now();
     if args.back && !args.keep_data {
         if args.check || args.cut_power || args.stop_after.is_some() {
             return Err(OpError::usage("with --back, the options --check, --cut-power and --stop-after need --keep-data"));
@@ -50,9 +52,12 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
+    /// Prints what the upgrade would do.
     fn preview(&self, prepared: &Prepared) -> Result<(), OpError> {
         let Prepared { upgrade, steps, obstacles, .. } = prepared;
-        let (cluster, from, to) = (self.cluster, upgrade.source(), upgrade.target());
+        let cluster = self.cluster;
+        let from = upgrade.source();
+        let to = upgrade.target();
         if self.format == Format::Json {
             let obstacles: Vec<_> =
                 obstacles.iter().map(|error| json!({ "message": error.message, "hint": error.hint })).collect();
@@ -66,7 +71,9 @@ impl Printer<'_> {
             if prepared.takes_snapshot() {
                 render::print_line(&format!("      save snapshot {}", upgrade.snapshot().map_err(OpError::failed)?));
             }
-            (1..).zip(steps).for_each(|(number, step)| render::print_line(&format!("  {number:>2}. {step}")));
+            for (number, step) in (1..).zip(steps) {
+                render::print_line(&format!("  {number:>2}. {step}"));
+            }
             if prepared.interrupts_api() {
                 render::print_line("\nThis cluster is not highly available, so its API does not answer during some steps.");
             }
@@ -75,8 +82,11 @@ impl Printer<'_> {
         Ok(())
     }
 
-    fn summary(&self, prepared: &Prepared, Upgraded { remaining_steps, measured, health }: &Upgraded, begin: Instant) {
-        let (cluster, elapsed) = (self.cluster, begin.elapsed());
+    /// Prints which versions the cluster runs now, its health, and how to continue or undo the upgrade.
+    fn summary(&self, prepared: &Prepared, upgraded: &Upgraded, begin: Instant) {
+        let Upgraded { remaining_steps, measured, health } = upgraded;
+        let cluster = self.cluster;
+        let elapsed = begin.elapsed();
         if self.format == Format::Json {
             let summary = json!({
                 "event": "summary", "remaining_steps": remaining_steps, "result": measured, "verify": health,
@@ -93,7 +103,8 @@ impl Printer<'_> {
                 unfinished_upgrade_hint(cluster)
             ));
         }
-        let (target, seconds) = (prepared.upgrade.target(), elapsed.as_secs_f64());
+        let target = prepared.upgrade.target();
+        let seconds = elapsed.as_secs_f64();
         render::print_line(&format!("cluster {cluster} runs {target}; health checks: {}; {seconds:.1} s", health.verdict()));
         if !prepared.upgrade.rollback {
             render::print_line(&format!("to undo the upgrade and everything written since: ktcw-vm upgrade --back -c {cluster}"));
@@ -131,14 +142,14 @@ impl RunObserver for Printer<'_> {
 pub(crate) fn versions(global: &Global) -> Result<u8, OpError> {
     let all: Vec<_> = Product::ALL.into_iter().flat_map(versions::list).collect();
     if global.format == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(&all).map_err(OpError::failed)?);
+        render::print_pretty_json(&all)?;
         return Ok(exit::OK);
     }
     let mut table = render::table(["software", "version", "tested", "built"]);
-    let yes = |yes| if yes { "yes" } else { "no" };
+    let yes_or_no = |is_true| if is_true { "yes" } else { "no" };
     for line in all {
         let version = format!("{}{}", line.version, if line.default { " (default)" } else { "" });
-        table.add_row([&line.product.to_string(), &version, yes(line.tested), yes(line.built)]);
+        table.add_row([&line.product.to_string(), &version, yes_or_no(line.tested), yes_or_no(line.built)]);
     }
     render::print_line(&format!(
         "{table}\n\nEach tested Kubernetes version works with each tested etcd version.\n\

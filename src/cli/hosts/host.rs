@@ -1,7 +1,7 @@
 //! `ktcw-vm host` and `ktcw-vm adopt`.
 
 use crate::cli::args::{Adopt, Format, Global, HostAdd, HostCommand, HostDrain, HostRemove};
-use crate::cli::cluster::up;
+use crate::cli::cluster::up::ChangeOutput;
 use crate::cli::inspect::doctor;
 use crate::cli::{exit, render};
 use ktcw_commands::hosts::adopt;
@@ -65,6 +65,7 @@ fn list(global: &Global, env: &Env) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
+/// One row for each host, followed by the problems of the unreachable ones.
 fn table(rows: &[HostRow]) -> String {
     let mut table = render::table(["host", "address", "zone", "state", "free memory", "free disk", "libvirt, QEMU", "clusters"]);
     for row in rows {
@@ -74,10 +75,10 @@ fn table(rows: &[HostRow]) -> String {
             Some(capacity) if !capacity.kvm => "ready, no KVM",
             Some(_) => "ready",
         };
-        let gib = |mib: u64| format!("{:.1} GiB", mib as f64 / 1024.0);
-        let [memory, disk, versions] = row.capacity.as_ref().map_or_else(Default::default, |has| {
-            [gib(has.free_memory_mib), has.free_disk_mib.map(gib).unwrap_or_default(), format!("{}, {}", has.libvirt, has.qemu)]
-        });
+        let capacity = row.capacity.as_ref();
+        let memory = capacity.map(|capacity| gib(capacity.free_memory_mib)).unwrap_or_default();
+        let disk = capacity.and_then(|capacity| capacity.free_disk_mib).map(gib).unwrap_or_default();
+        let versions = capacity.map(|capacity| format!("{}, {}", capacity.libvirt, capacity.qemu)).unwrap_or_default();
         let clusters = row.clusters.iter().map(ClusterName::as_str).collect::<Vec<_>>().join(", ");
         table.add_row([
             row.name.to_string(),
@@ -90,8 +91,17 @@ fn table(rows: &[HostRow]) -> String {
             clusters,
         ]);
     }
-    let problem = |row: &HostRow| Some(format!("\n{}\n  → {}", row.problem.as_ref()?, row.hint.as_deref().unwrap_or_default()));
-    table.to_string() + &rows.iter().filter_map(problem).collect::<String>()
+    let mut text = table.to_string();
+    for row in rows {
+        if let Some(problem) = &row.problem {
+            text += &format!("\n{problem}\n  → {}", row.hint.as_deref().unwrap_or_default());
+        }
+    }
+    text
+}
+
+fn gib(mib: u64) -> String {
+    format!("{:.1} GiB", mib as f64 / 1024.0)
 }
 
 /// Evacuates one cluster after the other. The exit code shows whether all are healthy afterwards.
@@ -103,8 +113,8 @@ async fn evacuate(global: &Global, env: &Env, request: &Evacuation) -> Result<u8
             render::status(&format!("cluster {name} is partly deleted; to finish that: ktcw-vm down -c {name}"));
             continue;
         }
-        let result =
-            up::shown(global, &name, false, |events| async move { drain_and_remove::finish(env, request, &events).await }).await;
+        let output = ChangeOutput { global, cluster: &name, timings: false };
+        let result = output.show(|events| async move { drain_and_remove::finish(env, request, &events).await }).await;
         state_copy::store_after_command(env);
         code = code.max(result?);
     }
@@ -113,7 +123,8 @@ async fn evacuate(global: &Global, env: &Env, request: &Evacuation) -> Result<u8
 
 pub(crate) async fn adopt(global: &Global, args: &Adopt) -> Result<u8, OpError> {
     let env = global.env()?;
-    let (name, adopted) = (&env.cluster, adopt::adopt(&env, &args.key).await?);
+    let name = &env.cluster;
+    let adopted = adopt::adopt(&env, &args.key).await?;
     render::print_line(&match global.format {
         Format::Json => json!({ "cluster": name, "stored": adopted.stored, "added_hosts": adopted.added_hosts }).to_string(),
         Format::Text => format!(

@@ -5,6 +5,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::hosts::private_libvirt::{PrivateLibvirt, is_local, system_libvirt_is_usable};
 use ktcw_engine::OpError;
 
+/// Starts or deletes the private libvirt, or runs a program inside it.
 pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
     let libvirt = PrivateLibvirt::from_environment();
     match command {
@@ -19,12 +20,17 @@ pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
         LibvirtCommand::Stop if libvirt.is_entered() => {
             render::status("the private libvirt keeps running because this shell uses it; type exit, then repeat the command");
         }
-        LibvirtCommand::Stop => render::status(&match libvirt.remove_if_empty()?.join(", ").as_str() {
-            "" => format!("deleted {}", describe(&libvirt)),
-            names => {
-                format!("the private libvirt keeps running because it has VMs: {names}; to delete them: ktcw-vm down -c CLUSTER")
+        LibvirtCommand::Stop => {
+            let vms = libvirt.remove_if_empty()?;
+            if vms.is_empty() {
+                render::status(&format!("deleted {}", describe(&libvirt)));
+            } else {
+                let names = vms.join(", ");
+                render::status(&format!(
+                    "the private libvirt keeps running because it has VMs: {names}; to delete them: ktcw-vm down -c CLUSTER"
+                ));
             }
-        }),
+        }
         LibvirtCommand::Exec { command } => {
             let shell = std::env::var_os("SHELL").unwrap_or_else(|| "bash".into());
             let (program, args) = command.split_first().unwrap_or((&shell, &[]));
@@ -36,29 +42,47 @@ pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
 
 /// Continues the command inside the private libvirt if this host uses one. Then it returns only with an error.
 pub(crate) fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
-    let may_create = match &cli.verb {
-        Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions | Verb::Host(_) | Verb::Adopt(_) => return Ok(()),
-        Verb::Image(args) => match args.command {
-            ImageCommand::Load { .. } | ImageCommand::Unload { .. } | ImageCommand::Prune => false,
-            _ => return Ok(()),
-        },
-        Verb::Up(Up { spec, .. }) | Verb::Plan(PlanArgs { spec, .. }) | Verb::Doctor(DoctorArgs { spec, .. })
-            if spec.host.placement.hosts.is_some() || spec.host.placement.place.is_some() =>
-        {
-            return Ok(());
-        }
-        Verb::Up(_) => true,
-        Verb::Snapshot(args) => matches!(args.command, SnapshotCommand::Import(_)),
-        _ => false,
-    };
+    let need = need_of(&cli.verb);
+    if need == Need::Never {
+        return Ok(());
+    }
     let libvirt = PrivateLibvirt::from_environment();
-    if libvirt.must_enter(may_create) && cli.global.env().is_ok_and(|env| is_local(&env)) {
+    if libvirt.must_enter(need == Need::Always) && cli.global.env().is_ok_and(|env| is_local(&env)) {
         if !libvirt.exists() {
             render::status(&format!("this host has no systemd; starting {}", describe(&libvirt)));
         }
         libvirt.continue_inside()?;
     }
     Ok(())
+}
+
+/// When a command needs this computer's libvirt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// The command uses no libvirt, or only those of other hosts.
+    Never,
+    /// The command works on existing clusters, so it starts no new private libvirt.
+    IfItExists,
+    /// The command creates a cluster, and a private libvirt for it if necessary.
+    Always,
+}
+
+fn need_of(verb: &Verb) -> Need {
+    match verb {
+        Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions | Verb::Host(_) | Verb::Adopt(_) => Need::Never,
+        Verb::Image(args) => match args.command {
+            ImageCommand::Load { .. } | ImageCommand::Unload { .. } | ImageCommand::Prune => Need::IfItExists,
+            _ => Need::Never,
+        },
+        Verb::Up(Up { spec, .. }) | Verb::Plan(PlanArgs { spec, .. }) | Verb::Doctor(DoctorArgs { spec, .. })
+            if spec.host.placement.hosts.is_some() || spec.host.placement.place.is_some() =>
+        {
+            Need::Never
+        }
+        Verb::Up(_) => Need::Always,
+        Verb::Snapshot(args) if matches!(args.command, SnapshotCommand::Import(_)) => Need::Always,
+        _ => Need::IfItExists,
+    }
 }
 
 fn describe(libvirt: &PrivateLibvirt) -> String {

@@ -8,17 +8,17 @@ use ktcw_commands::inspect::doctor::{self, running};
 use ktcw_engine::OpError;
 use ktcw_engine::preflight::refusal::Finding;
 
-/// Returns exit code 69 if `up` would fail on this host.
+/// Checks this host. Returns [`exit::HOST`] if `up` would fail on this host.
 pub(crate) fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
     let spec = spec_of(global, args)?.spec;
     let findings = doctor::examine(&global.env_of(spec.name.clone())?, &spec)?;
     print_findings(global, &findings)
 }
 
-/// Returns exit code 69 if a requirement is missing.
+/// Prints the findings about a host. Returns [`exit::HOST`] if a requirement is missing.
 pub(crate) fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpError> {
     if global.format == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(&findings).map_err(OpError::failed)?);
+        render::print_pretty_json(&findings)?;
     } else {
         for finding in findings {
             let sign = match (finding.ok, finding.optional) {
@@ -36,10 +36,11 @@ pub(crate) fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8
     Ok(if missing { exit::HOST } else { exit::OK })
 }
 
+/// Checks the running cluster. Only a failure changes the exit code; a warning does not.
 pub(crate) async fn running(global: &Global) -> Result<u8, OpError> {
     let lines = running::examine(&global.env()?).await?;
     if global.format == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(&lines).map_err(OpError::failed)?);
+        render::print_pretty_json(&lines)?;
     } else {
         for line in &lines {
             let sign = match line.state {

@@ -7,10 +7,11 @@ use ktcw_engine::OpError;
 use std::collections::BTreeSet;
 
 pub(crate) fn run(global: &Global, output: &Output) -> Result<u8, OpError> {
-    let (env, address) = (global.env()?, global.check_address());
+    let env = global.env()?;
+    let address = global.check_address();
     let rows = list::list(&env, address.as_ref().copied())?;
     if output.output.unwrap_or(global.format) == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(&rows).map_err(OpError::failed)?);
+        render::print_pretty_json(&rows)?;
     } else if rows.is_empty() {
         render::print_line(&format!("no clusters in {}", env.state_dir.display()));
     } else {
@@ -33,9 +34,10 @@ fn table(rows: Vec<ClusterRow>) -> comfy_table::Table {
             // The cluster has no VMs yet, or its directory cannot be read.
             (None, None) => "-".to_owned(),
         };
-        let of_fork = match row.incomplete {
-            true => Some("incomplete fork; do not use it".to_owned()),
-            false => row.namespace.map(|namespace| format!("fork, in namespace {namespace}")),
+        let of_fork = if row.incomplete {
+            Some("incomplete fork; do not use it".to_owned())
+        } else {
+            row.namespace.map(|namespace| format!("fork, in namespace {namespace}"))
         };
         let note = row.problem.or(of_fork).or(row.api).unwrap_or_else(|| "not created yet".to_owned());
         table.add_row([row.name, format!("{} + {}", row.etcd, row.workers), state, note, row.created.unwrap_or_default()]);

@@ -18,7 +18,7 @@ pub(crate) async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
     })
 }
 
-/// Text has the time of day only, JSON the full timestamp.
+/// Formats a log line. Text has only the time of day, and JSON has the full timestamp.
 fn format_line(line: &Line, format: Format) -> String {
     let at = i64::try_from(line.at).ok().and_then(|at| jiff::Timestamp::from_microsecond(at).ok());
     if format == Format::Json {

@@ -2,7 +2,7 @@
 
 use crate::cli::args::{Format, Global, Output};
 use crate::cli::{exit, render};
-use ktcw_commands::inspect::status::{self, RouteConflict, Status, WORKER};
+use ktcw_commands::inspect::status::{self, NodeStatus, RouteConflict, Status, WORKER};
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
 use ktcw_engine::observe::health::INTERRUPTED_STOP;
@@ -11,45 +11,62 @@ use ktcw_engine::power::state::word;
 pub(crate) async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
     let status = status::status(&global.env()?).await?;
     match output.output.unwrap_or(global.format) {
-        Format::Json => render::print_line(&serde_json::to_string_pretty(&status).map_err(OpError::failed)?),
+        Format::Json => render::print_pretty_json(&status)?,
         Format::Text => render::print(&text(&status)),
     }
     Ok(exit::OK)
 }
 
+/// One row for each node. The column of the host appears only for a cluster on other hosts.
 fn node_table(status: &Status) -> comfy_table::Table {
-    let mut table = match status.nodes.iter().any(|node| node.host.is_some()) {
-        true => render::table(["node", "host", "role", "address", "VM", "etcd", "units"]),
-        false => render::table(["node", "role", "address", "VM", "etcd", "units"]),
+    let mut table = if status.nodes.iter().any(|node| node.host.is_some()) {
+        render::table(["node", "host", "role", "address", "VM", "etcd", "units"])
+    } else {
+        render::table(["node", "role", "address", "VM", "etcd", "units"])
     };
     for node in &status.nodes {
-        let vm = word(node.vm).to_owned();
-        let etcd = match &node.etcd {
-            Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
-            Some(etcd) => format!("follower, term {}", etcd.term),
-            None if node.role.starts_with("etcd") && node.runs() => "no answer".to_owned(),
-            None => String::new(),
-        };
-        let inactive: Vec<String> = node.units.iter().filter(|(_, s)| *s != "active").map(|(u, s)| format!("{u} {s}")).collect();
-        let units = match (node.ssh, inactive.is_empty()) {
-            (false, _) if !node.runs() => String::new(),
-            (false, _) => "no answer".to_owned(),
-            (true, true) => format!("{} active", node.units.len()),
-            (true, false) => inactive.join(", "),
-        };
-        let ready = match node.kubernetes_ready {
-            Some(true) if node.runs() => ", Ready",
-            Some(false) if node.runs() => ", not Ready",
-            None if node.role == WORKER && node.runs() => ", no answer from the API",
-            _ => "",
-        };
-        let mut row = vec![node.name.clone(), node.role.clone(), node.address.clone(), vm, etcd, format!("{units}{ready}")];
-        row.splice(1..1, node.host.as_ref().map(ToString::to_string));
+        let mut row = vec![node.name.clone()];
+        row.extend(node.host.as_ref().map(ToString::to_string));
+        let units = format!("{}{}", units_cell(node), readiness_suffix(node));
+        row.extend([node.role.clone(), node.address.clone(), word(node.vm).to_owned(), etcd_cell(node), units]);
         table.add_row(row);
     }
     table
 }
 
+fn etcd_cell(node: &NodeStatus) -> String {
+    match &node.etcd {
+        Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
+        Some(etcd) => format!("follower, term {}", etcd.term),
+        None if node.role != WORKER && node.runs() => "no answer".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// The units that are not active, or their number if all are.
+fn units_cell(node: &NodeStatus) -> String {
+    if !node.ssh {
+        return if node.runs() { "no answer".to_owned() } else { String::new() };
+    }
+    let inactive = node.units.iter().filter(|(_, state)| *state != "active");
+    let inactive: Vec<String> = inactive.map(|(unit, state)| format!("{unit} {state}")).collect();
+    if inactive.is_empty() { format!("{} active", node.units.len()) } else { inactive.join(", ") }
+}
+
+/// What Kubernetes says about a running node.
+fn readiness_suffix(node: &NodeStatus) -> &'static str {
+    if !node.runs() {
+        return "";
+    }
+    match node.kubernetes_ready {
+        Some(true) => ", Ready",
+        Some(false) => ", not Ready",
+        None if node.role == WORKER => ", no answer from the API",
+        None => "",
+    }
+}
+
+/// The whole text output: the API, everything that needs attention, the nodes, and then the versions, leases and add-ons.
 fn text(status: &Status) -> String {
     let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
     let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
@@ -83,17 +100,18 @@ fn text(status: &Status) -> String {
     for (lease, holder) in &status.leases {
         out.push_str(&format!("{lease}: {}\n", holder_name(holder.as_deref(), "no answer")));
     }
-    let addon = |(name, ready): (&String, &Option<bool>)| match ready {
-        Some(true) => name.clone(),
-        Some(false) => format!("{name} (not ready)"),
-        None => format!("{name} (no answer)"),
-    };
     if !status.addons.is_empty() {
-        out.push_str(&format!("add-ons: {}\n", status.addons.iter().map(addon).collect::<Vec<_>>().join(", ")));
+        let addons = status.addons.iter().map(|(name, ready)| match ready {
+            Some(true) => name.clone(),
+            Some(false) => format!("{name} (not ready)"),
+            None => format!("{name} (no answer)"),
+        });
+        out.push_str(&format!("add-ons: {}\n", addons.collect::<Vec<_>>().join(", ")));
     }
     out
 }
 
+/// The holder of a lease or of the virtual IP. An empty name means that nobody holds it, and `None` that there was no answer.
 fn holder_name<'a>(holder: Option<&'a str>, unknown: &'a str) -> &'a str {
     match holder {
         None => unknown,
@@ -105,7 +123,7 @@ fn holder_name<'a>(holder: Option<&'a str>, unknown: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_commands::inspect::status::{DomainState, NodeStatus};
+    use ktcw_commands::inspect::status::DomainState;
     use ktcw_engine::power::state::ClusterPower;
     use ktcw_model::plan::{Accel, ELECTIONS, samples};
     use ktcw_model::spec::NodeName;

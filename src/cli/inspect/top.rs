@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
-/// Minimum size, also used without a terminal.
+/// The minimum size, which also applies without a terminal.
 const WIDTH: u16 = 80;
 const HEIGHT: u16 = 24;
 
+/// Prints one frame for `--once` or JSON. Otherwise shows the live view, which needs a terminal.
 pub(crate) async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
     let once = args.once || global.format == Format::Json;
     let terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
@@ -28,7 +29,7 @@ pub(crate) async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
         poller.poll_all_once().await;
         let state = poller.state();
         match global.format {
-            Format::Json => render::print_line(&serde_json::to_string_pretty(&state).map_err(OpError::failed)?),
+            Format::Json => render::print_pretty_json(&state)?,
             Format::Text => {
                 let (width, height) =
                     terminal_size::terminal_size().map_or((WIDTH, HEIGHT), |(width, height)| (width.0, height.0));

@@ -1,4 +1,4 @@
-//! `ktcw-vm verify`. Exit code 3 also when a check got no answer.
+//! `ktcw-vm verify`. It also exits with code 3 if a check got no answer.
 
 use crate::cli::args::{Format, Global};
 use crate::cli::junit::{self, Case, Problem};

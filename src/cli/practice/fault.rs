@@ -16,10 +16,11 @@ pub(crate) async fn run(global: &Global, command: &FaultCommand) -> Result<u8, O
     }
 }
 
-/// Standard output has only the ID, for `id=$(ktcw-vm fault inject …)`.
+/// Injects a fault. As text, standard output has only its ID, for `id=$(ktcw-vm fault inject …)`.
 async fn inject(global: &Global, args: FaultInject) -> Result<u8, OpError> {
     let FaultInject { kind, options, target, namespaces, duration, seed } = args;
-    let (env, request) = (global.env()?, InjectRequest { kind, options, target, namespaces, duration, seed });
+    let env = global.env()?;
+    let request = InjectRequest { kind, options, target, namespaces, duration, seed };
     let injected = Box::pin(inject_fault(&env, &request)).await?;
     if global.format == Format::Json {
         render::print_line(&json!(injected).to_string());

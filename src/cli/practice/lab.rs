@@ -21,16 +21,16 @@ pub(crate) async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> 
     let labs = args.labs.as_deref();
     match &args.command {
         LabCommand::List(args) => list(global, args, labs),
-        LabCommand::Start(args) => begin(global, &open_or_found(&global.env()?, labs, &args.name)?).await,
+        LabCommand::Start(args) => start_lab(global, &open_or_found(&global.env()?, labs, &args.name)?).await,
         LabCommand::Check => check(global).await,
         LabCommand::Hint => hint(global),
-        LabCommand::Reset(args) => close(global, args).await,
-        LabCommand::Status => show(global),
+        LabCommand::Reset(args) => reset_lab(global, args).await,
+        LabCommand::Status => status(global),
         LabCommand::Solution(args) => solution(global, args, labs),
     }
 }
 
-async fn begin(global: &Global, lab: &Lab) -> Result<u8, OpError> {
+async fn start_lab(global: &Global, lab: &Lab) -> Result<u8, OpError> {
     let (session, open) = start::start(&global.env()?, lab).await?;
     match global.format {
         Format::Json => {
@@ -44,7 +44,7 @@ async fn begin(global: &Global, lab: &Lab) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-async fn close(global: &Global, args: &LabReset) -> Result<u8, OpError> {
+async fn reset_lab(global: &Global, args: &LabReset) -> Result<u8, OpError> {
     let Closed { cluster, lab, rewind, restored } = reset(&global.env()?, args.keep, !args.no_verify).await?;
     let how = match rewind {
         ResetAction::Restore => "the cluster is restored",
@@ -78,7 +78,8 @@ async fn check(global: &Global) -> Result<u8, OpError> {
 
 fn hint(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
-    let (cluster, (next, of)) = (&env.cluster, check_and_hint::hint(&env)?);
+    let cluster = &env.cluster;
+    let (next, of) = check_and_hint::hint(&env)?;
     render::print_line(&match (next, global.format) {
         (None, Format::Json) => json!({ "hint": null, "of": of }).to_string(),
         (None, Format::Text) => format!(
@@ -90,13 +91,14 @@ fn hint(global: &Global) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
+/// Lists all labs with their requirements and the user's progress, or prints the schema of a lab file.
 fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpError> {
     if args.schema {
-        render::print_line(&serde_json::to_string_pretty(&catalogue::schema()).map_err(OpError::failed)?);
+        render::print_pretty_json(&catalogue::schema())?;
         return Ok(exit::OK);
     }
     let labs = all(labs)?;
-    // Works without a cluster, too.
+    // The list works without a cluster too, and `spec` is `None` then.
     let (lab_records, spec) = lookup::known(&global.env()?)?;
     if global.format == Format::Json {
         let rows = labs.iter().map(|lab| {
@@ -107,7 +109,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
             })
         });
         let rows: Vec<_> = rows.collect();
-        render::print_line(&serde_json::to_string_pretty(&rows).map_err(OpError::failed)?);
+        render::print_pretty_json(&rows)?;
         return Ok(exit::OK);
     }
     let mut table = render::table(["lab", "title", "level", "min", "members", "workers", "progress"]);
@@ -120,14 +122,21 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
             (_, _, Some(_)) => "needs a larger cluster".to_owned(),
             _ => String::new(),
         };
-        let numbers = [lab.minutes.to_string(), lab.needs.members.to_string(), lab.needs.workers.to_string()];
-        let [minutes, members, workers] = numbers;
-        table.add_row([lab.name.clone(), lab.title.clone(), lab.level.to_string(), minutes, members, workers, note]);
+        table.add_row([
+            lab.name.clone(),
+            lab.title.clone(),
+            lab.level.to_string(),
+            lab.minutes.to_string(),
+            lab.needs.members.to_string(),
+            lab.needs.workers.to_string(),
+            note,
+        ]);
     }
     render::print_line(&table.to_string());
     Ok(exit::OK)
 }
 
+/// A table with a row for each check on each of its nodes, then the total and the commands to run next.
 fn score_text(session: &Session, open: &Open, score: &Score) -> String {
     let cluster = &session.plan.cluster;
     let mut table = render::table(["points", "check", "node", "result"]);
@@ -172,7 +181,8 @@ fn with_hints(hints: usize) -> String {
     }
 }
 
-fn show(global: &Global) -> Result<u8, OpError> {
+/// Shows the open lab, or else how many labs the user has solved.
+fn status(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
     let lab_records = load_lab_records(&session.dir)?;
@@ -188,9 +198,11 @@ fn show(global: &Global) -> Result<u8, OpError> {
         return Ok(exit::OK);
     };
     if global.format == Format::Json {
-        let of: u32 = open.lab.checks.iter().map(|check| u32::from(check.points)).sum();
         let value = json!({
-            "open": { "lab": open.lab.name, "phase": open.phase, "begun": open.begun, "hints": open.hints, "looks": open.looks, "best": open.best, "of": of, "solved": open.solved },
+            "open": {
+                "lab": open.lab.name, "phase": open.phase, "begun": open.begun, "hints": open.hints, "looks": open.looks,
+                "best": open.best, "of": total_points(&open.lab), "solved": open.solved,
+            },
             "done": lab_records.done,
         });
         render::print_line(&value.to_string());
@@ -202,14 +214,14 @@ fn show(global: &Global) -> Result<u8, OpError> {
 
 /// The story of the lab, the shown hints, the progress, and what to run next.
 fn lab_text(session: &Session, open: &Open) -> String {
-    let (cluster, lab) = (&session.plan.cluster, &open.lab);
+    let cluster = &session.plan.cluster;
+    let lab = &open.lab;
     let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
     let mut text =
         format!("lab {}: {} ({}, about {} min)\n\n{}\n", lab.name, lab.title, lab.level, lab.minutes, paragraph(&lab.story));
     for (i, hint) in lab.hints.iter().take(open.hints).enumerate() {
         text.push_str(&format!("\nhint {}: {}\n", i + 1, placeholders.fill_in(hint)));
     }
-    let of: u32 = lab.checks.iter().map(|check| u32::from(check.points)).sum();
     let progress = match open.phase {
         Phase::Saving | Phase::Breaking => {
             format!("the start was interrupted; run it again: ktcw-vm lab start {} -c {cluster}", lab.name)
@@ -217,13 +229,17 @@ fn lab_text(session: &Session, open: &Open) -> String {
         Phase::Rewinding | Phase::Closing => format!("the reset was interrupted; to finish it: ktcw-vm lab reset -c {cluster}"),
         Phase::Open if open.solved.is_some() => "solved".to_owned(),
         Phase::Open if open.looks == 0 => "not checked yet".to_owned(),
-        Phase::Open => format!("best score: {} of {of} points", open.best),
+        Phase::Open => format!("best score: {} of {} points", open.best, total_points(lab)),
     };
     text.push_str(&format!("\n{progress}\n\n"));
     for (verb, what) in next_commands(open.phase) {
         text.push_str(&format!("  ktcw-vm lab {verb} -c {cluster}   {what}\n"));
     }
     text
+}
+
+fn total_points(lab: &Lab) -> u32 {
+    lab.checks.iter().map(|check| u32::from(check.points)).sum()
 }
 
 /// The commands that are allowed in a phase.
@@ -234,6 +250,7 @@ fn next_commands(phase: Phase) -> &'static [(&'static str, &'static str)] {
     if phase == Phase::Open { &ALL } else { &ALL[2..] }
 }
 
+/// Prints the solution of the named lab, or else of the open one. For the open lab, the commands name the nodes that it has hit.
 fn solution(global: &Global, args: &LabSolution, labs: Option<&Path>) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
@@ -250,23 +267,27 @@ fn solution(global: &Global, args: &LabSolution, labs: Option<&Path>) -> Result<
         render::print(&format!("{}\n", commands.join("\n")));
         return Ok(exit::OK);
     }
-    // The affected nodes are chosen at the start. Before that, show placeholders instead of them.
-    let commands = |step: &catalogue::Solved| match placeholders.commands(step) {
-        commands if commands.is_empty() && !step.run.is_empty() => {
-            step.run.iter().map(|line| placeholders.fill_in(line)).collect()
-        }
-        commands => commands.iter().map(|line| placeholders.fill_in(line)).collect::<Vec<String>>(),
-    };
+
     if global.format == Format::Json {
-        let steps: Vec<_> = lab.solution.iter().map(|step| json!({ "why": step.why, "run": commands(step) })).collect();
+        let steps: Vec<_> =
+            lab.solution.iter().map(|step| json!({ "why": step.why, "run": shown_commands(&placeholders, step) })).collect();
         render::print_line(&json!({ "lab": lab.name, "solution": steps }).to_string());
         return Ok(exit::OK);
     }
     let mut text = format!("lab {}: {}\n", lab.name, lab.title);
     for step in &lab.solution {
         text.push_str(&format!("\n{}\n\n", paragraph(&step.why)));
-        commands(step).iter().for_each(|command| text.push_str(&format!("  $ {command}\n")));
+        for command in shown_commands(&placeholders, step) {
+            text.push_str(&format!("  $ {command}\n"));
+        }
     }
     render::print(&text);
     Ok(exit::OK)
+}
+
+/// The commands of a step of a solution. The affected nodes are chosen when the lab starts; before that, placeholders stand for them.
+fn shown_commands(placeholders: &Placeholders, step: &catalogue::Solved) -> Vec<String> {
+    let commands = placeholders.commands(step);
+    let lines = if commands.is_empty() { &step.run } else { &commands };
+    lines.iter().map(|line| placeholders.fill_in(line)).collect()
 }

@@ -12,10 +12,15 @@ use std::io::IsTerminal;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::process::ChildStdout;
 
 /// How much of a command's output is shown and searched for the expected text.
 const MAX_OUTPUT: usize = 4 << 20;
 
+/// The exit code with which the program `timeout` reports that the time ran out.
+const TIMED_OUT: i32 = 124;
+
+/// Runs the tour from the requested or the remembered step, and remembers the next step after each one.
 pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     let steps = steps().map_err(OpError::failed)?;
     if args.list {
@@ -28,7 +33,8 @@ pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
             .hint("to run all steps without waiting: ktcw-vm tour --yes"));
     }
     let env = global.env()?;
-    let (guide, cluster) = (Guide::open(&env)?, &env.cluster);
+    let guide = Guide::open(&env)?;
+    let cluster = &env.cluster;
     // With --yes, always start at the first step.
     let place: Option<TourProgress> = if global.yes { None } else { guide.place()? };
     let Some(first) = begin(args.step, place, count).map_err(OpError::usage)? else {
@@ -46,7 +52,8 @@ pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
         }
         let command = step.command(&guide.words);
         command.trim().lines().for_each(|line| render::print_line(&format!("  $ {line}")));
-        match if global.yes { Answer::Run } else { ask()? } {
+        let answer = if global.yes { Answer::Run } else { ask()? };
+        match answer {
             Answer::Run => {}
             Answer::Skip => {
                 save_place(number + 1)?;
@@ -79,7 +86,7 @@ pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
 
 fn list(global: &Global, steps: &[TourStep]) -> Result<u8, OpError> {
     if global.format == Format::Json {
-        render::print_line(&serde_json::to_string_pretty(steps).map_err(OpError::failed)?);
+        render::print_pretty_json(steps)?;
         return Ok(exit::OK);
     }
     let mut table = render::table(["step", "topic", "title"]);
@@ -100,9 +107,10 @@ enum Answer {
 fn ask() -> Result<Answer, OpError> {
     render::status("\nEnter: run it, s: skip it, q: quit");
     let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer).map_err(OpError::failed)?;
+    if std::io::stdin().read_line(&mut answer).map_err(OpError::failed)? == 0 {
+        return Ok(Answer::Quit);
+    }
     Ok(match answer.trim() {
-        _ if read == 0 => Answer::Quit,
         "q" => Answer::Quit,
         "s" => Answer::Skip,
         _ => Answer::Run,
@@ -121,29 +129,33 @@ async fn run_command(command: &str, step: &TourStep, environment: &[(OsString, O
         .spawn()
         .map_err(|error| OpError::failed(format!("bash: {error}")))?;
     let mut output = Vec::new();
-    let reading = async {
-        let Some(stdout) = child.stdout.take() else { return };
-        let mut lines = BufReader::new(stdout.take(MAX_OUTPUT as u64));
-        let mut line = Vec::new();
-        while lines.read_until(b'\n', &mut line).await.is_ok_and(|read| read > 0) {
-            render::print(&String::from_utf8_lossy(&line));
-            output.append(&mut line);
-        }
-    };
+    // A process that the command has left behind may keep the output open after `timeout` has ended.
     let within = Duration::from_secs(u64::from(step.seconds) + 10);
-    let late = cluster_time::timeout(within, reading).await.is_err();
+    let is_late = cluster_time::timeout(within, echo(child.stdout.take(), &mut output)).await.is_err();
     let ended = cluster_time::timeout(Duration::from_secs(10), child.wait()).await;
     let code = ended.ok().and_then(Result::ok).and_then(|status| status.code());
     let shown = String::from_utf8_lossy(&output);
     if !shown.is_empty() && !shown.ends_with('\n') {
         render::print_line("");
     }
+    if is_late || code == Some(TIMED_OUT) {
+        return Ok(Some(format!("the command did not finish within {seconds} s")));
+    }
     Ok(match code {
-        _ if late => Some(format!("the command did not finish within {seconds} s")),
-        Some(124) => Some(format!("the command did not finish within {seconds} s")),
         Some(0) if shown.contains(&step.shows) => None,
         Some(0) => Some(format!("the output does not contain {:?}", step.shows)),
         Some(code) => Some(format!("the command failed with exit code {code}")),
         None => Some("the command was killed by a signal".to_owned()),
     })
+}
+
+/// Prints a command's output line by line, and collects it in `output`.
+async fn echo(stdout: Option<ChildStdout>, output: &mut Vec<u8>) {
+    let Some(stdout) = stdout else { return };
+    let mut lines = BufReader::new(stdout.take(MAX_OUTPUT as u64));
+    let mut line = Vec::new();
+    while lines.read_until(b'\n', &mut line).await.is_ok_and(|read| read > 0) {
+        render::print(&String::from_utf8_lossy(&line));
+        output.append(&mut line);
+    }
 }

@@ -1,7 +1,7 @@
 //! `ktcw-vm snapshot export` and `import`.
 
 use crate::cli::args::{BackupFile, Format, Global, SnapshotImport};
-use crate::cli::cluster::up;
+use crate::cli::cluster::up::ChangeOutput;
 use crate::cli::{exit, render};
 use ktcw_commands::state::snapshot::backup;
 use ktcw_engine::{OpError, Reason};
@@ -16,7 +16,8 @@ pub(crate) async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpE
         return Err(OpError::usage("the passphrases differ"));
     }
     let bytes = backup::export(&env, &args.file, passphrase).await?;
-    let (cluster, file) = (&env.cluster, args.file.display().to_string());
+    let cluster = &env.cluster;
+    let file = args.file.display().to_string();
     render::print_line(&match global.format {
         Format::Json => serde_json::json!({ "cluster": cluster, "file": file, "bytes": bytes }).to_string(),
         Format::Text => format!("cluster {cluster} exported to {file} ({} MiB)", bytes.div_ceil(1 << 20)),
@@ -25,12 +26,17 @@ pub(crate) async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpE
 }
 
 pub(crate) async fn import(global: &Global, args: &SnapshotImport) -> Result<u8, OpError> {
-    let (env, passphrase) = (&global.env()?, passphrase(&args.backup)?);
-    let work =
-        |events| async move { Box::pin(backup::import(env, &args.backup.file, &passphrase, args.host.raw(), &events)).await };
-    up::shown(global, &env.cluster, false, work).await
+    let env = &global.env()?;
+    let passphrase = passphrase(&args.backup)?;
+    let output = ChangeOutput { global, cluster: &env.cluster, timings: false };
+    output
+        .show(
+            |events| async move { Box::pin(backup::import(env, &args.backup.file, &passphrase, args.host.raw(), &events)).await },
+        )
+        .await
 }
 
+/// The first line of `--passphrase-file`, or else what the user types.
 fn passphrase(args: &BackupFile) -> Result<Secret, OpError> {
     let passphrase = match &args.passphrase_file {
         None => prompt("Passphrase: ")?,

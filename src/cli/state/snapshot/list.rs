@@ -4,63 +4,76 @@ use crate::cli::args::{Format, Global, Output};
 use crate::cli::{exit, render};
 use jiff::Timestamp;
 use ktcw_commands::state::snapshot::list::{self, Listing};
-use ktcw_engine::records::snapshot::{SnapshotRecord, State, tree};
+use ktcw_engine::records::snapshot::{Name, State, tree};
 use ktcw_engine::{Env, OpError};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(crate) async fn list(global: &Global, env: &Env, output: &Output) -> Result<u8, OpError> {
-    let Listing { records, stores, current, obstacles, unreadable } = list::list(env).await?;
-    let is_current = |record: &SnapshotRecord| current.as_deref() == Some(record.name.as_str());
+    let listing = list::list(env).await?;
     let now = Timestamp::now();
-    let age = |record: &SnapshotRecord| seconds_since(now, record.taken);
     if output.output.unwrap_or(global.format) == Format::Json {
-        let rows: Vec<_> = tree(&records)
-            .iter()
-            .map(|(depth, record)| {
-                let (current, obstacle) = (is_current(record), obstacles.get(&record.name));
-                json!({ "snapshot": record, "depth": depth, "current": current, "age_s": age(record), "obstacle": obstacle })
-            })
-            .chain(stores.iter().map(|one| json!({ "etcd_snapshot": one, "age_s": seconds_since(now, one.taken) })))
-            .chain(unreadable.iter().map(|(name, problem)| json!({ "name": name, "problem": problem })))
-            .collect();
-        render::print_line(&serde_json::to_string_pretty(&rows).map_err(OpError::failed)?);
-        return Ok(exit::OK);
-    }
-    if records.is_empty() && unreadable.is_empty() && stores.is_empty() {
+        render::print_pretty_json(&json_rows(&listing, now))?;
+    } else if listing.records.is_empty() && listing.unreadable.is_empty() && listing.etcd_snapshots.is_empty() {
         render::print_line(&format!("no snapshots of cluster {}", env.cluster));
-        return Ok(exit::OK);
+    } else {
+        render::print_line(&table(&listing, now).to_string());
     }
-    let mut table = render::table(["snapshot", "age", "MiB", "note"]);
-    for (depth, record) in tree(&records) {
-        let branch = if depth == 0 { String::new() } else { format!("{}└ ", "  ".repeat(depth - 1)) };
-        let mark = if is_current(record) { " (current)" } else { "" };
-        let note = match record.state {
-            State::Complete => {
-                let notes: Vec<&str> = record.note.iter().chain(obstacles.get(&record.name)).map(String::as_str).collect();
-                notes.join("; ")
-            }
-            _ => "incomplete; the next save or delete removes it".to_owned(),
-        };
-        table.add_row([format!("{branch}{}{mark}", record.name), shown_age(age(record)), (record.bytes >> 20).to_string(), note]);
-    }
-    for one in &stores {
-        let note = format!("etcd only, revision {}; {}", one.revision, one.note.as_deref().unwrap_or_default());
-        let note = note.trim_end_matches("; ").to_owned();
-        let age = shown_age(seconds_since(now, one.taken));
-        table.add_row([one.name.to_string(), age, (one.bytes >> 20).to_string(), note]);
-    }
-    for (name, problem) in unreadable {
-        table.add_row([name, "?".to_owned(), "?".to_owned(), problem]);
-    }
-    render::print_line(&table.to_string());
     Ok(exit::OK)
+}
+
+fn json_rows(listing: &Listing, now: Timestamp) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for (depth, record) in tree(&listing.records) {
+        rows.push(json!({
+            "snapshot": record, "depth": depth, "current": is_current(listing, &record.name),
+            "age_s": seconds_since(now, record.taken), "obstacle": listing.obstacles.get(&record.name),
+        }));
+    }
+    for snapshot in &listing.etcd_snapshots {
+        rows.push(json!({ "etcd_snapshot": snapshot, "age_s": seconds_since(now, snapshot.taken) }));
+    }
+    for (name, problem) in &listing.unreadable {
+        rows.push(json!({ "name": name, "problem": problem }));
+    }
+    rows
+}
+
+/// One row for each snapshot. A snapshot of the VMs is indented below the one that it descends from.
+fn table(listing: &Listing, now: Timestamp) -> comfy_table::Table {
+    let mut table = render::table(["snapshot", "age", "MiB", "note"]);
+    for (depth, record) in tree(&listing.records) {
+        let branch = if depth == 0 { String::new() } else { format!("{}└ ", "  ".repeat(depth - 1)) };
+        let mark = if is_current(listing, &record.name) { " (current)" } else { "" };
+        let note = if record.state == State::Complete {
+            let notes: Vec<&str> = record.note.iter().chain(listing.obstacles.get(&record.name)).map(String::as_str).collect();
+            notes.join("; ")
+        } else {
+            "incomplete; the next save or delete removes it".to_owned()
+        };
+        let age = shown_age(seconds_since(now, record.taken));
+        table.add_row([format!("{branch}{}{mark}", record.name), age, (record.bytes >> 20).to_string(), note]);
+    }
+    for snapshot in &listing.etcd_snapshots {
+        let note = format!("etcd only, revision {}; {}", snapshot.revision, snapshot.note.as_deref().unwrap_or_default());
+        let note = note.trim_end_matches("; ").to_owned();
+        let age = shown_age(seconds_since(now, snapshot.taken));
+        table.add_row([snapshot.name.to_string(), age, (snapshot.bytes >> 20).to_string(), note]);
+    }
+    for (name, problem) in &listing.unreadable {
+        table.add_row([name.as_str(), "?", "?", problem.as_str()]);
+    }
+    table
+}
+
+fn is_current(listing: &Listing, name: &Name) -> bool {
+    listing.current.as_deref() == Some(name.as_str())
 }
 
 fn seconds_since(now: Timestamp, then: Timestamp) -> i64 {
     now.as_second().saturating_sub(then.as_second()).max(0)
 }
 
-/// `40 s`, `12 min`, `5 h`, `3 days`
+/// An age in a readable unit, such as `40 s`, `12 min`, `5 h` or `3 days`.
 fn shown_age(seconds: i64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),

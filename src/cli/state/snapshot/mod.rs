@@ -6,7 +6,7 @@ use super::{backup, fork};
 use crate::cli::args::{Format, Global, SnapshotCommand, SnapshotSave};
 use crate::cli::{exit, render};
 use ktcw_commands::state::snapshot::delete::delete;
-use ktcw_commands::state::snapshot::restore::{self, of_etcd};
+use ktcw_commands::state::snapshot::restore::{self, find_etcd_snapshot};
 use ktcw_commands::state::snapshot::{etcd_only, save};
 use ktcw_engine::power::clocks::fractional_millis;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
@@ -19,6 +19,7 @@ use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use serde_json::json;
 
+/// Runs a subcommand of `snapshot`. `restore` finds out by the name whether the snapshot has the VMs or only etcd's data.
 pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
     let env = global.env()?;
     match command {
@@ -31,7 +32,7 @@ pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8
             Ok(exit::of_checks(saved.after.is_healthy()))
         }
         SnapshotCommand::List(output) => list::list(global, &env, output).await,
-        SnapshotCommand::Restore { name, no_verify } => match of_etcd(&env, name)? {
+        SnapshotCommand::Restore { name, no_verify } => match find_etcd_snapshot(&env, name)? {
             Some(snapshot) => restore_etcd(global, &env, &snapshot, !no_verify).await,
             None => {
                 let restored = restore::restore(&env, name, !no_verify).await?;
@@ -60,7 +61,7 @@ fn print_saved(global: &Global, env: &Env, saved: &Saved) {
             render::print_line(&value.to_string());
         }
         Format::Text => {
-            after.lines().iter().for_each(|line| render::print_line(line));
+            render::print_lines(after.lines());
             if !record.accepted.is_empty() {
                 render::print_line(&format!("  saved despite: {}", record.accepted.join(", ")));
             }
@@ -82,12 +83,13 @@ pub(crate) fn print_restored(global: &Global, env: &Env, restored: &Restored) {
             }
             render::print_line(&value.to_string());
         }
-        Format::Text => restored.lines().iter().for_each(|line| render::print_line(line)),
+        Format::Text => render::print_lines(restored.lines()),
     }
 }
 
 async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8, OpError> {
-    let (begin, cluster) = (host_time::now(), &env.cluster);
+    let begin = host_time::now();
+    let cluster = &env.cluster;
     let record = etcd_only::save(env, &args.name, args.note.as_ref()).await?;
     render::print_line(&match global.format {
         Format::Json => json!({ "cluster": cluster, "etcd_snapshot": record }).to_string(),
@@ -103,7 +105,8 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
 }
 
 async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<u8, OpError> {
-    let (begin, cluster) = (host_time::now(), &env.cluster);
+    let begin = host_time::now();
+    let cluster = &env.cluster;
     let report = restore_etcd::restore(env, snapshot, verify).await?;
     match global.format {
         Format::Json => {
