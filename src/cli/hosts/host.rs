@@ -1,13 +1,14 @@
 //! `ktcw-vm host` and `ktcw-vm adopt`.
 
 use crate::cli::args::{Adopt, Format, Global, HostAdd, HostCommand, HostDrain, HostRemove};
-use crate::cli::cluster::up::ChangeOutput;
+use crate::cli::cluster::change_output::ChangeOutput;
 use crate::cli::inspect::doctor;
 use crate::cli::{exit, render};
 use ktcw_commands::hosts::adopt;
 use ktcw_commands::hosts::host::add::{self, AddRequest};
-use ktcw_commands::hosts::host::drain_and_remove::{self, Evacuation};
+use ktcw_commands::hosts::host::evacuation::{self, Evacuation};
 use ktcw_commands::hosts::host::list::{self, HostRow};
+use ktcw_commands::hosts::host::remove;
 use ktcw_engine::cluster::state_copy;
 use ktcw_engine::{Env, OpError};
 use ktcw_model::spec::{ClusterName, HostName};
@@ -28,7 +29,7 @@ pub(crate) async fn run(global: &Global, command: &HostCommand) -> Result<u8, Op
             let request = Evacuation { hosts, lost, to, force: false, allow_unsafe };
             let code = if lost { evacuate(global, &env, &request).await? } else { exit::OK };
             for host in &request.hosts {
-                drain_and_remove::forget(&env, host)?;
+                remove::forget(&env, host)?;
                 print_done(global, "removed", host);
             }
             Ok(code)
@@ -107,14 +108,14 @@ fn gib(mib: u64) -> String {
 /// Evacuates one cluster after the other. The exit code shows whether all are healthy afterwards.
 async fn evacuate(global: &Global, env: &Env, request: &Evacuation) -> Result<u8, OpError> {
     let mut code = exit::OK;
-    for name in drain_and_remove::prepare(env, request).await? {
+    for name in evacuation::prepare(env, request).await? {
         let env = &env.of(&name);
-        if !drain_and_remove::begin(env, request)? {
+        if !evacuation::begin(env, request)? {
             render::status(&format!("cluster {name} is partly deleted; to finish that: ktcw-vm down -c {name}"));
             continue;
         }
         let output = ChangeOutput { global, cluster: &name, timings: false };
-        let result = output.show(|events| async move { drain_and_remove::finish(env, request, &events).await }).await;
+        let result = output.show(|events| async move { evacuation::finish(env, request, &events).await }).await;
         state_copy::store_after_command(env);
         code = code.max(result?);
     }

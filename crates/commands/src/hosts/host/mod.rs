@@ -1,8 +1,8 @@
 //! `ktcw-vm host`: manages other physical hosts.
 
 pub mod add;
-pub mod drain_and_remove;
+pub mod evacuation;
 pub mod list;
-mod open_operations;
+pub mod remove;
 
 pub use ktcw_adapters::hosts::SshUri;

@@ -1,11 +1,7 @@
-//! `ktcw-vm host drain` and `host remove`: replaces the nodes of a host with new nodes on other hosts.
-//!
-//! The host's state and the cluster's size are stored in the specification first. `ClusterSpec::next_move` derives each change from
-//! them, so the same command continues after an interruption.
+//! Checks that every cluster can leave the hosts, and asks the user.
 
-use super::open_operations;
+use super::{Evacuation, UNCHANGED, is_being_deleted, is_lost_in, open_operations};
 use futures::future::join_all;
-use ktcw_engine::apply::outcome::ApplyOutcome;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::{MIGRATE, Session, check_same_program};
@@ -14,76 +10,26 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::observe::health::members;
 use ktcw_engine::power::Vms;
-use ktcw_engine::preflight::settings::SettingsFiles;
 use ktcw_engine::preflight::{placement, resolve};
+use ktcw_engine::provision::data_loss;
 use ktcw_engine::provision::data_loss::RemoveRequest;
-use ktcw_engine::provision::{create_or_update, data_loss, remove_node};
 use ktcw_engine::records::host_registry::{Abandoned, Registry};
 use ktcw_engine::records::snapshot::Name;
-use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::records::{etcd_snapshot, host_registry};
 use ktcw_engine::snapshot::lookup::node_change_warning;
 use ktcw_engine::snapshot::restore::check_restore;
-use ktcw_engine::{apply, provision};
-use ktcw_fault::journal::{JournalLog, open as open_faults};
-use ktcw_fault::model::injector::FaultLog as _;
-use ktcw_model::event::Events;
 use ktcw_model::host_time;
 use ktcw_model::plural::counted;
-use ktcw_model::spec::{
-    ClusterName, ClusterSpec, Component, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Placement,
-    Role, quorum,
-};
-use ktcw_state::{ClusterDir, Lock};
+use ktcw_model::spec::{ClusterName, ClusterSpec, Component, EvacuationError, NodeName, Placement, Role, quorum};
+use ktcw_state::ClusterDir;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-const UNCHANGED: &str = "No changes were made.";
-
 const SSH_PORT: u16 = 22;
 /// How long a VM of a lost host may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A request to move all nodes off some hosts. Call [`prepare`] once, then [`begin`] and [`finish`] for each cluster.
-#[derive(Debug, Clone)]
-pub struct Evacuation {
-    /// The hosts to leave. Hosts that were lost together must be named together, because every move needs all other hosts.
-    pub hosts: Vec<HostName>,
-    /// Whether the hosts are off for good. Their nodes are then dropped without asking them.
-    pub lost: bool,
-    /// Hosts that the clusters should use from now on.
-    pub to: Vec<HostName>,
-    /// Remove workers even if data or pods exist only there.
-    pub force: bool,
-    /// Accept a placement in which the loss of one zone costs etcd its quorum.
-    pub allow_unsafe: bool,
-}
-
-impl Evacuation {
-    /// The command, as the lock and the journal name it.
-    fn words(&self) -> &'static str {
-        if self.lost { "host remove" } else { "host drain" }
-    }
-
-    /// The hosts for messages, such as `nuc1, nuc2`.
-    fn names(&self) -> String {
-        self.hosts.iter().map(HostName::as_str).collect::<Vec<_>>().join(", ")
-    }
-
-    /// The cluster's specification at the start of the evacuation.
-    fn starting_spec(&self, env: &Env, dir: &ClusterDir) -> Result<ClusterSpec, OpError> {
-        let state = if self.lost { HostState::Lost } else { HostState::Draining };
-        let mut spec = self.hosts.iter().fold(dir.spec().clone(), |spec, host| spec.with_host_state(host, state));
-        if let Some(placement) = &mut spec.placement
-            && !is_being_deleted(dir)?
-        {
-            self.to.iter().try_for_each(|to| placement::join(env, dir, placement, to))?;
-        }
-        Ok(spec)
-    }
-}
 
 /// Checks that every cluster can leave the hosts, asks the user, and marks the hosts as drained. Returns the clusters to evacuate.
 ///
@@ -146,14 +92,6 @@ fn mark_drained(registry: &mut Registry, request: &Evacuation, clusters: &[Clust
             }
         }
     }
-}
-
-fn is_lost_in(dir: &ClusterDir, host: &HostName) -> bool {
-    dir.spec().lost_hosts().any(|lost| lost == host)
-}
-
-fn is_being_deleted(dir: &ClusterDir) -> Result<bool, OpError> {
-    Ok(preconditions::is_being_deleted(&dir.history()?))
 }
 
 /// Refuses an evacuation that cannot be finished, or that loses data or the tolerance of a failure. Returns the number of nodes to replace.
@@ -293,150 +231,4 @@ async fn ensure_silent(session: &Session, nodes: &[&NodeName]) -> Result<(), OpE
     Err(OpError::usage(format!("{node} of cluster {} still answers, so its host is running", session.plan.cluster))
         .left(UNCHANGED)
         .hint("switch the host off first; ktcw-vm host list shows why it is unreachable"))
-}
-
-/// Stores the host's new state in the cluster of `env`. Returns `false` if the cluster is being deleted, and so needs no new nodes.
-///
-/// # Errors
-/// `Kind::Busy` if the cluster is locked. Also fails if a host of `request.to` cannot join it, or its files cannot be read or written.
-pub fn begin(env: &Env, request: &Evacuation) -> Result<bool, OpError> {
-    let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
-    let spec = request.starting_spec(env, &dir)?;
-    dir.save_hosts(&lock, &spec)?;
-    forget_faults_of_lost_nodes(&dir, &lock, request)?;
-    Ok(!is_being_deleted(&dir)?)
-}
-
-/// Clears the open faults whose repair concerns only lost nodes, because they can never be repaired.
-fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuation) -> Result<(), OpError> {
-    let (journal, history) = dir.journal(lock, ktcw_state::random_id(), request.words())?;
-    let log = JournalLog { journal: Arc::new(journal), path: dir.journal_path() };
-    for fault in open_faults(&history).map_err(OpError::failed)? {
-        let nodes: Vec<&NodeName> = fault.repair.iter().flat_map(|act| act.nodes()).collect();
-        if !nodes.is_empty() && nodes.into_iter().all(|node| dir.spec().is_lost(node)) {
-            log.clear(&fault.run).map_err(OpError::failed)?;
-        }
-    }
-    Ok(())
-}
-
-/// Makes all moves in the cluster of `env`, deletes what it has left on the host, and verifies it.
-///
-/// # Errors
-/// Those of adding and removing a node. Finished moves are kept, and another call continues with the rest.
-pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<ApplyOutcome, OpError> {
-    make_all_moves(env, request, events).await.map_err(|error| {
-        let again = format!("to continue, repeat `{}`", request.words());
-        let hint = error.hint.as_ref().map_or_else(|| again.clone(), |hint| format!("{again}; {hint}"));
-        error.left(format!("Cluster {} still uses {}.", env.cluster, request.names())).hint(hint)
-    })
-}
-
-/// Adds or removes one node after the other until the hosts are empty. Each round reads the specification again, and first finishes a
-/// change of membership that was interrupted.
-async fn make_all_moves(env: &Env, request: &Evacuation, events: &Events) -> Result<ApplyOutcome, OpError> {
-    let mut changed = 0;
-    if request.lost {
-        open_operations::end_restore_and_lab(env).await?;
-    }
-    // Each node takes at most two moves. The limit only guards against an endless loop.
-    for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
-        let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
-        let spec = dir.spec().clone();
-        let outcome = match (spec.next_move(), spec.membership.joining.clone()) {
-            // etcd accepts no new member while another one is unreachable. The node is added again later.
-            (Some(Move::Remove(lost)), Some(node)) if spec.is_lost(&lost) => {
-                remove_node::remove_confirmed(env, lock, RemoveRequest { node, force: true, verify: false }, events).await
-            }
-            _ if spec.membership.is_changing() => update(env, (dir, lock), &spec, Round::Intermediate, events).await,
-            (Some(Move::Add(role)), _) => add_node(env, (dir, lock), role, events).await,
-            (Some(Move::Remove(node)), _) => {
-                events.note(format!("removing {node}"));
-                let force = request.force || spec.is_lost(&node);
-                remove_node::remove_confirmed(env, lock, RemoveRequest { node, force, verify: false }, events).await
-            }
-            (None, _) => {
-                remove_remains(env, &dir, events).await?;
-                let outcome = update(env, (dir, lock), &spec.without_emptied_hosts(), Round::Last, events).await?;
-                return Ok(ApplyOutcome { changed: changed + outcome.changed, ..outcome });
-            }
-        };
-        changed += outcome?.changed;
-    }
-    Err(OpError::failed(format!("could not move all nodes off {}", request.names())))
-}
-
-/// Adds one node on a host that has room for it.
-async fn add_node(env: &Env, (mut dir, lock): (ClusterDir, Lock), role: Role, events: &Events) -> Result<ApplyOutcome, OpError> {
-    let larger = dir.spec().with_one_more(role).map_err(OpError::failed)?;
-    let placed = placement::place_new_nodes(env, &larger, true)?;
-    for node in larger.unplaced_nodes() {
-        open_operations::choose_versions(&mut dir, &lock, &node)?;
-        let host = placed.placement.as_ref().and_then(|placement| placement.nodes.get(&node));
-        events.note(format!("adding {node} on {}", host.map_or("", HostName::as_str)));
-    }
-    let placed = ClusterSpec { versions: dir.spec().versions.clone(), ..placed };
-    update(env, (dir, lock), &placed, Round::Intermediate, events).await
-}
-
-/// Whether more changes follow an update.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Round {
-    Intermediate,
-    /// The last update verifies the cluster, and may save a golden snapshot.
-    Last,
-}
-
-/// Changes the cluster to `spec`, as `up` does.
-async fn update(
-    env: &Env,
-    (dir, lock): (ClusterDir, Lock),
-    spec: &ClusterSpec,
-    round: Round,
-    events: &Events,
-) -> Result<ApplyOutcome, OpError> {
-    let is_last = round == Round::Last;
-    let files = SettingsFiles::default();
-    let mut request = provision::request(&dir, spec, &files, is_last);
-    let is_upgrading = Upgrade::unfinished(&dir.history()?).is_some();
-    request.golden &= is_last && !is_upgrading;
-    if is_last && is_upgrading {
-        env.status(&format!("the upgrade is not finished; to continue it afterwards: ktcw-vm upgrade -c {}", env.cluster));
-    }
-    Box::pin(create_or_update(env, &request, Some((dir, lock)), events)).await
-}
-
-/// Deletes the cluster's network and pool on the drained hosts.
-async fn remove_remains(env: &Env, dir: &ClusterDir, events: &Events) -> Result<(), OpError> {
-    let registry = Registry::load(&env.state_dir)?;
-    for (name, host) in dir.spec().placement.iter().flat_map(|placement| &placement.hosts) {
-        if host.state == HostState::Draining {
-            let member = env.member(registry.get(name)?)?;
-            apply::remove_from_member(Arc::new(member), &dir.owner(), &|text: &str| events.note(text)).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes a host from the registry, and changes nothing on the host itself.
-///
-/// # Errors
-/// `Reason::NotFound` for an unknown host, `Reason::NotRemovable` if a cluster still needs it, `Kind::Failed` if the registry cannot be
-/// read or written.
-pub fn forget(env: &Env, host: &HostName) -> Result<(), OpError> {
-    let entry = Registry::load(&env.state_dir)?.get(host)?.clone();
-    for dir in host_registry::placed_clusters(&env.state_dir)? {
-        if host_registry::uses_host(&dir, host) && !(is_lost_in(&dir, host) && is_being_deleted(&dir)?) {
-            return Err(OpError::usage(format!("cluster {} uses host {host}", dir.name()))
-                .reason(Reason::NotRemovable)
-                .left(UNCHANGED)
-                .hint(format!("ktcw-vm host drain {host}; if it is gone for good: ktcw-vm host remove {host} --lost")));
-        }
-    }
-    Registry::edit(&env.state_dir, |registry| registry.hosts.retain(|other| other.name != *host))?;
-    for (path, ..) in entry.ssh_files(&host_registry::ensure_ssh_dir(&env.state_dir)?) {
-        // They are harmless, and exist only if the host was used.
-        let _ = std::fs::remove_file(path);
-    }
-    Ok(())
 }
