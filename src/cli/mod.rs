@@ -4,7 +4,6 @@
 pub(crate) mod access;
 mod args;
 pub(crate) mod cluster;
-mod columns;
 mod completions;
 mod config;
 pub(crate) mod exit;
@@ -17,7 +16,7 @@ mod render;
 mod signals;
 mod spec;
 pub(crate) mod state;
-mod terminal;
+mod wrapping;
 
 use args::{CertsCommand, Cli, DrillCommand, FaultCommand, Format, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
@@ -163,7 +162,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Plan(args) => cluster::plan::run(global, args),
         Verb::Upgrade(args) => cluster::upgrade::run(global, args).await,
         Verb::Libvirt(args) => hosts::libvirt::run(&args.command),
-        Verb::Versions => cluster::upgrade::versions(global),
+        Verb::Versions => cluster::versions::run(global),
         Verb::Verify { junit } => inspect::verify::run(global, junit.as_deref()).await,
         Verb::Down(down) => cluster::down::run(global, down).await,
         Verb::Stop(args) => cluster::power::stop(global, args).await,
@@ -192,9 +191,9 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Ssh(args) => access::ssh::ssh(global, args).await,
         Verb::Logs(args) => inspect::logs::run(global, args).await,
         Verb::Console { node } => access::ssh::console(global, node).await,
-        Verb::Kubectl(args) => access::tools::kubectl(global, args).await,
-        Verb::Etcdctl(args) => access::tools::etcdctl(global, args).await,
-        Verb::Kubeconfig(args) => access::tools::kubeconfig(global, args),
+        Verb::Kubectl(args) => access::kubectl::kubectl(global, args).await,
+        Verb::Etcdctl(args) => access::kubectl::etcdctl(global, args).await,
+        Verb::Kubeconfig(args) => access::kubectl::kubeconfig(global, args),
         Verb::Certs(args) => cluster::certs::run(global, args.command.clone()).await,
         Verb::Proxy(args) => access::proxy::run(global, args).await,
         Verb::Open(args) => access::open::run(global, args).await,

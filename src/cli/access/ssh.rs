@@ -1,7 +1,8 @@
 //! `ktcw-vm ssh` and `ktcw-vm console`.
 
+use super::console::attach;
 use crate::cli::args::{Global, Ssh};
-use crate::cli::{exit, terminal};
+use crate::cli::exit;
 use ktcw_commands::access::ssh::{self, Exit};
 use ktcw_engine::OpError;
 use ktcw_model::spec::NodeName;
@@ -15,6 +16,6 @@ pub(crate) async fn ssh(global: &Global, args: &Ssh) -> Result<u8, OpError> {
 }
 
 pub(crate) async fn console(global: &Global, node: &NodeName) -> Result<u8, OpError> {
-    terminal::attach(ssh::console(&global.env()?, node).await?).await?;
+    attach(ssh::console(&global.env()?, node).await?).await?;
     Ok(exit::OK)
 }

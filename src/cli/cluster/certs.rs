@@ -1,6 +1,6 @@
 //! `ktcw-vm certs`. Only the kubeconfig of a new user contains a secret.
 
-use super::up::ChangeOutput;
+use super::change_output::ChangeOutput;
 use crate::cli::args::{CaName, CertsCommand, Format, Global};
 use crate::cli::{exit, render};
 use comfy_table::ColumnConstraint;

@@ -2,9 +2,11 @@
 
 pub(crate) mod addon;
 pub(crate) mod certs;
+pub(crate) mod change_output;
 pub(crate) mod down;
 pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod power;
 pub(crate) mod up;
 pub(crate) mod upgrade;
+pub(crate) mod versions;

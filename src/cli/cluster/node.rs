@@ -1,6 +1,6 @@
 //! `ktcw-vm node add` and `node remove`.
 
-use super::up::ChangeOutput;
+use super::change_output::ChangeOutput;
 use crate::cli::args::{Global, NodeAdd, NodeCommand, NodeRemove, NodeRole};
 use ktcw_commands::cluster::node::{self, AddRequest, prepare_removal};
 use ktcw_engine::OpError;

@@ -1,10 +1,10 @@
-//! `ktcw-vm upgrade` and `ktcw-vm versions`.
+//! `ktcw-vm upgrade`.
 
 use crate::cli::args::{Format, Global, UpgradeArgs};
 use crate::cli::state::snapshot;
 use crate::cli::{exit, render};
+use ktcw_commands::cluster::upgrade;
 use ktcw_commands::cluster::upgrade::{Goal, Prepared, RunOptions, Upgraded};
-use ktcw_commands::cluster::{upgrade, versions};
 use ktcw_drill::report::{Report, text};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::verdict::DrillOutcome;
@@ -12,7 +12,6 @@ use ktcw_engine::OpError;
 use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
-use ktcw_model::version::Product;
 use serde_json::json;
 use std::time::Instant;
 
@@ -137,24 +136,4 @@ impl RunObserver for Printer<'_> {
     fn save_failed(&mut self, why: &OpError) {
         render::error(why);
     }
-}
-
-pub(crate) fn versions(global: &Global) -> Result<u8, OpError> {
-    let all: Vec<_> = Product::ALL.into_iter().flat_map(versions::list).collect();
-    if global.format == Format::Json {
-        render::print_pretty_json(&all)?;
-        return Ok(exit::OK);
-    }
-    let mut table = render::table(["software", "version", "tested", "built"]);
-    let yes_or_no = |is_true| if is_true { "yes" } else { "no" };
-    for line in all {
-        let version = format!("{}{}", line.version, if line.default { " (default)" } else { "" });
-        table.add_row([&line.product.to_string(), &version, yes_or_no(line.tested), yes_or_no(line.built)]);
-    }
-    render::print_line(&format!(
-        "{table}\n\nEach tested Kubernetes version works with each tested etcd version.\n\
-         An upgrade can go to the next minor version, but cannot skip one.\n\
-         You can also choose another patch release. A version is built when it is first used."
-    ));
-    Ok(exit::OK)
 }

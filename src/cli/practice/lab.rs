@@ -1,7 +1,7 @@
 //! `ktcw-vm lab`.
 
 use crate::cli::args::{Format, Global, LabArgs, LabCommand, LabList, LabReset, LabSolution};
-use crate::cli::columns::paragraph;
+use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use ktcw_commands::practice::lab::check_and_hint;
 use ktcw_commands::practice::lab::lookup::{self, all, found, open_or_found, refused};

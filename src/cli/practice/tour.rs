@@ -2,7 +2,7 @@
 //! With --yes it runs all steps without waiting, and stops at the first one with unexpected output.
 
 use crate::cli::args::{Format, Global, Tour};
-use crate::cli::columns::paragraph;
+use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use ktcw_commands::practice::tour::{Guide, TourProgress, TourStep, begin, kept, steps};
 use ktcw_engine::{OpError, Reason};

@@ -2,7 +2,7 @@
 //! The keys of expected results are those of `drill run --gate`.
 
 use crate::cli::args::{DrillList, Format, Global};
-use crate::cli::columns::{width, wrap};
+use crate::cli::wrapping::{width, wrap};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::choose::drills;
 use ktcw_commands::practice::drill::setup::check_files;
