@@ -4,12 +4,12 @@
 use crate::cli::args::{DrillList, Format, Global};
 use crate::cli::wrapping::{width, wrap};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::choose::drills;
-use ktcw_commands::practice::drill::setup::check_files;
+use ktcw_drill::choose::drills;
 use ktcw_drill::file::application::{Consistency, Recovery};
 use ktcw_drill::file::catalogue::schema;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::file::schedule::{Action, Step};
+use ktcw_drill::setup::check_files;
 use ktcw_engine::OpError;
 use ktcw_fault::model::fault::Fault;
 use serde_json::Value;

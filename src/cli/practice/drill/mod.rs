@@ -9,7 +9,8 @@ mod sweep;
 
 use crate::cli::args::{DrillCommand, DrillNew, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::{create, exec, watchdog};
+use ktcw_commands::practice::drill::{exec, watch};
+use ktcw_drill::scaffold;
 use ktcw_engine::OpError;
 
 pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
@@ -29,7 +30,7 @@ pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, O
         DrillCommand::Search(args) => Box::pin(search::search(global, args)).await,
         DrillCommand::Shrink(args) => Box::pin(search::shrink(global, args)).await,
         DrillCommand::Report(args) => report::report(global, args),
-        DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
+        DrillCommand::Watch(args) => watch::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
     }
 }
 
@@ -39,9 +40,9 @@ pub(crate) fn send_sockets() -> Result<u8, OpError> {
 
 fn new(args: &DrillNew) -> Result<u8, OpError> {
     let DrillNew { file, url, chart, values, release, manifests, images, namespace } = args.clone();
-    let application = url.map(|url| create::Application { url, chart, values, release, manifests, images, namespace });
+    let application = url.map(|url| scaffold::Application { url, chart, values, release, manifests, images, namespace });
     let created: Vec<String> =
-        create::create(&file, application.as_ref())?.iter().map(|path| path.display().to_string()).collect();
+        scaffold::create(&file, application.as_ref())?.iter().map(|path| path.display().to_string()).collect();
     let next = if application.is_some() { "next: ktcw-vm drill try" } else { "edit it, then: ktcw-vm drill run" };
     render::status(&format!("created {}; {next} {}", created.join(" and "), file.display()));
     Ok(exit::OK)

@@ -2,8 +2,8 @@
 
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::choose::drills;
 use ktcw_commands::practice::drill::rehearse::rehearse;
+use ktcw_drill::choose::drills;
 use ktcw_drill::history::failure::Failure;
 use ktcw_engine::OpError;
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! `drill exec`: runs any program in the cluster's network. It takes no lock, so it also works beside a drill or a fault.
 
-use super::connection::user_shell;
 use ktcw_drill::access::cluster_network::ClusterNetwork;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::application::is_namespace;
 use ktcw_drill::network::sandbox;
+use ktcw_drill::setup::connection::user_shell;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

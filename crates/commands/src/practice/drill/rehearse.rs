@@ -1,13 +1,13 @@
 //! `drill try`: installs a drill's application, and tries its probes, client and check once, without a fault.
 
-use super::connection::Connection;
-use super::runner::Runner;
-use super::series::check_watches_application;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::report::Report;
+use ktcw_drill::runner::Runner;
 use ktcw_drill::runs::RunObserver;
+use ktcw_drill::series::check_watches_application;
+use ktcw_drill::setup::connection::Connection;
 use ktcw_drill::workload::rehearsal::{self, OnAnswer};
 use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::env::Env;

@@ -1,14 +1,14 @@
 //! Runs the schedules of a search, and saves its progress, its page and the files of its failures after each run.
 
-use super::progress::{Progress, Saved, explain_interruption, stuck};
-use super::runner::{Runner, random_seed};
-use super::series::write;
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::draw::Space;
 use ktcw_drill::search::layout::Layout;
 use ktcw_drill::search::summary::Summary;
 use ktcw_drill::search::{Search, Shard};
+use ktcw_drill::series::progress::{Progress, Saved, explain_interruption, stuck};
+use ktcw_drill::series::write;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;

@@ -1,12 +1,12 @@
 //! Runs the attempts of a shrinker, each from the snapshot, and writes the smallest drill so far after each.
 
-use super::control::{ControlOutcome, ControlRequest};
-use super::runner::{Runner, random_seed};
-use super::series::{check_has_steps, check_watches_application, write_drill};
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::runner::control::{ControlOutcome, ControlRequest};
+use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::shrink::Shrinker;
 use ktcw_drill::search::summary::describe;
+use ktcw_drill::series::{check_has_steps, check_watches_application, write_drill};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;

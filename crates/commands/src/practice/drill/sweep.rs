@@ -2,11 +2,11 @@
 //!
 //! Drills without a setup test what is installed now. So each call saves that as a new snapshot, and never restores an older one.
 
-use super::progress::{Progress, Saved, explain_interruption};
-use super::runner::{Runner, random_seed};
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::{Search, Shard};
+use ktcw_drill::series::progress::{Progress, Saved, explain_interruption};
 use ktcw_drill::sweep::{Entry, cells, next};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

@@ -2,12 +2,12 @@
 
 mod known_clients;
 
-use super::series::relative;
-use super::setup::check_files;
+use crate::file::client_url::ClientUrl;
+use crate::file::drill::Drill;
+use crate::file::{TEMPLATE, catalogue};
+use crate::series::relative;
+use crate::setup::check_files;
 use known_clients::KnownClient;
-use ktcw_drill::file::client_url::ClientUrl;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::{TEMPLATE, catalogue};
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;

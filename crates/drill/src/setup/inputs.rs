@@ -2,10 +2,10 @@
 //! If one of them were missed, a drill would test an old release.
 
 use super::manifests::{Source, directories_of, sources};
+use crate::file::application::Setup;
+use crate::file::drill::Drill;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
-use ktcw_drill::file::application::Setup;
-use ktcw_drill::file::drill::Drill;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::images::containers::LoadedArchive;
@@ -24,13 +24,13 @@ use walkdir::WalkDir;
 /// Variables that the shell or ktcw-vm sets for the command, or that differ from one terminal to the next.
 const VOLATILE: [&str; 7] = ["_", "PWD", "OLDPWD", "SHLVL", "TERM", "PATH", "KUBECONFIG"];
 
-pub(super) fn digest(of: &impl Serialize) -> Result<String, OpError> {
+pub(crate) fn digest(of: &impl Serialize) -> Result<String, OpError> {
     let json = serde_json::to_vec(of).map_err(OpError::failed)?;
     Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
 }
 
 /// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
-pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
+pub(crate) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let mut digests = Vec::new();
     let mut paths: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
     for manifest in &setup.manifests {
@@ -56,7 +56,7 @@ pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathB
 }
 
 /// The digests of the client's script, and of the scripts that the drill's commands name.
-pub(super) fn script_digests(drill: &Drill) -> Result<Vec<String>, OpError> {
+pub(crate) fn script_digests(drill: &Drill) -> Result<Vec<String>, OpError> {
     digests(&scripts_of(drill))
 }
 
@@ -80,7 +80,7 @@ fn scripts(commands: &[String], directory: &Path) -> Vec<PathBuf> {
 }
 
 /// The same command installs something else in another directory, after a change to its script, or with other variables.
-pub(super) fn command_digest(
+pub(crate) fn command_digest(
     setup: &Setup,
     directory: &Path,
     variable: impl Fn(&str) -> Option<String>,
@@ -96,7 +96,7 @@ pub(super) fn command_digest(
 }
 
 /// The variables that the drill's probes, commands and scripts may read, with their values.
-pub(super) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
+pub(crate) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
     let text = format!("{} {} {}", json!(drill.probes), drill.commands().join(" "), drill.client_url().unwrap_or_default());
     variables_in(text, scripts_of(drill), variable)
 }
@@ -119,7 +119,7 @@ fn variables_in(
 }
 
 /// The tags that these pods have pulled from a registry.
-pub(super) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet<String> {
+pub(crate) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet<String> {
     let is_loaded = |name: &str| archives.iter().flat_map(|archive| &archive.images).any(|image| image.name == name);
     let mut tags = BTreeSet::new();
     for spec in pods.iter().filter_map(|pod| pod.spec.as_ref()) {
@@ -134,7 +134,7 @@ pub(super) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet
 }
 
 /// Pulls a tag again if the node has it, with the cluster's mirrors and logins. Returns whether it now means another image.
-pub(super) async fn refresh_tag(guest: &dyn Guest, node: &NodeName, tag: &str, timeout: Duration) -> Result<bool, GuestError> {
+pub(crate) async fn refresh_tag(guest: &dyn Guest, node: &NodeName, tag: &str, timeout: Duration) -> Result<bool, GuestError> {
     let script = format!(
         "set -e\nid() {{ crictl inspecti --quiet {0} | jq -er .status.id; }}\nold=$(id) && [ -n \"$old\" ] || exit 0\n\
          crictl pull {0} >/dev/null\n[ \"$old\" = \"$(id)\" ] || echo changed\n",

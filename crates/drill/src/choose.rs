@@ -1,8 +1,8 @@
 //! Selects drills by name, number or file, and applies `--gate` and `--target`.
 
-use ktcw_drill::file::catalogue::{built_in, find};
-use ktcw_drill::file::drill::{Drill, Expect};
-use ktcw_drill::file::validate::problems;
+use crate::file::catalogue::{built_in, find};
+use crate::file::drill::{Drill, Expect};
+use crate::file::validate::problems;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::DurationExpr;
@@ -168,8 +168,8 @@ fn accepted_format(key: &str, message: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::file::drill::LeaderExpectation;
-    use ktcw_drill::file::drill::NoAcks;
+    use crate::file::drill::LeaderExpectation;
+    use crate::file::drill::NoAcks;
     use ktcw_engine::error::Kind;
 
     fn gated_kill(gate: &str) -> Result<Drill, String> {

@@ -1,17 +1,19 @@
 //! What sweeps, searches and shrinking share: the snapshot from which their runs start, and the files that they keep.
 
-use super::control::ControlRun;
-use super::inputs::{digest, script_digests};
-use super::runner::Runner;
-use super::setup::snapshot_name;
+pub mod progress;
+
+use crate::access::pods::owner;
+use crate::access::scope::Scope;
+use crate::file::drill::Drill;
+use crate::runner::Runner;
+use crate::runner::control::ControlRun;
+use crate::runner::setup_snapshot::snapshot_name;
+use crate::search::result::RunResult;
+use crate::setup::inputs::{digest, script_digests};
+use crate::verdict::DrillOutcome;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::{Api, ApiError, retry_read};
-use ktcw_drill::access::pods::owner;
-use ktcw_drill::access::scope::Scope;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::search::result::RunResult;
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
@@ -28,12 +30,12 @@ use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 
 /// `verb`: the command, such as `sweep`.
-pub(super) fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpError> {
+pub fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpError> {
     let missing = || OpError::usage(format!("a {verb} needs a probe or a client, but drill {} has none", drill.name));
     drill.watches_application().then_some(()).ok_or_else(|| missing().hint("ktcw-vm drill new"))
 }
 
-pub(super) fn check_has_steps(drill: &Drill) -> Result<(), OpError> {
+pub fn check_has_steps(drill: &Drill) -> Result<(), OpError> {
     let error = OpError::usage(format!("drill {} has neither a fault nor a [[then]], so there is nothing to run", drill.name));
     if drill.schedule().is_empty() {
         Err(error.hint("add one, or let ktcw-vm choose the faults: ktcw-vm drill search FILE"))
@@ -44,20 +46,20 @@ pub(super) fn check_has_steps(drill: &Drill) -> Result<(), OpError> {
 
 impl Runner<'_> {
     /// Saves what is installed now, for drills without a setup. `verb`: the command, such as `sweep`.
-    pub(super) async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
+    pub async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
         let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
         self.save(&name, &format!("your installation before a {verb}"), Checks::MustPass).await?;
         Ok(name)
     }
 
     /// Says how to get back to `installed`, which a command that ends with an error does not restore.
-    pub(super) fn show_way_back(&self, installed: &Name) {
+    pub fn show_way_back(&self, installed: &Name) {
         let undo = format!("ktcw-vm snapshot restore {installed} -c {}", self.env.cluster);
         self.env.status(&format!("to get your installation back as it was: {undo}"));
     }
 
     /// Restores `installed`. Repeating a failure may destroy data, so the snapshot stays if there was one.
-    pub(super) async fn end_with(&mut self, installed: &Name, has_failed: bool) -> Result<(), OpError> {
+    pub async fn end_with(&mut self, installed: &Name, has_failed: bool) -> Result<(), OpError> {
         self.restore(installed).await?;
         if !has_failed {
             return self.delete(installed).await;
@@ -68,7 +70,7 @@ impl Runner<'_> {
     }
 
     /// Changes with the drill, its scripts and its application. Restores `start` if the drill has no setup.
-    pub(super) async fn digest_of(&mut self, drill: &Drill, start: &Name) -> Result<String, OpError> {
+    pub async fn digest_of(&mut self, drill: &Drill, start: &Name) -> Result<String, OpError> {
         let application = match &drill.setup {
             // A setup that has run again may have installed something else under the same name.
             Some(_) => json!((start, lookup::named(&self.cluster.session.dir, start)?.taken)),
@@ -82,7 +84,7 @@ impl Runner<'_> {
     }
 
     /// The pods of the drill's namespaces, and the nodes.
-    pub(super) async fn observe(&self, drill: &Drill) -> Result<(Vec<Pod>, ClusterView), OpError> {
+    pub async fn observe(&self, drill: &Drill) -> Result<(Vec<Pod>, ClusterView), OpError> {
         let (context, scope) = (self.context()?, Scope::of(drill));
         let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
         let cluster =
@@ -94,12 +96,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// Ctrl-C, or the cluster cannot be brought back to `start`.
-    pub(super) async fn run_schedule(
-        &mut self,
-        drill: &Drill,
-        start: &Name,
-        control: &mut ControlRun,
-    ) -> Result<RunResult, OpError> {
+    pub async fn run_schedule(&mut self, drill: &Drill, start: &Name, control: &mut ControlRun) -> Result<RunResult, OpError> {
         self.context()?.repair_active_fault().await?;
         self.restore(start).await?;
         let ended = self.run_against(control, drill, Some(start), drill.seed.unwrap_or_default()).await;
@@ -139,7 +136,7 @@ async fn fingerprint(api: &Api, scope: &Scope) -> Result<Value, ApiError> {
 }
 
 /// `None`: there is no such file yet.
-pub(super) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, OpError> {
+pub(crate) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, OpError> {
     // Otherwise the first write would fail, after the whole setup.
     if let Some(file) = path.ancestors().skip(1).find(|parent| parent.is_file()) {
         return Err(OpError::usage(format!("{} is not a directory", file.display())).hint("choose another --out"));
@@ -154,7 +151,7 @@ pub(super) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T
 }
 
 /// Creates or replaces a file that only the user can read, because the commands of a drill may contain passwords.
-pub(super) fn write(path: &Path, text: &str) -> Result<(), OpError> {
+pub fn write(path: &Path, text: &str) -> Result<(), OpError> {
     let failed = |error| OpError::usage(format!("{}: {error}", path.display()));
     let directory = path.with_file_name("");
     let new_directories: Vec<&Path> = directory.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
@@ -165,14 +162,14 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), OpError> {
 }
 
 /// The drill's directory becomes relative to the file, so that the file also works in another checkout, as after a search in CI.
-pub(super) fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
+pub fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
     let own = path.with_file_name(".").canonicalize().ok();
     let directory = own.map_or_else(|| drill.directory().to_owned(), |own| relative(&own, drill.directory()));
     write(path, &toml::to_string(&Drill { directory: Some(directory), ..drill.clone() }).map_err(OpError::failed)?)
 }
 
 /// The way between two canonical paths. It stays absolute if they only share the root.
-pub(super) fn relative(from: &Path, to: &Path) -> PathBuf {
+pub(crate) fn relative(from: &Path, to: &Path) -> PathBuf {
     let shared = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
     let up = from.components().skip(shared).map(|_| Component::ParentDir);
     if shared > 1 {
@@ -185,7 +182,7 @@ pub(super) fn relative(from: &Path, to: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::file::catalogue::find;
+    use crate::file::catalogue::find;
 
     #[test]
     fn progress_may_be_missing_but_its_directory_must_not_be_a_file() {
@@ -200,7 +197,7 @@ mod tests {
     fn the_file_of_a_failure_can_move_with_its_project() {
         let parent = tempfile::tempdir().expect("a directory");
         let [before, after] = ["before", "after"].map(|name| parent.path().canonicalize().expect("a path").join(name));
-        write(&before.join("drills/web.toml"), ktcw_drill::file::TEMPLATE).expect("written");
+        write(&before.join("drills/web.toml"), crate::file::TEMPLATE).expect("written");
         write(&before.join("search/search.json"), "").expect("written");
         let read = |path: PathBuf| find(&path.to_string_lossy()).expect("a drill");
         write_drill(&before.join("search/web-1.toml"), &read(before.join("drills/web.toml"))).expect("written");

@@ -3,21 +3,21 @@
 //! Reuse must not cause a wrong verdict. Only a control run without a failed attempt is kept for other commands, so it excuses nothing.
 //! And a FAIL that a control run could excuse is reported only after a new one.
 
-use super::inputs::{digest, variables_of};
-use super::runner::{Purpose, Runner};
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::failure::Failure;
-use ktcw_drill::report::Report;
-use ktcw_drill::runs::explain;
-use ktcw_drill::search::result::{Control, RunResult};
-use ktcw_drill::verdict::DrillOutcome;
+use super::{Purpose, Runner};
+use crate::file::drill::Drill;
+use crate::history::failure::Failure;
+use crate::report::Report;
+use crate::runs::explain;
+use crate::search::result::{Control, RunResult};
+use crate::setup::inputs::{digest, variables_of};
+use crate::verdict::DrillOutcome;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::target::NoTarget;
 
 /// A control run that has passed, with all that is needed to repeat it.
-pub(super) struct ControlRun {
+pub struct ControlRun {
     pub request: ControlRequest,
     pub seen: Control,
     /// An earlier command has done it.
@@ -27,7 +27,7 @@ pub(super) struct ControlRun {
 }
 
 #[derive(Clone)]
-pub(super) struct ControlRequest {
+pub struct ControlRequest {
     pub drill: Drill,
     /// `None`: the current state.
     pub start: Option<Name>,
@@ -36,7 +36,7 @@ pub(super) struct ControlRequest {
     pub is_shared: bool,
 }
 
-pub(super) enum ControlOutcome {
+pub enum ControlOutcome {
     Passed(Box<ControlRun>),
     NotPassed(Box<Report>),
     /// The cluster lacks the targets, so nothing was done.
@@ -44,7 +44,7 @@ pub(super) enum ControlOutcome {
 }
 
 impl Runner<'_> {
-    pub(super) async fn control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
+    pub async fn control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
         let path = self.control_file(&request).await?.map(|file| self.cluster.session.dir.reports().join(file));
         match path.and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok()) {
             Some(seen) => Ok(ControlOutcome::Passed(Box::new(self.reuse(request, seen)))),
@@ -52,18 +52,18 @@ impl Runner<'_> {
         }
     }
 
-    pub(super) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
+    pub(crate) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
         self.env.status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
         ControlRun { request, seen, is_reused: true, failed_repetition: None }
     }
 
     /// For callers to which a missing target is an error like any other.
-    pub(super) fn no_target(&self, why: NoTarget) -> OpError {
+    pub fn no_target(&self, why: NoTarget) -> OpError {
         explain(&self.cluster.session.plan, why.into())
     }
 
     /// A run with faults, whose report it publishes. It is INVALID if the control run must be repeated, and no longer passes.
-    pub(super) async fn run_against(
+    pub async fn run_against(
         &mut self,
         control: &mut ControlRun,
         drill: &Drill,

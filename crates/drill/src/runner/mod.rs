@@ -1,16 +1,19 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 
-use super::connection::{Connection, prepare_host};
-use super::watchdog::WatchdogLog;
+pub mod control;
+pub(crate) mod setup_snapshot;
+pub mod watchdog;
+
+use crate::access::caveats;
+use crate::file::drill::Drill;
+use crate::history::record::Record;
+use crate::report::{Report, RunSummary};
+use crate::run::options::{Options, RunError};
+use crate::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
+use crate::search::result::{Control, RunResult};
+use crate::setup::connection::{Connection, prepare_host};
+use crate::workload::world::Application as _;
 use jiff::Timestamp;
-use ktcw_drill::access::caveats;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::record::Record;
-use ktcw_drill::report::{Report, RunSummary};
-use ktcw_drill::run::options::{Options, RunError};
-use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
-use ktcw_drill::search::result::{Control, RunResult};
-use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -25,9 +28,10 @@ use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
+use watchdog::WatchdogLog;
 
 /// Holds the cluster's lock for a whole series.
-pub(super) struct Runner<'a> {
+pub struct Runner<'a> {
     pub env: &'a Env,
     pub cluster: LockedCluster,
     cancel: CancellationToken,
@@ -47,7 +51,7 @@ pub(super) struct Runner<'a> {
 
 /// What a runner knows about the cluster's snapshots.
 #[derive(Default)]
-pub(super) struct Snapshots {
+pub struct Snapshots {
     /// The user has agreed to lose the state in which the runner found the cluster.
     pub may_discard: bool,
     /// Run each setup again, even if its snapshot looks current.
@@ -63,7 +67,7 @@ pub(super) struct Snapshots {
 }
 
 /// What a run is for.
-pub(super) enum Purpose<'a> {
+pub enum Purpose<'a> {
     /// `is_shared`: it serves all faults of a sweep or a search.
     Control { is_shared: bool },
     /// With what the control run has seen. Empty for a drill that needs none.
@@ -72,7 +76,7 @@ pub(super) enum Purpose<'a> {
 
 impl<'a> Runner<'a> {
     /// `verb`: the command, shown to other users who find the cluster locked. Fails if this computer cannot run one of `drills`.
-    pub(crate) async fn open(
+    pub async fn open(
         env: &'a Env,
         verb: &str,
         drills: impl IntoIterator<Item = &Drill>,
@@ -104,20 +108,20 @@ impl<'a> Runner<'a> {
     }
 
     /// With new connections, because a restore breaks the old ones.
-    pub(crate) fn context(&self) -> Result<DrillContext, OpError> {
+    pub fn context(&self) -> Result<DrillContext, OpError> {
         let mut context =
             DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
         context.vms.for_real = self.for_real;
         Ok(context)
     }
 
-    pub(crate) async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
+    pub async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
         or_interrupted(&self.cluster.stop, "No fault is active.", Box::pin(work)).await?
     }
 
     /// One run from the snapshot `start`, or from the current state. The caller must [`publish`](Self::publish) the report; if the repair
     /// fails, it is published here. The inner error: the cluster lacks the targets, so nothing was done.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         drill: &Drill,
         start: Option<&Name>,
@@ -183,7 +187,7 @@ impl<'a> Runner<'a> {
                     self.cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
                 options.kube = Some(Arc::new(created.map_err(|why| RunError::Unhealthy(why.message))?));
             }
-            ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await
+            crate::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await
         };
         let ended = work.await;
         // If a fault is still active, keep the watchdog: it repairs when this process ends.
@@ -199,7 +203,7 @@ impl<'a> Runner<'a> {
 
     /// Lets the user's next command find a working cluster. A drill of etcd or the control plane ends before everything has followed:
     /// an API server reconnects to its member after a delay, and Services need the controller manager. This never changes a verdict.
-    pub(crate) async fn await_health(&self) -> Result<(), OpError> {
+    pub async fn await_health(&self) -> Result<(), OpError> {
         let (vms, no_events) = (self.context()?.vms, Events::discard());
         let waiting = async {
             if run_checks(&vms.plan, &vms.keyring, &*vms.guest, &no_events).await.verdict() == Verdict::Pass {
@@ -216,7 +220,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Shows, saves and counts a report.
-    pub(crate) fn publish(&mut self, report: &Report) {
+    pub fn publish(&mut self, report: &Report) {
         let summary = judged(self.env, self.observer, &self.cluster.session.dir, report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));
         self.last_result = Some(RunResult::of(report));
@@ -228,7 +232,7 @@ fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
     !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
 }
 
-pub(super) fn random_seed() -> u64 {
+pub fn random_seed() -> u64 {
     Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000
 }
 

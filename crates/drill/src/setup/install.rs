@@ -2,18 +2,18 @@
 
 use super::connection::Connection;
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
+use crate::access::caveats;
+use crate::access::installation::{Installation, InstallationState, latest_warnings};
+use crate::access::masking::secrets_of_namespaces;
+use crate::access::pods::last_logs;
+use crate::access::scope::Scope;
+use crate::file::application::Setup;
+use crate::file::secrets::Secrets;
+use crate::history::failure::{Blame, Failure};
+use crate::report::quote_logs;
+use crate::workload::application::await_working;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::retry_read;
-use ktcw_drill::access::caveats;
-use ktcw_drill::access::installation::{Installation, InstallationState, latest_warnings};
-use ktcw_drill::access::masking::secrets_of_namespaces;
-use ktcw_drill::access::pods::last_logs;
-use ktcw_drill::access::scope::Scope;
-use ktcw_drill::file::application::Setup;
-use ktcw_drill::file::secrets::Secrets;
-use ktcw_drill::history::failure::{Blame, Failure};
-use ktcw_drill::report::quote_logs;
-use ktcw_drill::workload::application::await_working;
 use ktcw_engine::error::OpError;
 use ktcw_model::cluster_time::{Instant, describe, sleep};
 use ktcw_model::sanitize::one_line;
@@ -43,7 +43,7 @@ struct Quotable {
 }
 
 /// Applies the manifests, runs the command, and waits for the pods and the probes.
-pub(super) async fn install(connection: &Connection<'_>, setup: &Setup) -> Result<(), OpError> {
+pub(crate) async fn install(connection: &Connection<'_>, setup: &Setup) -> Result<(), OpError> {
     let Connection { context, drill, .. } = connection;
     let earlier = retry_read(|| Installation::of_cluster(&context.kube.fresh)).await.map_err(OpError::failed)?.uids();
     let timeout = setup.timeout.of(&context.etcd_cluster.environment.timing);

@@ -1,8 +1,8 @@
 //! Gives the script of a client the packages that it declares (PEP 723), in a virtual environment in the cache directory.
 
 use super::inputs::digest;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::failure::Failure;
+use crate::file::drill::Drill;
+use crate::history::failure::Failure;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
@@ -22,7 +22,7 @@ struct Requirements {
 }
 
 /// What a script runs in.
-pub(super) struct Interpreter {
+pub(crate) struct Interpreter {
     requirements: Requirements,
     /// `None`: the script declares nothing, so it gets the `python3` on the `PATH`.
     environment: Option<PathBuf>,
@@ -47,7 +47,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// `Kind::Usage` if the script cannot be read, or its metadata is malformed.
-    pub(super) fn of(drill: &Drill) -> Result<Option<Interpreter>, OpError> {
+    pub(crate) fn of(drill: &Drill) -> Result<Option<Interpreter>, OpError> {
         let Some(script) = drill.client_script() else { return Ok(None) };
         let unusable = |why: String| OpError::usage(format!("client.script: {}: {why}", script.display()));
         let text =
@@ -61,7 +61,7 @@ impl Interpreter {
     }
 
     /// It exists after `prepare`.
-    pub(super) fn program(&self) -> PathBuf {
+    pub(crate) fn program(&self) -> PathBuf {
         self.environment.as_ref().map_or_else(|| "python3".into(), |directory| directory.join("bin/python"))
     }
 
@@ -69,7 +69,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// `Kind::Failed` if Python or pip fails. No incomplete environment stays.
-    pub(super) async fn prepare(&self, env: &Env) -> Result<(), OpError> {
+    pub(crate) async fn prepare(&self, env: &Env) -> Result<(), OpError> {
         let Some(directory) = &self.environment else { return Ok(()) };
         if self.run("check", directory).await?.status.success() {
             return Ok(());

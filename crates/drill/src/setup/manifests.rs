@@ -28,7 +28,7 @@ const TRANSIENT: [&str; 9] = [
 
 /// What one call of `kubectl apply` reads.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Files(Vec<PathBuf>),
     Kustomization(PathBuf),
 }
@@ -44,12 +44,12 @@ impl Source {
     }
 }
 
-pub(super) fn is_transient(errors: &str) -> bool {
+pub(crate) fn is_transient(errors: &str) -> bool {
     TRANSIENT.iter().any(|part| errors.contains(part))
 }
 
 /// Whether a client-side apply has refused nothing but objects that are too large for its annotation.
-pub(super) fn is_only_about_size(errors: &str) -> bool {
+pub(crate) fn is_only_about_size(errors: &str) -> bool {
     let mut lines = errors.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("Warning:")).peekable();
     lines.peek().is_some() && lines.all(|line| line.contains("metadata.annotations: Too long"))
 }
@@ -66,7 +66,7 @@ fn kustomization_in(directory: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// There is no manifest, or the kustomizations are alternatives, such as a base and its overlays.
-pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
+pub(crate) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
     let root = path.canonicalize().map_err(|error| unreadable(path, error).reason(Reason::NotFound))?;
     if root.is_file() {
         // A link may have another name than its file.
@@ -104,7 +104,7 @@ pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
 }
 
 /// Fails if kubectl would certainly refuse one of the plain files at or below `path`. The error does not quote it: it may be a Secret.
-pub(super) fn check_syntax(path: &Path) -> Result<(), OpError> {
+pub(crate) fn check_syntax(path: &Path) -> Result<(), OpError> {
     if path.join("Chart.yaml").is_file() {
         return Err(
             unreadable(path, "it is a Helm chart").hint("write command = \"helm install NAME DIRECTORY\", and list it in inputs")
@@ -142,7 +142,7 @@ fn syntax_problem(text: &str) -> Option<String> {
 }
 
 /// The directory of a kustomization, and all local ones that it builds on. Fails if one of them needs Helm.
-pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
+pub(crate) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct References {

@@ -1,13 +1,15 @@
 //! Runs drills one after the other. Each result is shown and saved before the next drill begins.
 //! The series goes on after a failed drill, but ends if the cluster does not become healthy again.
 
-use super::control::{ControlOutcome, ControlRequest};
-use super::runner::{Purpose, Runner, random_seed};
-use super::series::check_has_steps;
+mod for_real;
+
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
+use ktcw_drill::runner::control::{ControlOutcome, ControlRequest};
+use ktcw_drill::runner::{Purpose, Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::result::Control;
+use ktcw_drill::series::check_has_steps;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
@@ -48,7 +50,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
     runner.snapshots.wants_fresh_setup = request.fresh_setup;
     if request.for_real {
-        super::for_real::confirm(&runner.context()?, &request.drills)?;
+        for_real::confirm(&runner.context()?, &request.drills)?;
         runner.for_real = true;
     }
     let ended = Box::pin(run_all(&mut runner, request)).await;

@@ -1,14 +1,14 @@
 //! The progress of one drill's search or sweep. It is saved after each run, so that the same command can continue.
 
-use super::control::{ControlOutcome, ControlRequest, ControlRun};
-use super::runner::Runner;
-use super::series::{check_watches_application, read_progress, write, write_drill};
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::search::Search;
-use ktcw_drill::search::draw::Schedule;
-use ktcw_drill::search::result::{RunResult, Stuck};
-use ktcw_drill::search::summary::{describe, failure_file};
-use ktcw_drill::sweep::Cell;
+use super::{check_watches_application, read_progress, write, write_drill};
+use crate::file::drill::Drill;
+use crate::runner::Runner;
+use crate::runner::control::{ControlOutcome, ControlRequest, ControlRun};
+use crate::search::Search;
+use crate::search::draw::Schedule;
+use crate::search::result::{RunResult, Stuck};
+use crate::search::summary::{describe, failure_file};
+use crate::sweep::Cell;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Saved {
+pub struct Saved {
     /// Of the drill and the application. When it changes, the results no longer apply.
     pub digest: String,
     pub search: Search,
@@ -31,18 +31,18 @@ pub struct Progress {
     /// The drill files of failures go next to it.
     file: PathBuf,
     /// `None`: nothing is planned yet.
-    pub(super) saved: Option<Saved>,
+    pub saved: Option<Saved>,
     control: Option<ControlRun>,
     /// The control run of this call, if it has not passed.
     pub failed_control: Option<RunResult>,
 }
 
-pub(super) fn stuck(why: Stuck) -> OpError {
+pub fn stuck(why: Stuck) -> OpError {
     OpError::failed(why).hint("remove the cause; the same command then continues")
 }
 
 /// The error of the last run alone may say that no fault was injected.
-pub(super) fn explain_interruption(error: OpError) -> OpError {
+pub fn explain_interruption(error: OpError) -> OpError {
     match (error.kind, &error.hint) {
         (Kind::Interrupted, None) => {
             OpError { message: "interrupted; no fault is active".to_owned(), ..error }.hint("the same command continues")
@@ -53,32 +53,27 @@ pub(super) fn explain_interruption(error: OpError) -> OpError {
 
 impl Progress {
     /// Reads `file` if it exists. `verb`: the command. Needs no cluster.
-    pub(super) fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
+    pub fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
         Ok(Progress { drill, saved: read_progress(&file)?, file, control: None, failed_control: None })
     }
 
     /// `None`: no schedule has run, so there is nothing to lose.
-    pub(super) fn begun(&self) -> Option<&Saved> {
+    pub fn begun(&self) -> Option<&Saved> {
         self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty())
     }
 
     /// The pod that took the writes in the control run. `None`: it is unknown, or no control run has passed.
-    pub(super) fn write_pod(&self) -> Option<String> {
+    pub fn write_pod(&self) -> Option<String> {
         self.saved.as_ref()?.search.control.as_ref()?.write_pod.clone()
     }
 
-    pub(super) fn has_failures(&self) -> bool {
+    pub fn has_failures(&self) -> bool {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
 
     /// Does a control run as long as the longest of these schedules, unless such a run has passed before or there is no schedule.
-    pub(super) async fn ensure_control(
-        &mut self,
-        runner: &mut Runner<'_>,
-        start: &Name,
-        schedules: &[Schedule],
-    ) -> Result<(), OpError> {
+    pub async fn ensure_control(&mut self, runner: &mut Runner<'_>, start: &Name, schedules: &[Schedule]) -> Result<(), OpError> {
         // A directory that cannot be written should show before the run.
         self.save()?;
         if let Some(Saved { search, .. }) = &mut self.saved
@@ -98,7 +93,7 @@ impl Progress {
     }
 
     /// Runs a schedule from `start`, saves its result, and writes a drill file if it fails.
-    pub(super) async fn run(&mut self, runner: &mut Runner<'_>, start: &Name, schedule: Schedule) -> Result<(), OpError> {
+    pub async fn run(&mut self, runner: &mut Runner<'_>, start: &Name, schedule: Schedule) -> Result<(), OpError> {
         let unplanned = || stuck(Stuck::NoSchedule);
         let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
         let (drill, control) = search.drill(&self.drill, &schedule).zip(self.control.as_mut()).ok_or_else(unplanned)?;

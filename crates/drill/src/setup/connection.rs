@@ -1,16 +1,16 @@
 //! Connects the user's commands and probes to the cluster.
 
 use super::python::Interpreter;
-use ktcw_drill::access::Access;
-use ktcw_drill::access::shell::Shell;
-use ktcw_drill::file::application::PYTHON_VARIABLE;
-use ktcw_drill::file::client_url;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::references::Reference;
-use ktcw_drill::history::failure::Failure;
-use ktcw_drill::network::sandbox;
-use ktcw_drill::run::options::RunError;
-use ktcw_drill::runs::explain;
+use crate::access::Access;
+use crate::access::shell::Shell;
+use crate::file::application::PYTHON_VARIABLE;
+use crate::file::client_url;
+use crate::file::drill::Drill;
+use crate::file::references::Reference;
+use crate::history::failure::Failure;
+use crate::network::sandbox;
+use crate::run::options::RunError;
+use crate::runs::explain;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Valid until the next restore.
-pub(super) struct Connection<'a> {
+pub struct Connection<'a> {
     pub context: &'a DrillContext,
     pub drill: &'a Drill,
     pub shell: Shell,
@@ -31,7 +31,7 @@ pub(super) struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    pub(crate) fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
+    pub fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
         let (mut shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
         shell.environment.extend(Interpreter::of(drill)?.map(|python| (PYTHON_VARIABLE.into(), python.program().into())));
         Ok(Connection { context, drill, shell, files })
@@ -42,13 +42,13 @@ impl<'a> Connection<'a> {
         Access::open(self.drill, vms, &kube.fresh, self.shell.clone(), self.files.clone(), |line| env.status(line)).await
     }
 
-    pub(crate) async fn access(&self) -> Result<Access, OpError> {
+    pub async fn access(&self) -> Result<Access, OpError> {
         self.try_access().await.map_err(|why| explain(&self.context.plan, RunError::Unhealthy(why.to_string())))
     }
 }
 
 /// A shell with the cluster's tools and credentials, outside its network. It works while the files exist.
-pub(super) fn user_shell(session: &Session, namespace: &str, directory: &Path) -> Result<(Shell, Arc<UserFiles>), OpError> {
+pub fn user_shell(session: &Session, namespace: &str, directory: &Path) -> Result<(Shell, Arc<UserFiles>), OpError> {
     let failed =
         |error: std::io::Error| OpError::failed(format!("could not copy the credentials for the drill's commands: {error}"));
     let (caller, mut environment) = (Caller::find(), tools::environment(session)?);
@@ -63,7 +63,7 @@ pub(super) fn user_shell(session: &Session, namespace: &str, directory: &Path) -
 
 /// Fails if this computer cannot run the drill's probes, commands or client, and installs the client's packages. Needs no cluster, so it
 /// can come before the setup.
-pub(super) async fn prepare_host(env: &Env, drill: &Drill) -> Result<(), OpError> {
+pub(crate) async fn prepare_host(env: &Env, drill: &Drill) -> Result<(), OpError> {
     let unset = |why: String| match Caller::find() {
         Some(_) => OpError::usage(why).hint("sudo removes your variables; export them inside `make shell`"),
         None => OpError::usage(why),

@@ -1,32 +1,22 @@
 //! The watchdog of a drill: a small process on the host that removes the fault if the run dies.
 //! Needed for faults that no timer in a guest can undo. It detects the run's death when its standard input closes without a message.
 
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
-use ktcw_engine::faults::DrillContext;
-use ktcw_fault::journal::{JournalLog, open};
+use ktcw_fault::journal::JournalLog;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::injector::{FaultLog, FaultLogError, Pending};
-use ktcw_model::wait::Readiness;
-use ktcw_model::{cluster_time, wait};
-use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
+use ktcw_state::ClusterDir;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::time::Duration;
 
 /// Message to a watchdog that is no longer needed.
 const DISMISSED: &[u8] = b"repaired";
 
 /// Seconds to wait before repairing: the user may already be running another command that repairs.
 const AFTER_S: u64 = 45;
-
-/// How long to wait for the cluster's lock.
-const BUSY: Duration = Duration::from_secs(1800);
 
 /// Log of the watchdog, in the cluster's directory.
 const LOG: &str = "drill-watch.log";
@@ -104,58 +94,12 @@ impl FaultLog for WatchdogLog<'_> {
 }
 
 /// Reads to the end of the stream. Returns whether the run died, that is, sent no dismissal.
-fn abandoned(mut words: impl Read) -> bool {
+pub fn abandoned(mut words: impl Read) -> bool {
     let mut message = Vec::new();
     match words.by_ref().take(64).read_to_end(&mut message) {
         Ok(_) => message != DISMISSED,
         Err(_) => true,
     }
-}
-
-/// `drill watch`: waits for the end of the run that started it, and repairs if that run died.
-///
-/// `run`: the run to watch. `after`: seconds of real time to wait before repairing.
-///
-/// # Errors
-/// `Kind::Failed` if the cluster stays locked or the repair fails, `Reason::Unreachable` if libvirt does not answer. The fault then stays
-/// in the journal, for `fault repair`.
-pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
-    // A new session, so that Ctrl-C and the end of the terminal do not kill the watchdog.
-    let _ = nix::unistd::setsid();
-    let died = tokio::task::spawn_blocking(|| abandoned(std::io::stdin().lock())).await.map_err(OpError::failed)?;
-    if !died {
-        return Ok(());
-    }
-    env.status(&format!("run {run} died without removing its fault"));
-    cluster_time::sleep(cluster_time::from_host(Duration::from_secs(after))).await;
-    let Some((dir, lock)) = locked(&env.state_dir, &env.cluster).await? else {
-        env.status("the cluster was deleted");
-        return Ok(());
-    };
-    // Another command may have repaired it meanwhile.
-    let pending = open(&dir.history()?).map_err(OpError::failed)?;
-    if !pending.iter().any(|fault| fault.run == run) {
-        env.status("already repaired");
-        return Ok(());
-    }
-    let host = env.connect_to_reachable(&dir)?;
-    let context = DrillContext::new(Session::open(env)?, &lock, host, WATCH)?;
-    context.repair().await?.iter().for_each(|what| env.status(&format!("repaired: {what}")));
-    Ok(())
-}
-
-/// Waits for the cluster's lock; `None`: the cluster was deleted.
-async fn locked(parent: &Path, name: &ktcw_model::spec::ClusterName) -> Result<Option<(ClusterDir, Lock)>, OpError> {
-    let take = || async {
-        match ClusterDir::open_locked(parent, name, WATCH) {
-            Ok(both) => Readiness::Ready(Ok(Some(both))),
-            Err(error @ StoreError::Busy { .. }) => Readiness::NotYet(error.to_string()),
-            Err(StoreError::NoCluster { .. } | StoreError::Vanished { .. }) => Readiness::Ready(Ok(None)),
-            Err(error) => Readiness::Ready(Err(error)),
-        }
-    };
-    let waited = wait::until("the cluster's lock", BUSY, Duration::from_secs(2), |_| (), take).await;
-    Ok(waited.map_err(OpError::failed)??)
 }
 
 #[cfg(test)]

@@ -5,21 +5,20 @@
 //!                                      └─ another or a changed setup ─► drill-9a07…
 //! ```
 
-use super::connection::Connection;
-use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
-use super::install::install;
-use super::manifests::check_syntax;
-use super::python::Interpreter;
-use super::runner::Runner;
+use super::Runner;
+use crate::access::caveats;
+use crate::file::application::Setup;
+use crate::file::drill::Drill;
+use crate::run::options::RunError;
+use crate::runs::explain;
+use crate::setup::connection::Connection;
+use crate::setup::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
+use crate::setup::install::install;
+use crate::setup::{archive_path, check_files};
 use futures::future::try_join_all;
 use jiff::{Timestamp, Unit};
 use ktcw_adapters::kube::{ImageSet, retry_read};
 use ktcw_adapters::ssh::{Cmd, run_ok};
-use ktcw_drill::access::caveats;
-use ktcw_drill::file::application::Setup;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::run::options::RunError;
-use ktcw_drill::runs::explain;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -36,37 +35,13 @@ use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use ktcw_fault::model::time_bounds::Timing;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
 const BASE: &str = "before-drills";
 
-pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
+pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
-}
-
-/// Checks the files that the drill's setup and client name. Needs no cluster.
-///
-/// # Errors
-/// `Kind::Usage` if a manifest, an input, an image archive or the script is missing, or a manifest is malformed, a URL or a Helm chart.
-pub fn check_files(drill: &Drill) -> Result<(), OpError> {
-    Interpreter::of(drill)?;
-    let Some(setup) = &drill.setup else { return Ok(()) };
-    if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {
-        return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
-    }
-    for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
-        let missing = |error| OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound);
-        archive.metadata().map_err(missing)?;
-    }
-    file_digests(setup, drill.directory())?;
-    setup.manifests.iter().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
-}
-
-/// `None`: it is the name of an image in Docker or Podman.
-fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
-    Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
 }
 
 /// Covers the images' names too, because `image load --name` gives a known archive another one.
@@ -77,7 +52,7 @@ fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Resul
 impl Runner<'_> {
     /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
     /// Then shows what the user should know about the application before any run.
-    pub(super) async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
+    pub async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
         let name = Box::pin(self.find_or_run_setup(drill)).await?;
         if drill.watches_application() {
             let context = self.context()?;
@@ -261,7 +236,7 @@ impl Runner<'_> {
         install(&Connection::open(&self.cluster.session, &context, drill)?, setup).await
     }
 
-    pub(super) fn has_snapshot(&self, name: &Name) -> Result<bool, OpError> {
+    pub(crate) fn has_snapshot(&self, name: &Name) -> Result<bool, OpError> {
         match lookup::named(&self.cluster.session.dir, name) {
             Err(error) if error.reason == Some(Reason::NotFound) => Ok(false),
             found => found.map(|_| true),
@@ -279,7 +254,7 @@ impl Runner<'_> {
     }
 
     /// Does nothing if the user has already deleted it.
-    pub(super) async fn delete(&self, name: &Name) -> Result<(), OpError> {
+    pub(crate) async fn delete(&self, name: &Name) -> Result<(), OpError> {
         if self.has_snapshot(name)? {
             let (journal, _) = self.cluster.journal("snapshot")?;
             snapshot::remove(&lookup::context(&self.cluster, &journal, &|_| ()), name).await?;
@@ -287,7 +262,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    pub(super) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
+    pub(crate) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
         let session = &self.cluster.session;
         // A snapshot of a broken cluster would spoil every run.
         let context = self.context()?;
@@ -311,7 +286,7 @@ impl Runner<'_> {
     }
 
     /// Asks first, unless this runner has saved the snapshot itself: an older one discards the user's later work.
-    pub(super) async fn restore(&mut self, name: &Name) -> Result<(), OpError> {
+    pub async fn restore(&mut self, name: &Name) -> Result<(), OpError> {
         if self.snapshots.current.as_ref() == Some(name) {
             return Ok(());
         }
@@ -341,19 +316,5 @@ impl Runner<'_> {
         }
         self.snapshots.current = Some(name.clone());
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_archive_is_found_without_a_cluster() {
-        let check = |image: &str| {
-            let drill = ktcw_drill::file::catalogue::parse(ktcw_drill::file::TEMPLATE).expect("valid");
-            check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
-        };
-        assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));
     }
 }

@@ -1,0 +1,53 @@
+//! Installs the application of a drill, and prepares this computer for the drill's commands and client.
+//! The [`runner`](crate::runner) decides whether a setup must run, and keeps its result as a snapshot.
+
+pub mod connection;
+pub(crate) mod inputs;
+pub(crate) mod install;
+mod manifests;
+mod python;
+
+use crate::file::drill::Drill;
+use inputs::file_digests;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use manifests::check_syntax;
+use python::Interpreter;
+use std::path::PathBuf;
+
+/// Checks the files that the drill's setup and client name. Needs no cluster.
+///
+/// # Errors
+/// `Kind::Usage` if a manifest, an input, an image archive or the script is missing, or a manifest is malformed, a URL or a Helm chart.
+pub fn check_files(drill: &Drill) -> Result<(), OpError> {
+    Interpreter::of(drill)?;
+    let Some(setup) = &drill.setup else { return Ok(()) };
+    if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {
+        return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
+    }
+    for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
+        let missing = |error| OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound);
+        archive.metadata().map_err(missing)?;
+    }
+    file_digests(setup, drill.directory())?;
+    setup.manifests.iter().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
+}
+
+/// `None`: it is the name of an image in Docker or Podman.
+pub(crate) fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
+    Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_archive_is_found_without_a_cluster() {
+        let check = |image: &str| {
+            let drill = crate::file::catalogue::parse(crate::file::TEMPLATE).expect("valid");
+            check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
+        };
+        assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));
+    }
+}
