@@ -3,7 +3,6 @@
 pub mod caveats;
 pub mod cluster_network;
 mod http_probe;
-pub mod installation;
 mod logs;
 pub mod masking;
 pub(crate) mod owners;

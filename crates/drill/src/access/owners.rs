@@ -11,16 +11,16 @@ const MAX_DEPTH: usize = 4;
 const AUTOSCALERS: [&str; 2] = ["kube-controller-manager", "keda"];
 
 /// The string at a JSON pointer, or an empty one.
-pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-pub(super) fn references(object: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn references(object: &Value) -> impl Iterator<Item = &Value> {
     object["metadata"]["ownerReferences"].as_array().into_iter().flatten()
 }
 
 /// The reason and the message of the first of these conditions that has this status.
-pub(super) fn condition(object: &Value, types: &[&str], status: &str) -> Option<String> {
+pub(crate) fn condition(object: &Value, types: &[&str], status: &str) -> Option<String> {
     let mut all = object["status"]["conditions"].as_array().into_iter().flatten();
     let found = all.find(|condition| types.contains(&text(condition, "/type")) && condition["status"] == status)?;
     Some(one_line(&format!("{}: {}", text(found, "/reason"), text(found, "/message"))))

@@ -18,7 +18,7 @@ use std::time::Duration;
 const MAX_LOGS: usize = 6;
 pub(super) const LOG_LINES: i64 = 8;
 /// The kinds of owners that say how many replicas they want, and where.
-pub(super) const WORKLOADS: [(&str, &str); 3] =
+pub(crate) const WORKLOADS: [(&str, &str); 3] =
     [("Deployment", "/spec/replicas"), ("StatefulSet", "/spec/replicas"), ("DaemonSet", "/status/desiredNumberScheduled")];
 
 /// Who must replace the pod, such as `StatefulSet/db`. `None`: it belongs to a Job, or has finished its work.
@@ -98,7 +98,7 @@ pub(super) fn runs_completely(pod: &Pod) -> bool {
 
 /// What Kubernetes says about a pod that cannot start. A container that has never run has no log, so nothing else explains it.
 /// A termination message may be the end of a log, so the caller must mask the text, and only then shorten it.
-pub(super) fn obstacle(pod: &Pod) -> Option<String> {
+pub(crate) fn obstacle(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let unscheduled = status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
     let describe = |reason: &Option<String>, message: &Option<String>| {

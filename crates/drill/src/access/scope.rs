@@ -108,7 +108,7 @@ impl Scope {
     }
 
     /// The UIDs of the pods that are not ready by design.
-    pub(super) async fn unready_pods(&self, api: &Api) -> Result<BTreeSet<String>, Failure> {
+    pub(crate) async fn unready_pods(&self, api: &Api) -> Result<BTreeSet<String>, Failure> {
         let Some(selector) = &self.unready else { return Ok(BTreeSet::new()) };
         let pods = self.pods(api, selector).await.map_err(|error| blame(selector, error))?;
         Ok(pods.into_iter().filter_map(|pod| pod.metadata.uid).collect())
@@ -142,7 +142,7 @@ impl Scope {
     }
 
     /// `unready`: see `unready_pods`.
-    pub(super) fn state(&self, pod: &Pod, unready: &BTreeSet<String>) -> PodState {
+    pub(crate) fn state(&self, pod: &Pod, unready: &BTreeSet<String>) -> PodState {
         let (state, namespace) = (pods::state(pod), pod.metadata.namespace.as_deref());
         PodState {
             name: self.qualify(&state.name, namespace),

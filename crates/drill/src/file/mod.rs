@@ -14,5 +14,5 @@ pub mod secrets;
 mod tests;
 pub mod validate;
 
-/// What `drill new` writes.
-pub const TEMPLATE: &str = include_str!("template.toml");
+/// The commented example that `drill new` writes without `--url`. The template for `--url` is beside it, and `scaffold` fills it in.
+pub const TEMPLATE: &str = include_str!("templates/example.toml");

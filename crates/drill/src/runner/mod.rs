@@ -1,7 +1,8 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 
 pub mod control;
-pub(crate) mod setup_snapshot;
+mod setup_snapshot;
+pub mod snapshots;
 pub mod watchdog;
 
 use crate::access::caveats;
@@ -26,6 +27,7 @@ use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
+use snapshots::Snapshots;
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 use watchdog::WatchdogLog;
@@ -47,23 +49,6 @@ pub struct Runner<'a> {
     pub snapshots: Snapshots,
     /// What the last control run has written, until a restore or another run follows. That run must still find these values.
     pub control_writes: Vec<u64>,
-}
-
-/// What a runner knows about the cluster's snapshots.
-#[derive(Default)]
-pub struct Snapshots {
-    /// The user has agreed to lose the state in which the runner found the cluster.
-    pub may_discard: bool,
-    /// Run each setup again, even if its snapshot looks current.
-    pub wants_fresh_setup: bool,
-    /// A setup that is installed needs no restore, whatever has happened to it since. Not for runs, which must be repeatable.
-    pub accepts_used_setup: bool,
-    /// Those that this runner has saved. They are newer than all of the user's work.
-    pub saved: Vec<Name>,
-    /// The one that has just been saved or restored, with no change since.
-    pub current: Option<Name>,
-    /// Those of the setups of this series. Drills with equal setups share one.
-    pub in_use: Vec<Name>,
 }
 
 /// What a run is for.

@@ -6,10 +6,10 @@
 //! ```
 
 use super::Runner;
+use super::snapshots::snapshot_name;
 use crate::access::caveats;
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
-use crate::run::options::RunError;
 use crate::runs::explain;
 use crate::setup::connection::Connection;
 use crate::setup::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
@@ -18,7 +18,6 @@ use crate::setup::{archive_path, check_files};
 use futures::future::try_join_all;
 use jiff::{Timestamp, Unit};
 use ktcw_adapters::kube::{ImageSet, retry_read};
-use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -28,21 +27,14 @@ use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::images::pull_policy;
 use ktcw_engine::images::sources::read_source;
 use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
-use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
-use ktcw_engine::snapshot::restore::{may_restore, restore_record};
-use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
-use ktcw_fault::model::injector::{Injector as _, Scope};
+use ktcw_engine::snapshot::restore::may_restore;
+use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::model::time_bounds::Timing;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
 const BASE: &str = "before-drills";
-
-pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
-    Name::parse(text).map_err(OpError::failed)
-}
 
 /// Covers the images' names too, because `image load --name` gives a known archive another one.
 fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Result<String, OpError> {
@@ -236,13 +228,6 @@ impl Runner<'_> {
         install(&Connection::open(&self.cluster.session, &context, drill)?, setup).await
     }
 
-    pub(crate) fn has_snapshot(&self, name: &Name) -> Result<bool, OpError> {
-        match lookup::named(&self.cluster.session.dir, name) {
-            Err(error) if error.reason == Some(Reason::NotFound) => Ok(false),
-            found => found.map(|_| true),
-        }
-    }
-
     async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
         for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
         {
@@ -250,71 +235,6 @@ impl Runner<'_> {
                 self.delete(&old.name).await?;
             }
         }
-        Ok(())
-    }
-
-    /// Does nothing if the user has already deleted it.
-    pub(crate) async fn delete(&self, name: &Name) -> Result<(), OpError> {
-        if self.has_snapshot(name)? {
-            let (journal, _) = self.cluster.journal("snapshot")?;
-            snapshot::remove(&lookup::context(&self.cluster, &journal, &|_| ()), name).await?;
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
-        let session = &self.cluster.session;
-        // A snapshot of a broken cluster would spoil every run.
-        let context = self.context()?;
-        if let Some(left) =
-            context.vms.leftovers(&Scope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?.first()
-        {
-            return Err(explain(&context.plan, RunError::Leftovers(left.to_string())));
-        }
-        // Each run begins with a flush, which would otherwise write the whole installation again.
-        let guests = session.guests()?;
-        try_join_all(
-            session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", Duration::from_secs(120)))),
-        )
-        .await?;
-
-        self.env.status(&format!("saving snapshot {name}: {note}"));
-        Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), checks })).await?;
-        self.snapshots.saved.push(name.clone());
-        self.snapshots.current = Some(name.clone());
-        Ok(())
-    }
-
-    /// Asks first, unless this runner has saved the snapshot itself: an older one discards the user's later work.
-    pub async fn restore(&mut self, name: &Name) -> Result<(), OpError> {
-        if self.snapshots.current.as_ref() == Some(name) {
-            return Ok(());
-        }
-        let (record, cluster) = (may_restore(&self.cluster, name).await?, &self.env.cluster);
-        let plan = &self.cluster.session.plan;
-        if record.restored_plan(plan) != **plan {
-            return Err(OpError::usage(format!("snapshot {name} is from before an upgrade, which the drill would undo"))
-                .reason(Reason::Incompatible)
-                .hint(format!("ktcw-vm snapshot delete {name} -c {cluster}")));
-        }
-        let question = format!(
-            "restore snapshot {name}, and discard all changes to cluster {cluster} since {}?",
-            lookup::shown_time(record.taken)
-        );
-        if !self.snapshots.may_discard && !self.snapshots.saved.contains(name) {
-            if !self.env.frontend.approves(&question)? {
-                let hint = format!("to keep your work: ktcw-vm snapshot save NAME -c {cluster}");
-                return Err(OpError::failed("the drill was not run").hint(hint));
-            }
-            self.snapshots.may_discard = true;
-        }
-        self.env.status(&format!("restoring snapshot {name}"));
-        self.control_writes.clear();
-        let restored = Box::pin(restore_record(&self.cluster, record, false)).await?;
-        if !restored.is_healthy() {
-            return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
-        }
-        self.snapshots.current = Some(name.clone());
         Ok(())
     }
 }

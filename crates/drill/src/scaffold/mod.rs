@@ -5,7 +5,7 @@ mod known_clients;
 use crate::file::client_url::ClientUrl;
 use crate::file::drill::Drill;
 use crate::file::{TEMPLATE, catalogue};
-use crate::series::relative;
+use crate::series::files::relative;
 use crate::setup::check_files;
 use known_clients::KnownClient;
 use ktcw_engine::caller::Caller;
@@ -196,21 +196,14 @@ fn drill_text(
     let (setup, full_url) = (setup_text(name, application), toml::Value::from(with_defaults(&application.url, url, client)));
     let settle_s = client.settle_s;
     Ok(format!(
-        r#"# Paths start at the directory of this file. docs/drill-files.md has all keys, faults and targets.
-name = "{name}"
-{namespace}fault = {{ type = "power-off" }}   # "crash" does the same to its volumes, without the boot
-target = "each-data-node"   # one after another; or "pod-taking-writes", or "all-workers" at once
-hold = "1 s"
-# rounds = 20   # repeats the fault, to find a rare loss
-
-{setup}
-{probe}# The parameters of the URL decide what counts as acknowledged. Set them as your application does.
-[client]
-script = "{script}"
-url = {full_url}
-settle = "{settle_s} s"
-recover = "200 s"
-"#
+        include_str!("../file/templates/for_url.toml.in"),
+        name = name,
+        namespace = namespace,
+        setup = setup,
+        probe = probe,
+        script = script,
+        full_url = full_url,
+        settle_s = settle_s
     ))
 }
 

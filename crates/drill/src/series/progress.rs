@@ -1,6 +1,7 @@
 //! The progress of one drill's search or sweep. It is saved after each run, so that the same command can continue.
 
-use super::{check_watches_application, read_progress, write, write_drill};
+use super::check_watches_application;
+use super::files::{read_progress, write, write_drill};
 use crate::file::drill::Drill;
 use crate::runner::Runner;
 use crate::runner::control::{ControlOutcome, ControlRequest, ControlRun};

@@ -1,9 +1,9 @@
 //! Installs the application of a drill, and waits until it is complete.
 
 use super::connection::Connection;
+use super::installation::{Installation, InstallationState, latest_warnings};
 use super::manifests::{Source, is_only_about_size, is_transient, sources};
 use crate::access::caveats;
-use crate::access::installation::{Installation, InstallationState, latest_warnings};
 use crate::access::masking::secrets_of_namespaces;
 use crate::access::pods::last_logs;
 use crate::access::scope::Scope;

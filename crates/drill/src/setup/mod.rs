@@ -4,6 +4,7 @@
 pub mod connection;
 pub(crate) mod inputs;
 pub(crate) mod install;
+mod installation;
 mod manifests;
 mod python;
 

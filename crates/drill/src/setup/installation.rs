@@ -2,9 +2,9 @@
 //!
 //! It looks at the application's namespaces, and at whatever the setup has created elsewhere, such as an operator.
 
-use super::owners::{Resources, condition, references, text};
-use super::pods::{WORKLOADS, obstacle};
-use super::scope::Scope;
+use crate::access::owners::{Resources, condition, references, text};
+use crate::access::pods::{WORKLOADS, obstacle};
+use crate::access::scope::Scope;
 use crate::file::secrets::Secrets;
 use crate::history::failure::Failure;
 use futures::future::try_join_all;
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 /// The objects of an installation at one moment.
 #[derive(Debug, Default)]
-pub struct Installation {
+pub(super) struct Installation {
     /// In any phase, including those of Jobs.
     pub pods: Vec<Pod>,
     /// In the order of `WORKLOADS`.
@@ -31,7 +31,7 @@ pub struct Installation {
 
 /// Whether a setup is done, should wait, or should give up. Its texts quote the cluster, and are neither masked nor shortened.
 #[derive(Debug, PartialEq, Eq)]
-pub enum InstallationState {
+pub(super) enum InstallationState {
     /// All pods and their owners are ready, and no Job or rollout is left to wait for.
     Complete,
     /// What is missing.
@@ -45,7 +45,7 @@ impl Installation {
     ///
     /// # Errors
     /// The first [`ApiError`] from listing pods, workloads and Jobs. There is no partial result.
-    pub async fn of_cluster(api: &Api) -> Result<Installation, ApiError> {
+    pub(super) async fn of_cluster(api: &Api) -> Result<Installation, ApiError> {
         let workloads = WORKLOADS.map(async |(kind, _)| api.list(&format!("/apis/apps/v1/{}s", kind.to_lowercase())).await);
         let (pods, workloads, jobs) = tokio::try_join!(api.pods(""), try_join_all(workloads), api.list("/apis/batch/v1/jobs"))?;
         Ok(Installation { pods, workloads, jobs, ..Installation::default() })
@@ -55,14 +55,14 @@ impl Installation {
     ///
     /// # Errors
     /// As for [`of_cluster`](Self::of_cluster).
-    pub async fn of_setup(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, ApiError> {
+    pub(super) async fn of_setup(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, ApiError> {
         let mut all = Installation::of_cluster(api).await?;
         all.narrow(scope, earlier);
         Ok(all)
     }
 
     /// The namespace of each of its objects.
-    pub fn namespaces(&self) -> impl Iterator<Item = String> {
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = String> {
         let others =
             self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/namespace").to_owned());
         self.pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(others)
@@ -73,7 +73,7 @@ impl Installation {
     ///
     /// # Errors
     /// `Blame::User` if the API rejects the selector [`Scope::unready`]. `Blame::KtcwVm` if any other request to the API fails.
-    pub async fn read(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, Failure> {
+    pub(super) async fn read(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, Failure> {
         let mut all = Installation::of_setup(api, scope, earlier).await.map_err(Failure::ours)?;
         all.unready = scope.unready_pods(api).await?;
         let pods: Vec<Value> = all.pods.iter().map(|pod| json!({ "metadata": pod.metadata })).collect();
@@ -101,25 +101,25 @@ impl Installation {
     }
 
     /// While these change, a controller is still creating or deleting objects.
-    pub fn uids(&self) -> BTreeSet<String> {
+    pub(super) fn uids(&self) -> BTreeSet<String> {
         let others = self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/uid").to_owned());
         self.pods.iter().filter_map(|pod| pod.metadata.uid.clone()).chain(others).collect()
     }
 
     /// How many replicas are ready. An installation that has more than ever before is making progress.
-    pub fn ready_replicas(&self, scope: &Scope) -> usize {
+    pub(super) fn ready_replicas(&self, scope: &Scope) -> usize {
         self.pods.iter().map(|pod| scope.state(pod, &self.unready)).filter(|pod| pod.ready && pod.owner.is_some()).count()
     }
 
     /// Whether a pod has a node, but is not ready yet. It may be an operator, which will create more.
-    pub fn has_starting_pods(&self) -> bool {
+    pub(super) fn has_starting_pods(&self) -> bool {
         self.pods
             .iter()
             .any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) && !is_serving(pod) && !has_ended(pod))
     }
 
     /// The most specific problem comes first: a pod explains why its owner is not ready.
-    pub fn progress(&self, scope: &Scope) -> InstallationState {
+    pub(super) fn progress(&self, scope: &Scope) -> InstallationState {
         let name = |object: &Value| scope.qualify(text(object, "/metadata/name"), object["metadata"]["namespace"].as_str());
         if let Some((job, why)) = self.jobs.iter().find_map(|job| Some((job, condition(job, &["Failed"], "True")?))) {
             return InstallationState::Failed(format!("Job {} has failed: {why}", name(job)));
@@ -150,7 +150,7 @@ impl Installation {
 }
 
 /// Kubernetes' latest warnings about these namespaces, the oldest first. Only they explain a missing volume or a refused pod.
-pub async fn latest_warnings(api: &Api, namespaces: &BTreeSet<String>, secrets: &Secrets) -> Vec<String> {
+pub(super) async fn latest_warnings(api: &Api, namespaces: &BTreeSet<String>, secrets: &Secrets) -> Vec<String> {
     const MAX: usize = 5;
     let mut events = api.list("/api/v1/events?fieldSelector=type%3DWarning").await.unwrap_or_default();
     events.retain(|event| namespaces.contains(text(event, "/involvedObject/namespace")));
