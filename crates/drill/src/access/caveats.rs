@@ -147,7 +147,7 @@ fn policy_warning(plan: &Plan, policies: &[Value]) -> Option<Warning> {
 fn storage_warning(pods: &[PodView]) -> Option<Warning> {
     let targets: Vec<&PodView> = pods.iter().filter(|pod| pod.is_match && pod.owner.is_some()).collect();
     let volumes = || targets.iter().flat_map(|view| view.volumes.iter().map(|volume| (volume, &view.pod.name)));
-    if targets.is_empty() || volumes().any(|(volume, _)| !volume.to_string().starts_with("emptyDir ")) {
+    if targets.is_empty() || volumes().any(|(volume, _)| !matches!(volume, Volume::EmptyDir(_))) {
         return None;
     }
     let with_claims: Vec<&str> = pods.iter().filter(|pod| pod.keeps_data()).map(|view| view.pod.name.as_str()).collect();

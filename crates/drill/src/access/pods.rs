@@ -136,7 +136,7 @@ pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
         } else if let Some(host) = &volume.host_path {
             Some(Volume::HostPath(one_line(&host.path)))
         } else if let Some(directory) = &volume.empty_dir {
-            directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::Other(format!("emptyDir {name}")))
+            directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::EmptyDir(name.clone()))
         } else {
             (volume.nfs.is_some() || volume.iscsi.is_some() || volume.csi.is_some())
                 .then(|| Volume::Other(format!("volume {name}")))

@@ -524,7 +524,7 @@ impl Application for World {
                 replica: None,
                 is_static: false,
                 volumes: vec![if self.has(Trait::UsesEmptyDir) {
-                    Volume::Other("emptyDir data".into())
+                    Volume::EmptyDir("data".into())
                 } else {
                     Volume::Claim("data".into())
                 }],

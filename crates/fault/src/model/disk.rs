@@ -100,7 +100,9 @@ pub enum Volume {
     Claim(String),
     /// With its absolute path on the node.
     HostPath(String),
-    /// Such as `emptyDir cache`.
+    /// An `emptyDir` on the disk of the node, with the name of the volume. Its data ends with the pod.
+    EmptyDir(String),
+    /// Any other volume, with a description such as `volume backups`.
     Other(String),
 }
 
@@ -109,7 +111,7 @@ impl Volume {
     pub fn claim(&self) -> Option<&str> {
         match self {
             Volume::Claim(name) => Some(name),
-            Volume::HostPath(_) | Volume::Other(_) => None,
+            Volume::HostPath(_) | Volume::EmptyDir(_) | Volume::Other(_) => None,
         }
     }
 }
@@ -119,6 +121,7 @@ impl fmt::Display for Volume {
         match self {
             Volume::Claim(name) => write!(f, "claim {name}"),
             Volume::HostPath(path) => write!(f, "hostPath {path}"),
+            Volume::EmptyDir(name) => write!(f, "emptyDir {name}"),
             Volume::Other(description) => f.write_str(description),
         }
     }

@@ -46,7 +46,7 @@ impl ClusterView {
         match volume {
             Volume::Claim(name) => !self.foreign_claims.contains(&format!("{}/{name}", pod.namespace)),
             Volume::HostPath(path) => is_on_volume_disk(path),
-            Volume::Other(_) => false,
+            Volume::EmptyDir(_) | Volume::Other(_) => false,
         }
     }
 
