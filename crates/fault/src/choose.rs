@@ -1,7 +1,7 @@
 //! Chooses the targets of a fault from the observed cluster. The same observation and seed give the same targets.
 
 use crate::model::error::FaultError;
-use crate::model::fault::Fault;
+use crate::model::fault::{Fault, Process};
 use crate::model::target::{Chosen, FaultTarget, LOAD_BALANCER, NoHost, NoTarget, TargetPod};
 use crate::model::view::{ClusterView, HostView, PodView, WorkerView, leader_among};
 use ktcw_model::spec::{NodeName, Role, failure_tolerance};
@@ -14,19 +14,19 @@ use std::collections::BTreeSet;
 /// A fault that needs targets, and the smallest cluster for it.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TargetRequest {
-    /// Of the drill or the lab, for messages.
+    /// The name of the drill or the lab, for messages.
     pub name: String,
-    /// Restricts the choice: the targets must run the process or the kubelet that it needs.
+    /// The fault restricts the choice: the targets must run the process or the kubelet that it needs.
     pub fault: Fault,
     /// The rule by which the targets are chosen.
     pub target: FaultTarget,
-    /// Minimum number of etcd members. The fault itself may need more.
+    /// The minimum number of etcd members. The fault itself may need more.
     #[serde(default)]
     pub min_members: u8,
-    /// Minimum number of controllers with an API server.
+    /// The minimum number of controllers with an API server.
     #[serde(default)]
     pub min_control_planes: u8,
-    /// Minimum number of workers, whether they are Ready or not.
+    /// The minimum number of workers, whether they are Ready or not.
     #[serde(default)]
     pub min_workers: u8,
 }
@@ -52,146 +52,241 @@ pub fn check_size(drill: &TargetRequest, members: usize, control_planes: usize, 
 /// Chooses the targets. `seed` decides among several candidates.
 ///
 /// # Errors
-/// Those of [`check_size`]. [`NoTarget::NoMatch`] if nothing fits the rule now, or a target lacks the kubelet that the fault needs.
+/// Any error of [`check_size`]. [`NoTarget::NoMatch`] if nothing fits the rule now, or a target lacks the kubelet that the fault needs.
 /// [`NoTarget::ProcessNotOnNode`] if a target does not run the fault's process. [`NoTarget::NoHost`] if the rule is about physical
 /// hosts, and the placement of the nodes does not allow it.
 pub fn choose(drill: &TargetRequest, view: &ClusterView, seed: u64) -> Result<Chosen, NoTarget> {
-    let members = view.members.len();
-    check_size(drill, members, view.control_planes.len(), view.workers.len())?;
-    let missing = |wanted, seen: &str| NoTarget::NoMatch { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
-    let mut rng = StdRng::seed_from_u64(seed);
-    let leader = leader_among(&view.members).map(|(_, member)| member.node.clone());
-    let leader = || leader.clone().ok_or_else(|| missing("the etcd leader", "etcd has no leader"));
-    // Some processes run only on control plane nodes, so choose among these.
-    let process = drill.fault.process().filter(|process| process.of_control_plane());
-    let runs_there = |node: &NodeName| process.is_none() || view.control_planes.contains(node);
-    let followers = view.members.iter().filter(|m| !m.leader && m.reachable).map(|m| m.node.clone());
-    let mut followers: Vec<NodeName> = followers.filter(runs_there).collect();
-    let holder =
-        |lease: &str, wanted| view.lease_holders.get(lease).cloned().ok_or_else(|| missing(wanted, "nobody holds the lease"));
-    let unknown = "no controller holds it, or its holder is unknown";
-    let vip_holder = || view.vip_holder.clone().ok_or_else(|| missing("the holder of the virtual address", unknown));
-    let random = format!("chosen with seed {seed}");
-    let mut pods = Vec::new();
-    let (nodes, why) = match drill.target {
-        FaultTarget::Leader => (vec![leader()?], "the leader".to_owned()),
-        FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_)
-        | FaultTarget::Pod(_)
-        | FaultTarget::NodeOf(_)
-        | FaultTarget::Replicas { .. }
-        | FaultTarget::EachDataNode
-        | FaultTarget::PodTakingWrites => {
-            pods = choose_pods(drill, &view.pods, seed).map_err(|seen| missing("a pod", &seen.message))?;
-            let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
-            let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
-            (nodes.into_iter().collect(), format!("with {}", names.join(", ")))
-        }
-        FaultTarget::Node(ref node) => {
-            let mut known = view.members.iter().map(|member| &member.node).chain(view.workers.iter().map(|worker| &worker.node));
-            known.find(|known| *known == node).ok_or_else(|| missing("a node", &format!("the cluster has no node {node}")))?;
-            (vec![node.clone()], "named in the drill".to_owned())
-        }
-        FaultTarget::AllWorkers if view.workers.is_empty() => return Err(missing("workers", "the cluster has none")),
-        FaultTarget::AllWorkers => (view.workers.iter().map(|worker| worker.node.clone()).collect(), "all workers".to_owned()),
-        // A worker without pods of the application would test nothing.
-        FaultTarget::Worker if !view.pods.is_empty() => {
-            let occupied = |node: &&NodeName| view.pods.iter().any(|pod| pod.pod.node == **node && pod.owner.is_some());
-            let node = in_turn(view.workers.iter().map(|worker| &worker.node).filter(occupied).collect(), seed);
-            (vec![node.ok_or_else(|| missing("a worker with a pod of the application", "there is none"))?.clone()], random)
-        }
-        FaultTarget::Follower => {
-            if followers.is_empty() {
-                return Err(missing("a follower", "there is none"));
-            }
-            let one = followers.swap_remove(rng.random_range(0..followers.len()));
-            (vec![one], format!("a follower, {random}"))
-        }
-        FaultTarget::LeaderAndFollower => {
-            followers.shuffle(&mut rng);
-            let one = followers.into_iter().next().ok_or_else(|| missing("a follower", "there is none"))?;
-            (vec![leader()?, one], format!("the leader and a follower, {random}"))
-        }
-        FaultTarget::TwoFollowers => {
-            followers.shuffle(&mut rng);
-            followers.truncate(2);
-            if followers.len() < 2 {
-                return Err(missing("two followers", "there are not enough"));
-            }
-            (followers, random)
-        }
-        FaultTarget::Minority | FaultTarget::Majority => {
+    check_size(drill, view.members.len(), view.control_planes.len(), view.workers.len())?;
+    let chooser = Chooser { request: drill, view, seed };
+    let chosen = chooser.apply_rule()?;
+    chooser.check_runs_process(&chosen.nodes)?;
+    chooser.check_runs_kubelet(&chosen.nodes)?;
+    Ok(chosen)
+}
+
+/// Applies the target rule of one request to one observation of the cluster.
+struct Chooser<'a> {
+    request: &'a TargetRequest,
+    view: &'a ClusterView,
+    seed: u64,
+}
+
+impl Chooser<'_> {
+    /// Finds the nodes and pods that the request's rule means at this moment, and says for the report why they were chosen.
+    fn apply_rule(&self) -> Result<Chosen, NoTarget> {
+        match &self.request.target {
+            FaultTarget::Leader => Ok(whole_nodes([self.leader()?], "the leader")),
+            FaultTarget::Follower => self.one_follower(),
+            FaultTarget::LeaderAndFollower => self.leader_and_follower(),
+            FaultTarget::TwoFollowers => self.two_followers(),
             // With an even number of members, losing half of them costs the quorum.
-            let tolerated = failure_tolerance(members);
-            let count = if drill.target == FaultTarget::Majority { tolerated + 1 } else { tolerated };
-            if count == 0 {
-                return Err(missing(
-                    "a minority of the members",
-                    &format!("with {members} of them, losing one costs the quorum"),
-                ));
+            FaultTarget::Minority => self.random_members(failure_tolerance(self.view.members.len())),
+            FaultTarget::Majority => self.random_members(failure_tolerance(self.view.members.len()) + 1),
+            FaultTarget::AllMembers => Ok(whole_nodes(self.members(), "all members")),
+            FaultTarget::ControllerManagerHolder => self.lease_holder("kube-controller-manager", "the active controller manager"),
+            FaultTarget::SchedulerHolder => self.lease_holder("kube-scheduler", "the active scheduler"),
+            FaultTarget::LoadBalancerHolder => self.load_balancer_holder(),
+            FaultTarget::VipHolder => Ok(whole_nodes([self.vip_holder()?], "holds the virtual address")),
+            // A worker without pods of the application would test nothing.
+            FaultTarget::Worker if !self.view.pods.is_empty() => self.worker_of_the_application(),
+            FaultTarget::Worker => self.any_worker(),
+            FaultTarget::BusiestWorker => self.busiest_worker(),
+            FaultTarget::AllWorkers if self.view.workers.is_empty() => Err(self.no_match("workers", "the cluster has none")),
+            FaultTarget::AllWorkers => Ok(whole_nodes(self.workers(), "all workers")),
+            FaultTarget::Everything => Ok(whole_nodes(self.members().chain(self.workers()), "every VM")),
+            FaultTarget::Node(node) => self.named_node(node),
+            FaultTarget::Host => self.hosts(None, &self.by_seed()),
+            FaultTarget::HostOfLeader => self.hosts(Some(&self.leader()?), "the leader's host"),
+            FaultTarget::HostOfVip => self.hosts(Some(&self.vip_holder()?), "the host with the virtual address"),
+            FaultTarget::TwoHosts => {
+                self.hosts(Some(&self.leader()?), &format!("the leader's host and another, {}", self.by_seed()))
             }
-            let mut all: Vec<NodeName> = view.members.iter().map(|m| m.node.clone()).collect();
-            all.shuffle(&mut rng);
-            all.truncate(count);
-            all.sort();
-            (all, format!("{count} of {members} members, {random}"))
+            FaultTarget::Pods(_)
+            | FaultTarget::OnePod(_)
+            | FaultTarget::Pod(_)
+            | FaultTarget::NodeOf(_)
+            | FaultTarget::Replicas { .. }
+            | FaultTarget::EachDataNode
+            | FaultTarget::PodTakingWrites => self.pods(),
         }
-        FaultTarget::AllMembers => (view.members.iter().map(|m| m.node.clone()).collect(), "all members".to_owned()),
-        FaultTarget::ControllerManagerHolder => {
-            (vec![holder("kube-controller-manager", "the active controller manager")?], "holds the lease".to_owned())
+    }
+
+    /// A generator in the state that the seed gives. Each rule creates at most one.
+    fn rng(&self) -> StdRng {
+        StdRng::seed_from_u64(self.seed)
+    }
+
+    /// The reason that the report gives for a random choice.
+    fn by_seed(&self) -> String {
+        format!("chosen with seed {}", self.seed)
+    }
+
+    /// The error "the drill needs `wanted`, but `seen`".
+    fn no_match(&self, wanted: &'static str, seen: impl Into<String>) -> NoTarget {
+        NoTarget::NoMatch { drill: self.request.name.clone(), wanted, seen: seen.into() }
+    }
+
+    fn members(&self) -> impl Iterator<Item = NodeName> {
+        self.view.members.iter().map(|member| member.node.clone())
+    }
+
+    fn workers(&self) -> impl Iterator<Item = NodeName> {
+        self.view.workers.iter().map(|worker| worker.node.clone())
+    }
+
+    fn leader(&self) -> Result<NodeName, NoTarget> {
+        let (_, leader) =
+            leader_among(&self.view.members).ok_or_else(|| self.no_match("the etcd leader", "etcd has no leader"))?;
+        Ok(leader.node.clone())
+    }
+
+    /// The followers that answer, and that run the fault's process.
+    fn followers(&self) -> Vec<NodeName> {
+        let followers = self.view.members.iter().filter(|member| !member.leader && member.reachable);
+        followers.map(|member| member.node.clone()).filter(|node| self.runs_process(node)).collect()
+    }
+
+    fn one_follower(&self) -> Result<Chosen, NoTarget> {
+        let mut followers = self.followers();
+        if followers.is_empty() {
+            return Err(self.no_match("a follower", "there is none"));
         }
-        FaultTarget::SchedulerHolder => (vec![holder("kube-scheduler", "the active scheduler")?], "holds the lease".to_owned()),
-        FaultTarget::LoadBalancerHolder => {
-            let node = view.lease_holders.get(LOAD_BALANCER).cloned();
-            let node = node.ok_or_else(|| missing("the add-on load-balancer", "it is not installed or does not answer"))?;
-            (vec![node], "holds the address of the service".to_owned())
+        let follower = followers.swap_remove(self.rng().random_range(0..followers.len()));
+        Ok(whole_nodes([follower], format!("a follower, {}", self.by_seed())))
+    }
+
+    fn leader_and_follower(&self) -> Result<Chosen, NoTarget> {
+        let follower = self.shuffled(self.followers()).into_iter().next();
+        let follower = follower.ok_or_else(|| self.no_match("a follower", "there is none"))?;
+        Ok(whole_nodes([self.leader()?, follower], format!("the leader and a follower, {}", self.by_seed())))
+    }
+
+    fn two_followers(&self) -> Result<Chosen, NoTarget> {
+        let followers = self.shuffled(self.followers());
+        if followers.len() < 2 {
+            return Err(self.no_match("two followers", "there are not enough"));
         }
-        FaultTarget::VipHolder => (vec![vip_holder()?], "holds the virtual address".to_owned()),
-        FaultTarget::Host | FaultTarget::HostOfLeader | FaultTarget::HostOfVip | FaultTarget::TwoHosts => {
-            let (anchor, why) = match drill.target {
-                FaultTarget::Host => (None, random),
-                FaultTarget::HostOfVip => (Some(vip_holder()?), "the host with the virtual address".to_owned()),
-                FaultTarget::TwoHosts => (Some(leader()?), format!("the leader's host and another, {random}")),
-                _ => (Some(leader()?), "the leader's host".to_owned()),
-            };
-            let chosen = choose_hosts(drill, &view.hosts, anchor.as_ref(), &mut rng);
-            let (nodes, names) = chosen.map_err(|why| NoTarget::NoHost { drill: drill.name.clone(), why })?;
-            (nodes, format!("on {names}, {why}"))
+        Ok(whole_nodes(followers.into_iter().take(2), self.by_seed()))
+    }
+
+    /// Chooses `count` members, which may include the leader. The count is 0 for the minority of a cluster that tolerates no failure.
+    fn random_members(&self, count: usize) -> Result<Chosen, NoTarget> {
+        let total = self.view.members.len();
+        if count == 0 {
+            return Err(self.no_match("a minority of the members", format!("with {total} of them, losing one costs the quorum")));
         }
-        FaultTarget::Worker | FaultTarget::BusiestWorker => {
-            let mut ready: Vec<&WorkerView> = view.workers.iter().filter(|w| w.ready).collect();
-            ready.shuffle(&mut rng);
-            let one = if drill.target == FaultTarget::BusiestWorker {
-                ready.iter().copied().max_by_key(|w| w.pods)
-            } else {
-                ready.first().copied()
-            };
-            let one = one.ok_or_else(|| missing("a worker that is Ready", "there is none"))?;
-            let why = if drill.target == FaultTarget::BusiestWorker {
-                format!("the worker with the most pods: {}", one.pods)
-            } else {
-                random
-            };
-            (vec![one.node.clone()], why)
+        let mut members = self.shuffled(self.members().collect());
+        members.truncate(count);
+        members.sort();
+        Ok(whole_nodes(members, format!("{count} of {total} members, {}", self.by_seed())))
+    }
+
+    fn shuffled<T>(&self, mut candidates: Vec<T>) -> Vec<T> {
+        candidates.shuffle(&mut self.rng());
+        candidates
+    }
+
+    fn lease_holder(&self, lease: &str, wanted: &'static str) -> Result<Chosen, NoTarget> {
+        let holder = self.view.lease_holders.get(lease).ok_or_else(|| self.no_match(wanted, "nobody holds the lease"))?;
+        Ok(whole_nodes([holder.clone()], "holds the lease"))
+    }
+
+    fn load_balancer_holder(&self) -> Result<Chosen, NoTarget> {
+        let holder = self.view.lease_holders.get(LOAD_BALANCER);
+        let holder = holder.ok_or_else(|| self.no_match("the add-on load-balancer", "it is not installed or does not answer"))?;
+        Ok(whole_nodes([holder.clone()], "holds the address of the service"))
+    }
+
+    fn vip_holder(&self) -> Result<NodeName, NoTarget> {
+        let holder = self.view.vip_holder.clone();
+        holder
+            .ok_or_else(|| self.no_match("the holder of the virtual address", "no controller holds it, or its holder is unknown"))
+    }
+
+    /// Chooses a worker that runs a pod of the application. The pods of Jobs do not count.
+    fn worker_of_the_application(&self) -> Result<Chosen, NoTarget> {
+        let occupied = self.workers().filter(|node| self.view.pods.iter().any(|it| it.pod.node == *node && it.owner.is_some()));
+        let worker = in_turn(occupied.collect(), self.seed);
+        let worker = worker.ok_or_else(|| self.no_match("a worker with a pod of the application", "there is none"))?;
+        Ok(whole_nodes([worker], self.by_seed()))
+    }
+
+    fn shuffled_ready_workers(&self) -> Vec<&WorkerView> {
+        self.shuffled(self.view.workers.iter().filter(|worker| worker.ready).collect())
+    }
+
+    fn any_worker(&self) -> Result<Chosen, NoTarget> {
+        let worker = self.shuffled_ready_workers().into_iter().next();
+        let worker = worker.ok_or_else(|| self.no_match("a worker that is Ready", "there is none"))?;
+        Ok(whole_nodes([worker.node.clone()], self.by_seed()))
+    }
+
+    /// The seed decides among workers with equally many pods.
+    fn busiest_worker(&self) -> Result<Chosen, NoTarget> {
+        let worker = self.shuffled_ready_workers().into_iter().max_by_key(|worker| worker.pods);
+        let worker = worker.ok_or_else(|| self.no_match("a worker that is Ready", "there is none"))?;
+        Ok(whole_nodes([worker.node.clone()], format!("the worker with the most pods: {}", worker.pods)))
+    }
+
+    fn named_node(&self, node: &NodeName) -> Result<Chosen, NoTarget> {
+        if !self.members().chain(self.workers()).any(|known| known == *node) {
+            return Err(self.no_match("a node", format!("the cluster has no node {node}")));
         }
-        FaultTarget::Everything => {
-            let members = view.members.iter().map(|m| m.node.clone());
-            (members.chain(view.workers.iter().map(|w| w.node.clone())).collect(), "every VM".to_owned())
-        }
-    };
-    // Otherwise the injection and the repair would both fail, because systemd does not know the process there.
-    if let (Some(process), Some(node)) = (process, nodes.iter().find(|node| !runs_there(node))) {
-        let available_on = match view.control_planes.as_slice() {
+        Ok(whole_nodes([node.clone()], "named in the drill"))
+    }
+
+    /// Chooses all nodes of the host that runs `anchor`, or of any host without one. `two-hosts` adds those of a second host.
+    fn hosts(&self, anchor: Option<&NodeName>, why: &str) -> Result<Chosen, NoTarget> {
+        let chosen = choose_hosts(self.request, &self.view.hosts, anchor, &mut self.rng());
+        let (nodes, host_names) = chosen.map_err(|why| NoTarget::NoHost { drill: self.request.name.clone(), why })?;
+        Ok(whole_nodes(nodes, format!("on {host_names}, {why}")))
+    }
+
+    /// Chooses pods, together with the nodes that run them.
+    fn pods(&self) -> Result<Chosen, NoTarget> {
+        let pods = choose_pods(self.request, &self.view.pods, self.seed).map_err(|why| self.no_match("a pod", why.message))?;
+        let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
+        let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
+        let why = format!("with {}", names.join(", "));
+        Ok(Chosen { nodes: nodes.into_iter().collect(), pods, why })
+    }
+
+    /// The process of the fault, if it runs only on control plane nodes.
+    fn control_plane_process(&self) -> Option<Process> {
+        self.request.fault.process().filter(|process| process.of_control_plane())
+    }
+
+    /// False only if the fault needs a process of the control plane, and this node has none.
+    fn runs_process(&self, node: &NodeName) -> bool {
+        self.control_plane_process().is_none() || self.view.control_planes.contains(node)
+    }
+
+    /// Refuses a target on which systemd does not know the fault's process. The injection and the repair would both fail there.
+    fn check_runs_process(&self, nodes: &[NodeName]) -> Result<(), NoTarget> {
+        let Some(process) = self.control_plane_process() else { return Ok(()) };
+        let Some(node) = nodes.iter().find(|node| !self.runs_process(node)) else { return Ok(()) };
+        let available_on = match self.view.control_planes.as_slice() {
             [] => "no node of this cluster".to_owned(),
-            all => all.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(", "),
+            all => all.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "),
         };
-        return Err(NoTarget::ProcessNotOnNode { drill: drill.name.clone(), process, node: node.clone(), available_on });
+        Err(NoTarget::ProcessNotOnNode { drill: self.request.name.clone(), process, node: node.clone(), available_on })
     }
-    let lacks_kubelet = |node: &&NodeName| node.role() == Role::Controller && !view.controller_kubelets;
-    if let Some(node) = nodes.iter().find(lacks_kubelet).filter(|_| drill.fault.kind().needs_kubelet()) {
-        return Err(missing("a kubelet", &format!("{node} runs none")));
+
+    /// Refuses a controller without a kubelet, if the fault needs one.
+    fn check_runs_kubelet(&self, nodes: &[NodeName]) -> Result<(), NoTarget> {
+        if self.view.controller_kubelets || !self.request.fault.kind().needs_kubelet() {
+            return Ok(());
+        }
+        match nodes.iter().find(|node| node.role() == Role::Controller) {
+            Some(controller) => Err(self.no_match("a kubelet", format!("{controller} runs none"))),
+            None => Ok(()),
+        }
     }
-    Ok(Chosen { nodes, pods, why })
+}
+
+/// A choice of nodes that names no pods.
+fn whole_nodes(nodes: impl IntoIterator<Item = NodeName>, why: impl Into<String>) -> Chosen {
+    Chosen { nodes: nodes.into_iter().collect(), pods: Vec::new(), why: why.into() }
 }
 
 /// What the target `each-data-node` hits, one turn after another: the pods with claims, or else those that match.
@@ -207,31 +302,22 @@ pub fn data_turns(fault: &Fault, pods: &[PodView]) -> Vec<Vec<TargetPod>> {
     turns.map(|turn| turn.iter().map(|it| it.pod.clone()).collect()).collect()
 }
 
-/// The error says why there is none.
+/// Chooses the running pods that the target means. The error says why there is none.
 fn choose_pods(
     TargetRequest { fault, target, .. }: &TargetRequest,
     pods: &[PodView],
     seed: u64,
 ) -> Result<Vec<TargetPod>, FaultError> {
     if *target == FaultTarget::EachDataNode {
-        let none = || FaultError::unhealthy("no running pod has a claim, or is behind the client's URL");
-        return in_turn(data_turns(fault, pods), seed).ok_or_else(none);
+        let turn = in_turn(data_turns(fault, pods), seed);
+        return turn.ok_or_else(|| FaultError::unhealthy("no running pod has a claim, or is behind the client's URL"));
     }
     if let FaultTarget::Replicas { of, numbers } = target
         && let Some(missing) = numbers.iter().find(|number| pods.iter().all(|pod| pod.replica != Some(**number)))
     {
         return Err(FaultError::unhealthy(format!("replica {missing} of {of:?} does not run; the first one has the number 0")));
     }
-    let is_match = |PodView { pod, is_match, replica, .. }: &&PodView| match target {
-        FaultTarget::Replicas { numbers, .. } => replica.is_some_and(|number| numbers.contains(&number)),
-        FaultTarget::Pod(name) => pod.name == *name || format!("{}.{}", pod.name, pod.namespace) == *name,
-        _ => *is_match,
-    };
-    // A migration or a backup often has the labels of the application.
-    let (permanent, of_jobs): (Vec<&PodView>, Vec<_>) = pods.iter().filter(is_match).partition(|pod| pod.owner.is_some());
-    let mut matching: Vec<TargetPod> =
-        if permanent.is_empty() { of_jobs } else { permanent }.iter().map(|pod| pod.pod.clone()).collect();
-    matching.sort_by(|a, b| a.name.cmp(&b.name));
+    let matching = matching_pods(target, pods);
     match target {
         FaultTarget::Pod(name) if matching.is_empty() => {
             Err(FaultError::unhealthy(format!("no running pod has the name {name}")))
@@ -250,12 +336,29 @@ fn choose_pods(
     }
 }
 
-/// Not random on purpose: the runs of a series have consecutive seeds, so they try every candidate before one is tried twice.
+/// The pods that fit the target, sorted by name. The pods of Jobs count only if no other pod fits, because a migration or a backup
+/// often has the labels of the application.
+fn matching_pods(target: &FaultTarget, pods: &[PodView]) -> Vec<TargetPod> {
+    let fitting = pods.iter().filter(|PodView { pod, is_match, replica, .. }| match target {
+        FaultTarget::Replicas { numbers, .. } => replica.is_some_and(|number| numbers.contains(&number)),
+        FaultTarget::Pod(name) => pod.name == *name || format!("{}.{}", pod.name, pod.namespace) == *name,
+        _ => *is_match,
+    });
+    let (permanent, of_jobs): (Vec<&PodView>, Vec<_>) = fitting.partition(|pod| pod.owner.is_some());
+    let preferred = if permanent.is_empty() { of_jobs } else { permanent };
+    let mut matching: Vec<TargetPod> = preferred.into_iter().map(|view| view.pod.clone()).collect();
+    matching.sort_by(|a, b| a.name.cmp(&b.name));
+    matching
+}
+
+/// Takes the candidate whose turn it is. This is not random on purpose: the runs of a series have consecutive seeds, so they try every
+/// candidate before one is tried twice.
 fn in_turn<T>(mut candidates: Vec<T>, seed: u64) -> Option<T> {
     seed.checked_rem(candidates.len() as u64).map(|nth| candidates.swap_remove(nth as usize))
 }
 
-/// The nodes of the chosen hosts, and their names. `anchor`: a node that the first host must have; it comes first. `None`: any host.
+/// Chooses one physical host, or two for the target `two-hosts`, and returns their nodes and their names. If there is an `anchor`, the
+/// first host is the one that runs this node, and the node comes first. A single host is refused if etcd's quorum depends on it.
 pub(crate) fn choose_hosts(
     drill: &TargetRequest,
     hosts: &[HostView],
@@ -271,11 +374,12 @@ pub(crate) fn choose_hosts(
         let second = others.choose(rng).ok_or(NoHost::TooFew)?;
         return Ok(([nodes, second.nodes.clone()].concat(), format!("{} and {}", first.name, second.name)));
     }
-    let (held, members) = (first.members().count(), hosts.iter().flat_map(HostView::members).count());
-    match held > failure_tolerance(members) {
-        true => Err(NoHost::HasQuorum { host: first.name.clone(), held, members }),
-        false => Ok((nodes, first.name.to_string())),
+    let held = first.members().count();
+    let members = hosts.iter().flat_map(HostView::members).count();
+    if held > failure_tolerance(members) {
+        return Err(NoHost::HasQuorum { host: first.name.clone(), held, members });
     }
+    Ok((nodes, first.name.to_string()))
 }
 
 #[cfg(test)]
@@ -354,7 +458,8 @@ mod tests {
     #[test]
     fn the_target_minority_never_costs_the_quorum() {
         let mut drill = find("follower-kill").expect("there");
-        (drill.target, drill.min_members) = (FaultTarget::Minority, 1);
+        drill.target = FaultTarget::Minority;
+        drill.min_members = 1;
         let of = |members, seed| choose(&drill, &view(members), seed).map(|chosen| chosen.nodes);
         for (members, gone) in [(3, 1), (4, 1), (5, 2), (7, 3)] {
             let picks: Vec<_> = (0..40).map(|seed| of(members, seed).expect("some")).collect();
@@ -389,7 +494,8 @@ mod tests {
             assert_eq!(error, NoTarget::ControlPlanes { drill: drill.to_owned(), needs: 2, has: 1 });
         }
         let mut kill = find("apiserver-kill").expect("there");
-        (kill.min_control_planes, kill.target) = (1, FaultTarget::Follower);
+        kill.min_control_planes = 1;
+        kill.target = FaultTarget::Follower;
         for seed in 0..10 {
             let chosen = choose(&kill, &one, seed).expect("the follower that has one");
             assert_eq!(chosen.nodes, [NodeName::controller(0)]);
