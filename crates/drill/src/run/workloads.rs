@@ -192,7 +192,7 @@ impl Phases<'_> {
         let tidied = perform_each(&self.etcd_cluster, self.injector, tidy, &|act| self.report_act(act)).await;
         self.record.host = self.host.history().clone();
         self.record.notes = self.notes.into_inner().unwrap_or_else(PoisonError::into_inner);
-        (self.record, tidied.map_err(|(_, error)| error.to_string()))
+        (self.record, tidied.map_err(|failed| failed.to_string()))
     }
 
     async fn finish_etcd(&mut self, discard_record: bool) {

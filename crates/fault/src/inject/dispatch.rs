@@ -1,6 +1,7 @@
 //! Sends each act and each claim to the file of its fault. No arm is a wildcard, so the compiler finds a forgotten one.
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
+use crate::kinds::slow::Slow;
 use crate::kinds::{
     back_off, crash, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
     move_leader, partition, partition_etcd, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow,
@@ -25,37 +26,44 @@ use std::time::Duration;
 /// [`Act::AwaitHealthy`] or [`Act::Flap`], or if a pod can never be evicted. Most other failures are `Unhealthy` (etcd or a pod is not
 /// in the state that the act needs) or `Ours` (SSH, libvirt or the API has failed).
 pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), FaultError> {
-    let failed = |error: FaultError| error.performing(act);
-    match act {
-        Act::MoveLeader { from, to } => move_leader::move_leader(etcd_cluster, from, to).await.map_err(failed),
-        Act::RemoveMember { node } => replace_member::remove_member(etcd_cluster, node).await.map_err(failed),
-        Act::Rejoin { node } => replace_member::rejoin(etcd_cluster, injector, node).await.map_err(failed),
-        Act::Fill => fill_quota::fill(etcd_cluster).await.map_err(failed),
-        Act::FreeSpace => fill_quota::free_space(etcd_cluster).await.map_err(failed),
-        Act::SaveSnapshot { snapshot } => restore::save_snapshot(etcd_cluster, snapshot).await.map_err(failed),
-        Act::Flap { times } => flap::flap(etcd_cluster, injector, *times).await,
-        Act::AwaitHealthy => await_healthy(etcd_cluster, recovery_timeout(etcd_cluster))
-            .await
-            .map_err(|why| FaultError::defect(format!("{act}: {why}"))),
+    let result = match act {
+        Act::MoveLeader { from, to } => move_leader::move_leader(etcd_cluster, from, to).await,
+        Act::RemoveMember { node } => replace_member::remove_member(etcd_cluster, node).await,
+        Act::Rejoin { node } => replace_member::rejoin(etcd_cluster, injector, node).await,
+        Act::Fill => fill_quota::fill(etcd_cluster).await,
+        Act::FreeSpace => fill_quota::free_space(etcd_cluster).await,
+        Act::SaveSnapshot { snapshot } => restore::save_snapshot(etcd_cluster, snapshot).await,
         Act::Rest { ms } => {
             sleep(Duration::from_millis(u64::from(*ms))).await;
             Ok(())
         }
-        on_vms => injector.perform(on_vms).await,
-    }
+        // The errors of the remaining acts already name the act.
+        Act::Flap { times } => return flap::flap(etcd_cluster, injector, *times).await,
+        Act::AwaitHealthy => {
+            let recovered = await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await;
+            return recovered.map_err(|why| FaultError::defect(format!("{act}: {why}")));
+        }
+        on_vms => return injector.perform(on_vms).await,
+    };
+    result.map_err(|error| error.performing(act))
 }
 
+/// Performs an act on a VM, on its host, or through the Kubernetes API. Refuses requests to etcd, which [`perform`] sends itself.
+///
+/// `Vms::change` runs a script on a node and stops at its first error. `Vms::within` runs one with a timeout of its own.
 pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultError> {
     match act {
-        Act::Down { node, process, graceful } => vms.change(node, kill::down(*process, *graceful)).await,
+        Act::Down { node, process, graceful } => {
+            vms.change(node, if *graceful { kill::stop(*process) } else { kill::kill(*process) }).await
+        }
         Act::Pause { node, process } => vms.change(node, pause::pause(*process)).await,
         Act::Cut { node, rules } => partition_etcd::inject(vms, node, rules).await,
-        Act::Slow { node, delay_ms, jitter_ms, loss_percent } => {
-            vms.change(node, slow::slow(*delay_ms, *jitter_ms, *loss_percent)).await
+        &Act::Slow { ref node, delay_ms, jitter_ms, loss_percent } => {
+            vms.change(node, slow::slow(Slow { delay_ms, jitter_ms, loss_percent })).await
         }
-        Act::SlowLink { node, peers, delay_ms, jitter_ms, loss_percent } => {
+        &Act::SlowLink { ref node, ref peers, delay_ms, jitter_ms, loss_percent } => {
             let networks: Vec<String> = vms.plans_of(peers.iter())?.into_iter().flat_map(networks_of).collect();
-            vms.change(node, slow::slow_link(&networks, *delay_ms, *jitter_ms, *loss_percent)).await
+            vms.change(node, slow::slow_link(&networks, Slow { delay_ms, jitter_ms, loss_percent })).await
         }
         Act::StallDisk { node, disk } => vms.change(node, stall_disk::stall(*disk)).await,
         Act::SlowDisk { node, disk, delay_ms } => vms.change(node, slow_disk::slow_down(*disk, *delay_ms)).await,
@@ -80,7 +88,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
         Act::Quota { node, mib } => vms.change(node, fill_quota::quota(*mib)).await,
         Act::ExpireCert { node, seconds } => vms.expire_cert(node, *seconds).await,
         Act::RenewCert { node } => vms.renew_cert(node).await,
-        Act::Wipe { node } => vms.change(node, replace_member::wipe()).await,
+        Act::Wipe { node } => vms.change(node, replace_member::WIPE.to_owned()).await,
         Act::StartJoining { node } => vms.change(node, replace_member::start_joining()).await,
         Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
@@ -91,8 +99,9 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
         Act::RestoreBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::restore()).await.map(drop),
         Act::PausePod { pod } => vms.change_containers(pod, &pause_pod::pause()).await,
         Act::Drain { node } => vms.drain(node).await,
-        Act::Uncordon { node } => vms.cordon(node, false).await,
+        Act::Uncordon { node } => vms.uncordon(node).await,
         Act::Partition(barrier) => vms.change(&barrier.node, partition::disconnect(&vms.plan, barrier)).await,
+        // These repairs run the same scripts as the timers in the guest.
         Act::Start { node, .. }
         | Act::Continue { node, .. }
         | Act::Uncut { node }
@@ -115,7 +124,8 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultErro
     }
 }
 
-/// The script for a repair that the guest can perform without the host. `None` for all other acts, and for those of another node.
+/// The script with which `node` can perform a repair by itself, without the host. Returns `None` for all other acts, and for the
+/// acts of another node.
 pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
     let script = match act {
         Act::Start { process, .. } => kill::start(*process),
@@ -126,7 +136,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::FreeDisk { disk, .. } => fill_disk::free(*disk),
         Act::RemountVolumes { .. } => crash::remount_in_guest(),
         Act::SetClock { .. } => skew_clock::unskew(),
-        Act::RenewCert { .. } => expire_cert::restore_cert(expire_cert::SERVER_CERT),
+        Act::RenewCert { .. } => expire_cert::restore_cert(),
         Act::Reconnect { from, .. } => partition::reconnect(*from),
         Act::ContinuePod { pod } => pause_pod::resume(pod),
         _not_a_repair_in_the_guest => return None,
@@ -134,14 +144,15 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
     (act.nodes() == [node]).then_some(script)
 }
 
+/// Checks once whether a claim is true now. Refuses the claims that the judge checks after the run, in the samples of etcd.
 pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, FaultError> {
     match claim {
-        Claim::Down { node, process } => kill::prove(vms, node, *process, false).await,
-        Claim::Running { node, process } => kill::prove(vms, node, *process, true).await,
+        Claim::Down { node, process } => kill::prove_down(vms, node, *process).await,
+        Claim::Running { node, process } => kill::prove_running(vms, node, *process).await,
         Claim::Paused { node, process } => pause::prove(vms, node, *process).await,
         Claim::Dropping { node } => partition_etcd::prove(vms, node).await,
-        Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
-            slow::prove(vms, node, *delay_ms, *jitter_ms, *loss_percent).await
+        &Claim::Slowed { ref node, delay_ms, jitter_ms, loss_percent } => {
+            slow::prove(vms, node, Slow { delay_ms, jitter_ms, loss_percent }).await
         }
         Claim::DiskStalled { node, disk } => stall_disk::prove(vms, node, *disk).await,
         Claim::DiskSlowed { node, disk, delay_ms } => slow_disk::prove(vms, node, *disk, *delay_ms).await,

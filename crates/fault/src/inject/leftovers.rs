@@ -2,19 +2,16 @@
 //!
 //! Waits for VMs that are booting, because stopped services may still start by themselves.
 
-use crate::kinds::boot_settings::SETTINGS_DIR;
-use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
+use crate::kinds::kill::{IS_JOINING, PROCESSES};
 use crate::kinds::reboot::SHUTDOWN_MARKER;
-use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
-use crate::kinds::slow::IS_SLOWED;
-use crate::kinds::{back_off, crash, writeback};
+use crate::kinds::skew_clock::{TIME_STOPPED, clock_limit_s};
+use crate::kinds::{back_off, fill_disk, writeback};
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::{Leftover, Scope};
-use crate::model::packets::TABLE;
-use crate::vms::{JOINING, OVERRIDE, PROCESSES, Vms};
+use crate::vms::Vms;
 use futures::future::join_all;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_adapters::ssh::{Cmd, clock};
@@ -30,10 +27,13 @@ use std::time::Duration;
 /// How many failed attempts to reach a VM there are between two checks of its libvirt state.
 const STATE_CHECK_INTERVAL: u32 = 6;
 
-/// Limit for the growth of the response timeout, as a multiple of the first one.
+/// The limit for the growth of the response timeout, as a multiple of the first one.
 const MAX_TIMEOUT_FACTOR: u32 = 4;
 
-/// Processes on a node that drills may stop.
+const UNITS: &str = include_str!("leftover_units.sh");
+const EFFECTS: &str = include_str!("leftover_effects.sh");
+
+/// The processes on a node that drills may stop.
 fn processes(node: &NodePlan) -> Vec<Process> {
     match node.role {
         Role::Worker => vec![Process::Kubelet],
@@ -44,142 +44,94 @@ fn processes(node: &NodePlan) -> Vec<Process> {
     }
 }
 
-/// Reports the units in `shown`, the output of one `systemctl show`. For the time service, only whether it was stopped.
-const UNITS: &str = r#"report_unit() {
-  case $unit in
-    '') ;;
-    systemd-timesyncd) if time_stopped "$state" "$entered"; then timesync_stopped=1; fi ;;
-    *) echo "unit $unit $state $job -" ;;
-  esac
-  unit='' state='' job='' entered=''
-}
-timesync_stopped='' unit=''
-while IFS='=' read -r key value; do
-  case $key in
-    Id) unit=${value%.service} ;;
-    ActiveState) state=$value ;;
-    Job) job=$value ;;
-    ActiveEnterTimestampMonotonic) entered=$value ;;
-    '') report_unit ;;
-  esac
-done <<<"$shown"
-report_unit
-states() { processes "$1" | while read -r _ state _; do printf %s "$state"; done; }
-"#;
-
-/// Script that reports everything a fault may have left in a guest, one item per line, as `word value…`. Starts few processes,
-/// because each is slow on a guest that is short of CPU.
+/// The script that reports everything that a fault may have left in a guest, one item per line, as `word value…`. It starts few
+/// processes, because each is slow on a guest that is short of CPU. It prints nothing while the guest shuts down.
 fn script(node: &NodePlan) -> String {
     let processes = processes(node);
-    let units: Vec<String> = processes.iter().map(|process| format!("{process}.service")).collect();
-    let mut text = format!(
-        "[ ! -e {SHUTDOWN_MARKER} ] || exit\n{}{}shown=$(systemctl show --property=Id,ActiveState,Job,ActiveEnterTimestampMonotonic {} systemd-timesyncd.service) \
-         || exit\n{UNITS}",
-        PROCESSES,
-        TIME_STOPPED,
-        units.join(" ")
-    );
-    for process in processes {
-        text.push_str(&format!("echo \"states {process} $(states {process})\"\n"));
-    }
-    text.push_str(&format!(
-        "if nft list table {TABLE} >/dev/null 2>&1; then echo rules; fi\n\
-         if {is_slowed}; then echo netem; fi\n\
-         dmsetup table\n\
-         for dm in /sys/block/dm-*/dm; do echo \"suspended $(<$dm/name) $(<$dm/suspended)\"; done\n\
-         if [ -e {override_file} ]; then if {joining}; then echo joining; else echo quota; fi; fi\n\
-         if [ -e /etc/etcd/pki/server.pem ]; then echo \"cert $(sha256sum </etc/etcd/pki/server.pem)\"; fi\n\
-         if [ -e {skew} ]; then echo skew; elif [ -n \"$timesync_stopped\" ]; then echo timesync_stopped; fi\n\
-         if [ -e {SYSTEM_FILLER} ]; then echo filler; fi\n\
-         if [ -e {crash_state} ]; then echo crashed; fi\n\
-         for file in {SETTINGS_DIR}/*; do echo \"setting ${{file##*/}}\"; done\n\
-         echo end\n",
-        override_file = OVERRIDE,
-        crash_state = crash::STATE,
-        is_slowed = IS_SLOWED,
-        joining = JOINING,
-        skew = UNSKEW_SCRIPT,
-    ));
-    text
+    let units: String = processes.iter().map(|process| format!("{process}.service ")).collect();
+    let report_states: String =
+        processes.iter().map(|process| format!("echo \"states {process} $(states {process})\"\n")).collect();
+    let properties = "Id,ActiveState,Job,ActiveEnterTimestampMonotonic";
+    format!(
+        "[ ! -e {SHUTDOWN_MARKER} ] || exit\n\
+         {PROCESSES}{TIME_STOPPED}{IS_JOINING}\
+         shown=$(systemctl show --property={properties} {units}systemd-timesyncd.service) || exit\n\
+         {UNITS}{report_states}{EFFECTS}"
+    )
 }
 
-/// Parses the output of `script`. The error says that it is incomplete.
-fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Vec<Leftover>, FaultError> {
-    let mut all = Vec::new();
-    let mut push = |what: String, undo| all.push(Leftover { node: node.clone(), what, undo });
-    let process = |word: &str| -> Option<Process> { serde_json::from_value(word.into()).ok() };
-    let disk = |word: &str| -> Option<DataDisk> { serde_json::from_value(word.trim_end_matches(':').into()).ok() };
-    let mut complete = false;
-    for line in text.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words.as_slice() {
-            // A unit with a job is about to start.
-            ["unit", name, "inactive" | "failed", "-" | "0"] | ["unit", name, "inactive" | "failed", "0", "-"] => {
-                let Some(process) = process(name) else { continue };
-                push(format!("a stopped {name}"), Act::Start { node: node.clone(), process });
-            }
-            ["states", name, states] if states.contains('T') => {
-                let Some(process) = process(name) else { continue };
-                push(format!("a paused {name}"), Act::Continue { node: node.clone(), process });
-            }
-            ["rules"] => push("packet rules".to_owned(), Act::Uncut { node: node.clone() }),
-            ["netem"] => push("a packet delay".to_owned(), Act::Unslow { node: node.clone() }),
-            ["suspended", name, "1"] | [name, "0", _, "delay", ..] => {
-                let Some(disk) = disk(name) else { continue };
-                push(format!("a stalled or slow {disk}"), Act::ReleaseDisk { node: node.clone(), disk });
-            }
-            [name, "0", _, "flakey", ..] => {
-                let Some(disk) = disk(name) else { continue };
-                push(format!("a failing {disk}"), Act::RecoverDisk { node: node.clone(), disk });
-            }
-            ["crashed"] => push("crashed volumes".to_owned(), Act::RemountVolumes { node: node.clone() }),
-            ["filler"] => push("a full system disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::System }),
-            ["setting", fill_disk::SETTING] => {
-                push("a full volume disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::Volumes })
-            }
-            ["setting", writeback::SETTING] => push("delayed writeback".to_owned(), Act::ResetWriteback { node: node.clone() }),
-            ["setting", back_off::SETTING] => push("a short back-off".to_owned(), Act::RestoreBackOff { node: node.clone() }),
-            ["quota"] => push("a reduced etcd quota".to_owned(), Act::Quota { node: node.clone(), mib: None }),
-            ["joining"] => {
-                push(
-                    "an etcd unit configured to join a cluster".to_owned(),
-                    Act::Start { node: node.clone(), process: Process::Etcd },
-                );
-            }
-            ["cert", sum, ..] if cert.is_some_and(|cert| cert != *sum) => {
-                push(
-                    "a wrong etcd certificate (an edited one is kept beside it)".to_owned(),
-                    Act::RenewCert { node: node.clone() },
-                );
-            }
-            ["skew"] => push("a changed clock".to_owned(), Act::SetClock { node: node.clone() }),
-            ["timesync_stopped"] => push("a stopped systemd-timesyncd".to_owned(), Act::SetClock { node: node.clone() }),
-            ["end"] => complete = true,
-            _ => (),
+/// Parses the output of [`script`], and fails if it is incomplete. `cert_sum` is the checksum that etcd's certificate should have.
+fn parse_leftovers(node: &NodeName, text: &str, cert_sum: Option<&str>) -> Result<Vec<Leftover>, FaultError> {
+    if !text.lines().any(|line| line.trim() == "end") {
+        let last_line = one_line(text.lines().last().unwrap_or_default());
+        return Err(FaultError::ours(format!("{node}: incomplete response, ending in {last_line:?}")));
+    }
+    let all: Vec<Leftover> = text.lines().filter_map(|line| parse_line(node, line, cert_sum)).collect();
+    // The repair of a crash releases the disk and starts the kubelet. Doing either separately would get in its way.
+    if let Some(crash) = all.iter().find(|leftover| matches!(leftover.undo, Act::RemountVolumes { .. })) {
+        return Ok(vec![crash.clone()]);
+    }
+    Ok(all)
+}
+
+/// The leftover that one line of the script's output shows, with the act that undoes it. Returns `None` if the line is harmless, or
+/// names a unit or a disk that no fault touches. `cert_sum` is the checksum that etcd's certificate should have.
+fn parse_line(on: &NodeName, line: &str, cert_sum: Option<&str>) -> Option<Leftover> {
+    let node = on.clone();
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let (what, undo) = match words[..] {
+        // The fourth word is the unit's job, if it has one. A unit with a job is about to start.
+        ["unit", name, "inactive" | "failed", "-" | "0"] | ["unit", name, "inactive" | "failed", "0", "-"] => {
+            (format!("a stopped {name}"), Act::Start { node, process: parse_process(name)? })
         }
-    }
-    // Releasing the disk or starting the kubelet would get in the way of that repair, which does both.
-    if let Some(crash) = all.iter().find(|left| matches!(left.undo, Act::RemountVolumes { .. })) {
-        all = vec![crash.clone()];
-    }
-    if complete {
-        Ok(all)
-    } else {
-        Err(FaultError::ours(format!(
-            "{node}: incomplete response, ending in {:?}",
-            one_line(text.lines().last().unwrap_or_default())
-        )))
-    }
+        // The kernel's state T means that a signal has stopped a process.
+        ["states", name, states] if states.contains('T') => {
+            (format!("a paused {name}"), Act::Continue { node, process: parse_process(name)? })
+        }
+        ["rules"] => ("packet rules".to_owned(), Act::Uncut { node }),
+        ["netem"] => ("a packet delay".to_owned(), Act::Unslow { node }),
+        // `dmsetup table` prints `NAME: 0 SECTORS TARGET OPTIONS…` for each disk.
+        ["suspended", name, "1"] | [name, "0", _, "delay", ..] => {
+            let disk = parse_disk(name)?;
+            (format!("a stalled or slow {disk}"), Act::ReleaseDisk { node, disk })
+        }
+        [name, "0", _, "flakey", ..] => {
+            let disk = parse_disk(name)?;
+            (format!("a failing {disk}"), Act::RecoverDisk { node, disk })
+        }
+        ["crashed"] => ("crashed volumes".to_owned(), Act::RemountVolumes { node }),
+        ["filler"] => ("a full system disk".to_owned(), Act::FreeDisk { node, disk: FilledDisk::System }),
+        ["setting", fill_disk::SETTING] => ("a full volume disk".to_owned(), Act::FreeDisk { node, disk: FilledDisk::Volumes }),
+        ["setting", writeback::SETTING] => ("delayed writeback".to_owned(), Act::ResetWriteback { node }),
+        ["setting", back_off::SETTING] => ("a short back-off".to_owned(), Act::RestoreBackOff { node }),
+        ["quota"] => ("a reduced etcd quota".to_owned(), Act::Quota { node, mib: None }),
+        ["joining"] => ("an etcd unit configured to join a cluster".to_owned(), Act::Start { node, process: Process::Etcd }),
+        ["cert", sum, ..] if cert_sum.is_some_and(|expected| expected != sum) => {
+            ("a wrong etcd certificate (an edited one is kept beside it)".to_owned(), Act::RenewCert { node })
+        }
+        ["skew"] => ("a changed clock".to_owned(), Act::SetClock { node }),
+        ["timesync_stopped"] => ("a stopped systemd-timesyncd".to_owned(), Act::SetClock { node }),
+        _ => return None,
+    };
+    Some(Leftover { node: on.clone(), what, undo })
 }
 
-/// The leftover for a VM that is not running, or `None` if it runs. `state` is `None` for a VM missing in libvirt.
+fn parse_process(unit: &str) -> Option<Process> {
+    serde_json::from_value(unit.into()).ok()
+}
+
+fn parse_disk(device: &str) -> Option<DataDisk> {
+    serde_json::from_value(device.trim_end_matches(':').into()).ok()
+}
+
+/// The leftover for a VM that is not running, or `None` if it runs. `state` is `None` for a VM that is missing in libvirt.
 fn vm_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Leftover> {
     let (what, undo) = match state {
         Some(DomainState::Running) => return None,
-        // Not caused by a drill, but nothing else can be repaired on this node before it runs again.
+        // No drill causes this, but nothing else can be repaired on this node before it runs again.
         None => ("a VM missing in libvirt", Act::PowerOn { node: node.clone() }),
         Some(DomainState::Paused) => ("a suspended VM", Act::Resume { node: node.clone() }),
-        // Not caused by a drill. Resuming fails as long as the host's disk is full.
+        // No drill causes this either. Resuming fails as long as the host's disk is full.
         Some(DomainState::PausedIoError) => ("a VM paused by a host disk error", Act::Resume { node: node.clone() }),
         Some(DomainState::Unknown) => ("an unreachable host", Act::PowerOn { node: node.clone() }),
         _ => ("a powered-off VM", Act::PowerOn { node: node.clone() }),
@@ -196,20 +148,39 @@ enum ClockProblem {
     NotSet,
 }
 
-/// Why a clock counts as a leftover, if it does. After a power-on (`booted`) the limit is stricter, and a measurement too
-/// imprecise to prove the clock right also counts. The clock is then set once, and after that judged like all others.
-fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
-    let ClockOffset { ahead_s, uncertain_s } = seen;
-    let off = |limit: f64| ahead_s.abs() - uncertain_s > limit;
-    if off(if booted { clock::tolerance_s() } else { clock_limit_s() }) {
+/// What is known about a clock, which decides how strictly it is judged.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum ClockHistory {
+    /// We have powered the VM on, so its clock comes from a hardware clock with whole seconds.
+    JustBooted,
+    /// The clock has been set or proven right since the last power-on.
+    Settled,
+}
+
+/// Why a clock counts as a leftover, if it does. After a power-on the limit is stricter, and a measurement too imprecise to prove
+/// the clock right also counts. The clock is then set once, and after that judged like all others.
+fn clock_problem(ClockOffset { ahead_s, uncertain_s }: ClockOffset, history: ClockHistory) -> Option<ClockProblem> {
+    let limit_s = match history {
+        ClockHistory::JustBooted => clock::tolerance_s(),
+        ClockHistory::Settled => clock_limit_s(),
+    };
+    if ahead_s.abs() - uncertain_s > limit_s {
         return Some(ClockProblem::Off { ahead_s });
     }
-    let right = ahead_s.abs() <= clock::tolerance_s() && uncertain_s < clock::SHORT_ROUND_TRIP_S;
-    (booted && !right).then_some(ClockProblem::NotSet)
+    let is_proven_right = ahead_s.abs() <= clock::tolerance_s() && uncertain_s < clock::SHORT_ROUND_TRIP_S;
+    (history == ClockHistory::JustBooted && !is_proven_right).then_some(ClockProblem::NotSet)
+}
+
+/// The result of looking into a guest.
+enum Inspection {
+    /// The guest has answered, and has these leftovers.
+    Answered(Vec<Leftover>),
+    /// The VM has stopped running since its state was checked.
+    Stopped(Leftover),
 }
 
 impl Vms {
-    /// Checks the VM states first, because guests that are not running cannot respond.
+    /// Finds the VMs that do not run, and then the leftovers inside those that run and are in `scope`.
     pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, FaultError> {
         let states = self.states().await?;
         let mut all = Vec::new();
@@ -219,7 +190,7 @@ impl Vms {
                 // A VM that we have started needs its clock set.
                 None if scope.includes(&node.name) || self.switched_on().contains(&node.name) => running.push(node),
                 None => (),
-                Some(left) => all.push(left),
+                Some(leftover) => all.push(leftover),
             }
         }
         for answer in join_all(running.into_iter().map(|node| self.leftovers_of(node))).await {
@@ -228,47 +199,67 @@ impl Vms {
         Ok(all)
     }
 
+    /// The leftovers inside one guest, including a wrong clock. Waits for the guest for as long as a boot may take.
     async fn leftovers_of(&self, node: &NodePlan) -> Result<Vec<Leftover>, FaultError> {
-        let boot = self.plan.timers.boot_deadline();
-        let sum = self.server_cert_sum(&node.name);
+        let cert_sum = self.server_cert_sum(&node.name);
         let failures = AtomicU32::new(0);
-        let ask = || async {
-            // Start with a short timeout, because connections from before a reboot never respond. Then wait longer, because
-            // responses are slow under load.
-            let timeout = self.deadline() / 2 * (1 + failures.load(Ordering::Relaxed)).min(MAX_TIMEOUT_FACTOR);
-            match self.guest.run(&node.name, Cmd::script(script(node), timeout)).await {
-                // A script that was interrupted, as by a shutdown, has incomplete output.
-                Ok(output) => match parse_leftovers(&node.name, &output.stdout_text(), sum.as_deref()) {
-                    Ok(all) => Readiness::Ready(Ok(all)),
-                    Err(cut) => Readiness::NotYet(format!("{cut} ({:?}) {}", output.exit, one_line(&output.stderr_text()))),
-                },
-                Err(error) => {
-                    self.guest.forget(&node.name).await;
-                    // The VM may have stopped since its state was checked.
-                    let due = failures.fetch_add(1, Ordering::Relaxed).is_multiple_of(STATE_CHECK_INTERVAL);
-                    let left = if due { self.stopped_vm(&node.name).await } else { None };
-                    left.map_or_else(|| Readiness::NotYet(error.to_string()), |left| Readiness::Ready(Err(left)))
-                }
-            }
+        let inspection = wait::until(
+            format!("{} to be reachable", node.name),
+            self.plan.timers.boot_deadline(),
+            Duration::from_millis(500),
+            |_| (),
+            || self.try_to_inspect(node, cert_sum.as_deref(), &failures),
+        );
+        let mut all = match inspection.await.map_err(FaultError::ours)? {
+            Inspection::Answered(all) => all,
+            Inspection::Stopped(leftover) => return Ok(vec![leftover]),
         };
-        let asked = wait::until(format!("{} to be reachable", node.name), boot, Duration::from_millis(500), |_| (), ask).await;
-        let mut all = match asked.map_err(FaultError::ours)? {
-            Ok(all) => all,
-            Err(left) => return Ok(vec![left]),
-        };
-        let seen = self.clock_of(&node.name).await?;
-        let undo = Act::SetClock { node: node.name.clone() };
-        let booted = self.switched_on().contains(&node.name);
-        match clock_problem(seen, booted) {
-            // The clock is right. A later, less precise measurement must not turn it into a leftover.
-            None => _ = self.switched_on().remove(&node.name),
-            Some(_) if all.iter().any(|left| left.undo == undo) => (),
-            Some(problem) => all.push(Leftover { node: node.name.clone(), what: problem.to_string(), undo }),
+        if let Some(clock) = self.clock_leftover(&node.name).await?
+            && !all.iter().any(|leftover| leftover.undo == clock.undo)
+        {
+            all.push(clock);
         }
         Ok(all)
     }
 
-    /// The leftover for a VM that has stopped running. `None` if it runs or its state is unknown.
+    /// Runs [`script`] in a guest once. `failures` counts the attempts that have not reached the guest.
+    async fn try_to_inspect(&self, node: &NodePlan, cert_sum: Option<&str>, failures: &AtomicU32) -> Readiness<Inspection> {
+        // The first timeout is short, because connections from before a reboot never respond. Later ones are longer, because
+        // responses are slow under load.
+        let timeout = self.deadline() / 2 * (1 + failures.load(Ordering::Relaxed)).min(MAX_TIMEOUT_FACTOR);
+        let error = match self.guest.run(&node.name, Cmd::script(script(node), timeout)).await {
+            Ok(output) => {
+                return match parse_leftovers(&node.name, &output.stdout_text(), cert_sum) {
+                    Ok(all) => Readiness::Ready(Inspection::Answered(all)),
+                    // The script was interrupted, for example by a shutdown.
+                    Err(incomplete) => {
+                        Readiness::NotYet(format!("{incomplete} ({:?}) {}", output.exit, one_line(&output.stderr_text())))
+                    }
+                };
+            }
+            Err(error) => error,
+        };
+        self.guest.forget(&node.name).await;
+        let is_state_check_due = failures.fetch_add(1, Ordering::Relaxed).is_multiple_of(STATE_CHECK_INTERVAL);
+        if is_state_check_due && let Some(leftover) = self.stopped_vm(&node.name).await {
+            return Readiness::Ready(Inspection::Stopped(leftover));
+        }
+        Readiness::NotYet(error.to_string())
+    }
+
+    /// Measures the clock of a guest, and returns a leftover if it must be set.
+    async fn clock_leftover(&self, node: &NodeName) -> Result<Option<Leftover>, FaultError> {
+        let offset = self.clock_of(node).await?;
+        let history = if self.switched_on().contains(node) { ClockHistory::JustBooted } else { ClockHistory::Settled };
+        let Some(problem) = clock_problem(offset, history) else {
+            // The clock is right. A later, less precise measurement must not turn it into a leftover.
+            self.switched_on().remove(node);
+            return Ok(None);
+        };
+        Ok(Some(Leftover { node: node.clone(), what: problem.to_string(), undo: Act::SetClock { node: node.clone() } }))
+    }
+
+    /// The leftover for a VM that has stopped running. Returns `None` if it runs or its state is unknown.
     async fn stopped_vm(&self, node: &NodeName) -> Option<Leftover> {
         vm_leftover(node, self.states().await.ok()?.get(node).copied())
     }
@@ -332,15 +323,16 @@ mod tests {
     /// On a busy host an imprecise measurement could hide a wrong clock, which would then be found after the repair.
     #[test]
     fn after_power_on_a_clock_counts_as_wrong_until_proven_right() {
-        let problem = |ahead_s, uncertain_s, booted| clock_problem(ClockOffset { ahead_s, uncertain_s }, booted);
-        assert_eq!(problem(0.04, 0.01, true), None);
-        assert_eq!(problem(-0.2, 0.01, true), Some(ClockProblem::Off { ahead_s: -0.2 }));
+        use ClockHistory::{JustBooted, Settled};
+        let problem = |ahead_s, uncertain_s, history| clock_problem(ClockOffset { ahead_s, uncertain_s }, history);
+        assert_eq!(problem(0.04, 0.01, JustBooted), None);
+        assert_eq!(problem(-0.2, 0.01, JustBooted), Some(ClockProblem::Off { ahead_s: -0.2 }));
         for (ahead_s, uncertain_s) in [(-0.2, 0.3), (0.02, 0.3), (0.06, 0.02)] {
-            assert_eq!(problem(ahead_s, uncertain_s, true), Some(ClockProblem::NotSet), "{ahead_s} {uncertain_s}");
-            assert_eq!(problem(ahead_s, uncertain_s, false), None, "{ahead_s} {uncertain_s}");
+            assert_eq!(problem(ahead_s, uncertain_s, JustBooted), Some(ClockProblem::NotSet), "{ahead_s} {uncertain_s}");
+            assert_eq!(problem(ahead_s, uncertain_s, Settled), None, "{ahead_s} {uncertain_s}");
         }
-        assert_eq!((problem(-0.7, 0.0, false), problem(-1.5, 1.0, false)), (None, None));
-        assert_eq!(problem(-0.9, 0.1, false), Some(ClockProblem::Off { ahead_s: -0.9 }));
+        assert_eq!((problem(-0.7, 0.0, Settled), problem(-1.5, 1.0, Settled)), (None, None));
+        assert_eq!(problem(-0.9, 0.1, Settled), Some(ClockProblem::Off { ahead_s: -0.9 }));
     }
 
     #[test]
@@ -392,8 +384,29 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_about_to_start_is_no_leftover_and_incomplete_output_is_an_error() {
+    fn the_script_looks_where_the_faults_leave_their_traces() {
+        let traces = [
+            crate::model::packets::TABLE,
+            crate::vms::OVERRIDE,
+            kinds::boot_settings::SETTINGS_DIR,
+            kinds::crash::STATE,
+            kinds::expire_cert::SERVER_CERT,
+            kinds::fill_disk::SYSTEM_FILLER,
+            kinds::skew_clock::UNSKEW_SCRIPT,
+            kinds::slow::IS_SLOWED,
+        ];
+        for trace in traces {
+            assert!(EFFECTS.contains(trace), "{trace}");
+        }
+    }
+
+    #[test]
+    fn a_unit_about_to_start_is_no_leftover() {
         assert_eq!(leftovers("unit etcd inactive 57 -"), []);
+    }
+
+    #[test]
+    fn incomplete_output_is_an_error() {
         let error = parse_leftovers(&NodeName::controller(1), "unit etcd active 0 -\n", None).expect_err("incomplete");
         assert!(error.message.contains("controller-1"), "{error}");
     }

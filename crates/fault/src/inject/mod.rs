@@ -16,10 +16,9 @@ use crate::model::fault::Process;
 use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, Scope};
 use crate::model::target::TargetPod;
 use crate::model::view::HostView;
-use crate::vms::Vms;
-use futures::FutureExt;
+use crate::vms::{Vms, single_spaced};
 use futures::future::{BoxFuture, join_all};
-use ktcw_adapters::ssh::Output;
+use futures::{FutureExt, TryFutureExt};
 use ktcw_model::cluster_time::{Instant, sleep, timeout};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::{NodeName, Role};
@@ -53,29 +52,30 @@ pub async fn stall_for(
     length: Duration,
     meanwhile: impl Future<Output = ()>,
 ) -> Result<(), FaultError> {
-    let (act, claim) = (Act::StallDisk { node: node.clone(), disk }, Claim::DiskStalled { node: node.clone(), disk });
+    let act = Act::StallDisk { node: node.clone(), disk };
     injector.perform(&act).await?;
     let _ = tokio::join!(sleep(length), timeout(length, meanwhile));
-    match await_proof(injector, &claim, Duration::ZERO).await {
-        Proof { held: true, .. } => Ok(()),
-        Proof { evidence, .. } => Err(FaultError::ours(format!("no proof of its effect ({evidence})")).performing(act)),
+    let proof = await_proof(injector, &Claim::DiskStalled { node: node.clone(), disk }, Duration::ZERO).await;
+    if !proof.held {
+        return Err(FaultError::ours(format!("no proof of its effect ({})", proof.evidence)).performing(act));
     }
+    Ok(())
 }
 
+/// Each method adds to its errors what was being attempted.
 impl Injector for Vms {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
-        let failed = move |error: FaultError| error.performing(act);
-        async move { dispatch::perform_on_vms(self, act).await.map_err(failed) }.boxed()
+        dispatch::perform_on_vms(self, act).map_err(move |error| error.performing(act)).boxed()
     }
 
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
-        let failed = move |error: FaultError| error.checking(claim);
-        async move { dispatch::prove(self, claim).await.map_err(failed) }.boxed()
+        dispatch::prove(self, claim).map_err(move |error| error.checking(claim)).boxed()
     }
 
     fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
-        let failed = |error: FaultError| error.performing("list the containers that the crash has killed");
-        async move { crash::killed_containers(self, node).await.map_err(failed) }.boxed()
+        crash::killed_containers(self, node)
+            .map_err(|error| error.performing("list the containers that the crash has killed"))
+            .boxed()
     }
 
     fn sample_disk<'a>(
@@ -92,106 +92,123 @@ impl Injector for Vms {
     }
 
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
-        async move {
-            let armed = join_all(self.plan.nodes.iter().map(|node| async {
-                let Some(script) = shell::arm(undo, &node.name, after) else { return Ok(()) };
-                self.on(&node.name, script).await.map(|_| ())
-            }));
-            let failed = |error: FaultError| error.performing("start the timers that undo the fault");
-            armed.await.into_iter().collect::<Result<Vec<()>, FaultError>>().map(|_| ()).map_err(failed)
-        }
-        .boxed()
+        self.start_timers(undo, after).map_err(|error| error.performing("start the timers that undo the fault")).boxed()
     }
 
     fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
-        async move {
-            let nodes = self.plan.nodes.iter().filter(|node| scope.includes(&node.name));
-            let all = nodes.map(|node| self.on(&node.name, shell::disarm()));
-            let failed = |error: FaultError| error.performing("remove the timers that undo the fault");
-            join_all(all).await.into_iter().collect::<Result<Vec<Output>, FaultError>>().map(|_| ()).map_err(failed)
-        }
-        .boxed()
+        self.stop_timers(scope).map_err(|error| error.performing("remove the timers that undo the fault")).boxed()
     }
 
     fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
-        let failed = |error: FaultError| error.checking("earlier faults left anything behind");
-        async move { self.leftovers_in(scope).await.map_err(failed) }.boxed()
+        self.leftovers_in(scope).map_err(|error| error.checking("earlier faults left anything behind")).boxed()
     }
 
     fn begin(&self) -> BoxFuture<'_, Result<(), FaultError>> {
-        async move {
-            let all = join_all(self.plan.controllers().map(|node| self.on(&node.name, shell::log_cursor()))).await;
-            let failed = |error: FaultError| error.checking("etcd's logs are readable");
-            let mut from = BTreeMap::new();
-            for (node, output) in self.plan.controllers().zip(all) {
-                from.insert(node.name.clone(), output.map_err(failed)?.stdout_text().trim().to_owned());
-            }
-            *self.logs_from() = from;
-            Ok(())
-        }
-        .boxed()
+        self.remember_log_cursors().map_err(|error| error.checking("etcd's logs are readable")).boxed()
     }
 
-    /// API servers and kubelets. Excludes controller managers and schedulers, which exit by design when they cannot renew their
-    /// leases.
     fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, FaultError>> {
-        async move {
-            let process = |node: &NodePlan| match node.role {
-                Role::Worker => Some(Process::Kubelet),
-                Role::Controller => node.control_plane.then_some(Process::KubeApiserver),
-            };
-            let asked = self.plan.nodes.iter().filter_map(|node| Some((&node.name, process(node)?)));
-            let seen = join_all(asked.map(|(node, process)| async move {
-                let text = self.on(node, shell::incarnation_of(process.as_str())).await?.stdout_text();
-                let incarnation = text.split_whitespace().collect::<Vec<_>>().join(" ");
-                Ok(ObservedProcess { node: node.clone(), name: process.to_string(), incarnation })
-            }));
-            let failed = |error: FaultError| error.checking("other processes have restarted");
-            seen.await.into_iter().collect::<Result<Vec<ObservedProcess>, FaultError>>().map_err(failed)
-        }
-        .boxed()
+        self.observe_processes().map_err(|error| error.checking("other processes have restarted")).boxed()
     }
 
     fn restore_space<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, FaultError>> {
-        let failed = |error: FaultError| error.checking("etcd's disks have enough room for a restore");
-        async move {
-            let asked = join_all(nodes.iter().map(|node| self.restore_space_on(node))).await;
-            let all = asked.into_iter().collect::<Result<Vec<u64>, FaultError>>().map_err(failed)?;
-            Ok(all.into_iter().min())
-        }
-        .boxed()
+        self.least_restore_space(nodes).map_err(|error| error.checking("etcd's disks have enough room for a restore")).boxed()
     }
 
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
-        async move {
-            let from = self.logs_from().clone();
-            let asked = self.plan.controllers().map(|node| {
-                let cursor = from.get(&node.name).cloned();
-                async move {
-                    let cursor = cursor
-                        .ok_or_else(|| FaultError::ours(format!("{}: the start of the run in its log is unknown", node.name)))?;
-                    let text = self.on(&node.name, shell::alarming_logs(&cursor)).await?.stdout_text();
-                    parse_alarming_logs(&node.name, &text)
-                }
-            });
-            let failed = |error: FaultError| error.checking("etcd has logged fatal errors");
-            let all = join_all(asked).await.into_iter().collect::<Result<Vec<Vec<String>>, FaultError>>();
-            Ok(all.map_err(failed)?.concat())
-        }
-        .boxed()
+        self.read_alarming_logs().map_err(|error| error.checking("etcd has logged fatal errors")).boxed()
     }
 
     fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
-        async move {
-            let failed = |error: FaultError| error.checking(format!("etcd on {node} has restarted"));
-            let text = self.on(node, shell::incarnation_of("etcd")).await.map_err(failed)?.stdout_text();
-            Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
-        }
-        .boxed()
+        self.incarnation_of(node, Process::Etcd)
+            .map_err(move |error| error.checking(format!("etcd on {node} has restarted")))
+            .boxed()
     }
 }
 
-/// Parses the output of `shell::alarming_logs` and adds the node. Output without its last line is incomplete.
+impl Vms {
+    /// Starts timers on each node that can perform some of the acts in `undo` by itself.
+    async fn start_timers(&self, undo: &[Act], after: Duration) -> Result<(), FaultError> {
+        let mut calls = Vec::new();
+        for node in &self.plan.nodes {
+            if let Some(script) = shell::arm(undo, &node.name, after) {
+                calls.push(self.on(&node.name, script));
+            }
+        }
+        await_all(calls).await.map(drop)
+    }
+
+    async fn stop_timers(&self, scope: &Scope) -> Result<(), FaultError> {
+        let nodes = self.plan.nodes.iter().filter(|node| scope.includes(&node.name));
+        let calls = nodes.map(|node| self.on(&node.name, shell::disarm())).collect();
+        await_all(calls).await.map(drop)
+    }
+
+    /// Remembers where the log of each etcd member ends now.
+    async fn remember_log_cursors(&self) -> Result<(), FaultError> {
+        let calls = self.plan.controllers().map(|node| self.on(&node.name, shell::log_cursor())).collect();
+        let outputs = await_all(calls).await?;
+        let mut cursors = BTreeMap::new();
+        for (node, output) in self.plan.controllers().zip(outputs) {
+            cursors.insert(node.name.clone(), output.stdout_text().trim().to_owned());
+        }
+        *self.logs_from() = cursors;
+        Ok(())
+    }
+
+    /// The panics and fatal errors that any etcd member has logged since `remember_log_cursors`.
+    async fn read_alarming_logs(&self) -> Result<Vec<String>, FaultError> {
+        let cursors = self.logs_from().clone();
+        let calls = self.plan.controllers().map(|node| self.alarming_logs_of(&node.name, cursors.get(&node.name))).collect();
+        Ok(await_all(calls).await?.concat())
+    }
+
+    async fn alarming_logs_of(&self, node: &NodeName, cursor: Option<&String>) -> Result<Vec<String>, FaultError> {
+        let cursor = cursor.ok_or_else(|| FaultError::ours(format!("{node}: the start of the run in its log is unknown")))?;
+        let text = self.on(node, shell::alarming_logs(cursor)).await?.stdout_text();
+        parse_alarming_logs(node, &text)
+    }
+
+    /// Identifies the [`watched_process`] of each node.
+    async fn observe_processes(&self) -> Result<Vec<ObservedProcess>, FaultError> {
+        let mut calls = Vec::new();
+        for node in &self.plan.nodes {
+            let Some(process) = watched_process(node) else { continue };
+            calls.push(async move {
+                let incarnation = self.incarnation_of(&node.name, process).await?;
+                Ok(ObservedProcess { node: node.name.clone(), name: process.to_string(), incarnation })
+            });
+        }
+        await_all(calls).await
+    }
+
+    /// A text that changes whenever the process restarts or its node boots.
+    async fn incarnation_of(&self, node: &NodeName, process: Process) -> Result<String, FaultError> {
+        let output = self.on(node, shell::incarnation_of(process.as_str())).await?;
+        Ok(single_spaced(&output.stdout_text()))
+    }
+
+    async fn least_restore_space(&self, nodes: &[NodeName]) -> Result<Option<u64>, FaultError> {
+        let calls = nodes.iter().map(|node| self.restore_space_on(node)).collect();
+        Ok(await_all(calls).await?.into_iter().min())
+    }
+}
+
+/// Runs calls concurrently, and returns their results or the first error in the list. Unlike `try_join_all`, it lets every call end.
+async fn await_all<T>(calls: Vec<impl Future<Output = Result<T, FaultError>>>) -> Result<Vec<T>, FaultError> {
+    join_all(calls).await.into_iter().collect()
+}
+
+/// The process of a node, apart from etcd, that must not restart during a drill. Controller managers and schedulers are not watched,
+/// because they exit by design when they cannot renew their leases.
+fn watched_process(node: &NodePlan) -> Option<Process> {
+    match node.role {
+        Role::Worker => Some(Process::Kubelet),
+        Role::Controller => node.control_plane.then_some(Process::KubeApiserver),
+    }
+}
+
+/// Parses the output of `shell::alarming_logs`, and prefixes each line with the node. Output without the final count is incomplete.
 fn parse_alarming_logs(node: &NodeName, text: &str) -> Result<Vec<String>, FaultError> {
     let mut lines: Vec<&str> = text.lines().collect();
     match lines.pop() {

@@ -13,10 +13,12 @@ use std::time::Duration;
 /// How often to look for leftovers and undo them before reporting a failure.
 const ROUNDS: usize = 3;
 
-/// Writes of a killed run may still arrive: etcd keeps a silent stream open for 5 s, and TCP retransmits lost packets within 3.5
-/// s. Cleanup is complete when no new key has appeared for this long, in `QUIET_POLLS` checks.
+/// How long no new key must appear before the cleanup of keys is complete. The writes of a killed run may still arrive: etcd keeps a
+/// silent stream open for 5 s, and TCP retransmits lost packets within 3.5 s.
 const QUIET: Duration = Duration::from_millis(3500);
+/// How often the cleanup looks for new keys during [`QUIET`].
 const QUIET_POLLS: u32 = 7;
+/// The cleanup gives up after this many looks, even if keys keep appearing.
 const MAX_POLLS: u32 = QUIET_POLLS * 4;
 
 /// Why a [`repair`] is incomplete. It is safe to try again.
@@ -30,7 +32,17 @@ pub enum RepairError {
     Log(#[from] FaultLogError),
 }
 
-/// Called before each act.
+/// The acts that [`perform_each`] could not perform.
+#[derive(Debug, thiserror::Error)]
+#[error("{first_error}")]
+pub struct FailedActs {
+    /// The acts in their original order, for another attempt.
+    pub acts: Vec<Act>,
+    /// Why the first of them failed.
+    pub first_error: FaultError,
+}
+
+/// A callback that learns of each act before it begins.
 pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Sync);
 
 /// Undoes everything that drills have left behind, and returns descriptions of what was undone.
@@ -43,67 +55,77 @@ pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Sync);
 /// armed. [`RepairError::Log`] if the journal cannot be read or written.
 pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &dyn FaultLog) -> Result<Vec<String>, RepairError> {
     let pending = log.pending()?;
-    // Leave these to their scripts, which undo things in the right order.
-    let known: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
+    // The scripts in the journal undo things in the right order, so their acts are left to them.
+    let journaled: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
     let mut done = Vec::new();
-    let mut failed = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &known, &mut done).await.err();
+    let first_pass = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &journaled, &mut done).await;
     if pending.is_empty() {
-        finish(injector, failed).await?;
+        disarm_all_if_repaired(injector, first_pass).await?;
         delete_keys_of_drills(etcd_cluster, &mut done).await;
         return Ok(done);
     }
-    // That error may be solved by the scripts below; the last check decides.
-    failed = None;
-    let mut finished = Vec::new();
+
+    // An error of the first pass is ignored here, because the scripts may solve it. The last pass decides.
+    let mut first_error = None;
+    let mut repaired_runs = Vec::new();
     for fault in &pending {
-        match finish_one(etcd_cluster, injector, fault, &mut done).await {
+        match repair_from_journal(etcd_cluster, injector, fault, &mut done).await {
             Ok(()) => {
-                finished.push(&fault.run);
-                done.push(format!("{} ({}{})", fault.drill, if fault.until.is_some() { "" } else { "run " }, fault.run));
+                repaired_runs.push(&fault.run);
+                done.push(describe_repaired(fault));
             }
-            // Continue, so that one fault that cannot be repaired does not keep the others active.
-            Err(why) => {
-                failed.get_or_insert(why);
+            // The loop continues, so that one fault that cannot be repaired does not keep the others active.
+            Err(error) => {
+                first_error.get_or_insert(error);
             }
         }
     }
-    if let Err(error) = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut done).await {
-        failed.get_or_insert(error);
-    }
-    let ended = finish(injector, failed).await;
+    let last_pass = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut done).await;
+    let outcome = disarm_all_if_repaired(injector, first_error.map_or(last_pass, Err)).await;
+
     // Clear the journal last: if this process dies earlier, the journal still shows that timers may be armed. If another fault
     // could not be repaired, its own journal entry shows that.
-    if ended.is_ok() || finished.len() < pending.len() {
-        for run in finished {
+    let has_unrepaired_fault = repaired_runs.len() < pending.len();
+    if outcome.is_ok() || has_unrepaired_fault {
+        for run in repaired_runs {
             log.clear(run)?;
         }
     }
-    ended?;
+    outcome?;
     Ok(done)
+}
+
+/// Names a repaired fault, with the run of its drill or the ID that `fault inject` has given it.
+fn describe_repaired(Pending { drill, run, until, .. }: &Pending) -> String {
+    if until.is_some() { format!("{drill} ({run})") } else { format!("{drill} (run {run})") }
 }
 
 /// Deletes the keys written by interrupted runs, if etcd responds. A failure does not fail the repair.
 async fn delete_keys_of_drills(etcd_cluster: &EtcdCluster, done: &mut Vec<String>) {
     let prefixes = [PROBE_KEYS.to_owned(), WARM_KEYS.to_owned(), FILL_KEYS.to_owned()];
-    let mut keys = delete_keys(etcd_cluster, &prefixes).await;
-    let mut quiet = 0;
+    let mut deleted = delete_keys(etcd_cluster, &prefixes).await;
+    if deleted == 0 {
+        return;
+    }
+    let mut quiet_polls = 0;
     for _ in 0..MAX_POLLS {
-        if keys == 0 || quiet == QUIET_POLLS {
+        if quiet_polls == QUIET_POLLS {
             break;
         }
         sleep(QUIET / QUIET_POLLS).await;
         let late = delete_keys(etcd_cluster, &prefixes).await;
-        quiet = if late == 0 { quiet + 1 } else { 0 };
-        keys += late;
+        quiet_polls = if late == 0 { quiet_polls + 1 } else { 0 };
+        deleted += late;
     }
-    if keys > 0 {
-        done.push(format!("{keys} keys written by drills"));
+    if deleted > 0 {
+        done.push(format!("{deleted} keys written by drills"));
     }
 }
 
-async fn finish(injector: &dyn Injector, failed: Option<FaultError>) -> Result<(), RepairError> {
-    let ended = disarm_if_repaired(injector, &Scope::AllNodes, failed.map_or(Ok(()), Err)).await;
-    ended.map_err(|error| RepairError::NotRepaired(error.message))
+/// Does [`disarm_if_repaired`] for the whole cluster.
+async fn disarm_all_if_repaired(injector: &dyn Injector, undone: Result<(), FaultError>) -> Result<(), RepairError> {
+    let disarmed = disarm_if_repaired(injector, &Scope::AllNodes, undone).await;
+    disarmed.map_err(|error| RepairError::NotRepaired(error.message))
 }
 
 /// Removes the timers inside the targets after a successful repair. After a failed one they stay, because they may still undo the
@@ -121,7 +143,7 @@ pub async fn disarm_if_repaired(
 }
 
 /// Repairs one fault from the journal, however far it got.
-async fn finish_one(
+async fn repair_from_journal(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     fault: &Pending,
@@ -129,7 +151,7 @@ async fn finish_one(
 ) -> Result<(), FaultError> {
     undo(etcd_cluster, injector, &Scope::AllNodes, &fault.repair, &fault.tidy, done, &|_| ()).await?;
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
-    perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error)?;
+    perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|failed| failed.first_error)?;
     delete_keys_of_drills(etcd_cluster, done).await;
     Ok(())
 }
@@ -146,30 +168,28 @@ pub async fn undo(
     acts: &[Act],
     tidy: &[Act],
     done: &mut Vec<String>,
-    begin: BeforeAct<'_>,
+    before_act: BeforeAct<'_>,
 ) -> Result<(), FaultError> {
-    let first = perform_each(etcd_cluster, injector, acts, begin).await;
-    let seen = undo_leftovers(etcd_cluster, injector, scope, tidy, done).await;
-    let Err((again, _)) = first else { return seen };
-    perform_each(etcd_cluster, injector, &again, begin).await.map_err(|(_, error)| error)?;
+    let first_attempt = perform_each(etcd_cluster, injector, acts, before_act).await;
+    let leftovers_undone = undo_leftovers(etcd_cluster, injector, scope, tidy, done).await;
+    let Err(failed) = first_attempt else { return leftovers_undone };
+    perform_each(etcd_cluster, injector, &failed.acts, before_act).await.map_err(|failed| failed.first_error)?;
     undo_leftovers(etcd_cluster, injector, scope, tidy, done).await
 }
 
 /// Performs all acts in order, even after a failure.
-///
-/// # Errors
-/// The acts that have failed, for a retry, and the error of the first one. All other acts are done.
 pub async fn perform_each(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     acts: &[Act],
-    begin: BeforeAct<'_>,
-) -> Result<(), (Vec<Act>, FaultError)> {
-    let mut failed: Option<(Vec<Act>, FaultError)> = None;
+    before_act: BeforeAct<'_>,
+) -> Result<(), FailedActs> {
+    let mut failed = None;
     for act in acts {
-        begin(act);
+        before_act(act);
         if let Err(error) = perform(etcd_cluster, injector, act).await {
-            failed.get_or_insert_with(|| (vec![], error)).0.push(act.clone());
+            let failed = failed.get_or_insert_with(|| FailedActs { acts: Vec::new(), first_error: error });
+            failed.acts.push(act.clone());
         }
     }
     failed.map_or(Ok(()), Err)
@@ -178,14 +198,14 @@ pub async fn perform_each(
 /// Lists what faults have left behind, except what `later` undoes.
 ///
 /// # Errors
-/// That of [`Injector::leftovers`]: the nodes could not be inspected, so a fault may still be active.
+/// The nodes could not be inspected, so a fault may still be active.
 pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, FaultError> {
     let mut all = injector.leftovers(scope).await?;
     all.retain(|left| !later.contains(&left.undo));
     Ok(all)
 }
 
-/// Undoes leftovers in several rounds, even if some cannot be undone.
+/// Undoes the leftovers in `scope` in several rounds, even if some cannot be undone. Skips those that an act in `later` will undo.
 ///
 /// # Errors
 /// The leftovers cannot be listed, or one is still present after three rounds. In that case, the error is that of the last act that
@@ -197,27 +217,25 @@ pub async fn undo_leftovers(
     later: &[Act],
     done: &mut Vec<String>,
 ) -> Result<(), FaultError> {
-    let mut last: Option<FaultError> = None;
+    let mut last_error = None;
     // Undoing one leftover can reveal another: the clock of a VM is only visible when it is on.
     for _ in 0..ROUNDS {
         let found = leftovers(injector, scope, later).await?;
         if found.is_empty() {
             return Ok(());
         }
-        for left in found {
-            match perform(etcd_cluster, injector, &left.undo).await {
-                Ok(()) => {
-                    let description = left.to_string();
-                    if !done.contains(&description) {
-                        done.push(description);
-                    }
-                }
-                Err(error) => last = Some(error),
+        for leftover in found {
+            if let Err(error) = perform(etcd_cluster, injector, &leftover.undo).await {
+                last_error = Some(error);
+                continue;
+            }
+            let description = leftover.to_string();
+            if !done.contains(&description) {
+                done.push(description);
             }
         }
     }
-    match leftovers(injector, scope, later).await?.first() {
-        None => Ok(()),
-        Some(left) => Err(last.unwrap_or_else(|| FaultError::ours(format!("{left} is still present")).performing(&left.undo))),
-    }
+    let remaining = leftovers(injector, scope, later).await?;
+    let Some(leftover) = remaining.first() else { return Ok(()) };
+    Err(last_error.unwrap_or_else(|| FaultError::ours(format!("{leftover} is still present")).performing(&leftover.undo)))
 }

@@ -8,7 +8,8 @@ use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Starts a timer for each act that this guest can undo without the host, after removing older timers. `None` if there are none.
+/// The script that starts a timer for each act that this guest can undo without the host, after removing older timers. Returns `None`
+/// if there is no such act. systemd would replace `${NAME}` in the scripts of the timers, so they must not use braces for variables.
 pub(crate) fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<String> {
     let scripts: Vec<String> = undo.iter().filter_map(|act| undo_in_guest(act, node)).collect();
     if scripts.is_empty() {
@@ -28,6 +29,7 @@ pub(crate) fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<Stri
     Some(script)
 }
 
+/// The script that stops all timers of [`arm`].
 pub(crate) fn disarm() -> String {
     "systemctl stop 'ktcw-drill-repair-*.timer'\n".to_owned()
 }
@@ -62,18 +64,17 @@ mod tests {
     use crate::catalogue::built_in;
     use crate::kinds::expire_cert::restore_cert;
     use crate::kinds::fill_quota::quota;
-    use crate::kinds::kill::down;
-    use crate::kinds::kill::start;
+    use crate::kinds::kill::{PROCESSES, kill, start, stop};
     use crate::kinds::partition_etcd::remove_partition;
+    use crate::kinds::replace_member::WIPE;
     use crate::kinds::replace_member::start_joining;
-    use crate::kinds::replace_member::wipe;
-    use crate::kinds::restore::restore_space;
+    use crate::kinds::restore::RESTORE_SPACE;
     use crate::kinds::script;
     use crate::kinds::skew_clock::after_skew;
     use crate::kinds::skew_clock::before_skew;
     use crate::kinds::skew_clock::unskew;
     use crate::kinds::slow::remove_netem;
-    use crate::kinds::slow::slow;
+    use crate::kinds::slow::{Slow, slow};
     use crate::kinds::{back_off, crash, disk, fail_disk, fill_disk, slow_disk, writeback};
     use crate::model::disk::{DataDisk, FilledDisk};
     use crate::model::fault::Process;
@@ -81,7 +82,6 @@ mod tests {
     use crate::vms::DEFINITION;
     use crate::vms::ETCD_DIR;
     use crate::vms::HAS_DATA;
-    use crate::vms::PROCESSES;
     use crate::vms::load_rules;
 
     fn assert_valid_bash(script: &str) {
@@ -92,17 +92,17 @@ mod tests {
     #[test]
     fn every_script_is_valid_bash() {
         let texts = [
-            down(Process::Etcd, true),
-            down(Process::Kubelet, false),
+            stop(Process::Etcd),
+            kill(Process::Kubelet),
             start(Process::Etcd),
             start_joining(),
             quota(Some(16)),
             quota(None),
-            wipe(),
-            restore_space(),
+            WIPE.to_owned(),
+            RESTORE_SPACE.to_owned(),
             load_rules("table inet x {\n}\n"),
             remove_partition(),
-            slow(200, 20, 0),
+            slow(Slow { delay_ms: 200, jitter_ms: 20, loss_percent: 0 }),
             remove_netem(),
             slow_disk::slow_down(DataDisk::Etcd, 5),
             fail_disk::fail(DataDisk::Etcd),
@@ -114,7 +114,7 @@ mod tests {
             back_off::restore(),
             writeback::delay(),
             writeback::reset(),
-            restore_cert("/etc/etcd/pki/server"),
+            restore_cert(),
             before_skew(),
             after_skew(),
             unskew(),
@@ -124,6 +124,25 @@ mod tests {
             PROCESSES.to_owned(),
         ];
         texts.iter().for_each(|text| assert_valid_bash(text));
+    }
+
+    /// The files cannot use the constants of the Rust code, so they repeat their values.
+    #[test]
+    fn script_files_agree_with_the_constants() {
+        use crate::kinds::{expire_cert, restore, skew_clock};
+        use crate::vms::{DATA_DIR, OVERRIDE, WIPED_MARKER};
+        let cases: [(&str, &[&str]); 7] = [
+            (&start(Process::Etcd), &[HAS_DATA, OVERRIDE, DEFINITION]),
+            (WIPE, &[WIPED_MARKER, DATA_DIR]),
+            (restore::LOCK_DATA, &[restore::RESTORER, ETCD_DIR]),
+            (&restore_cert(), &[expire_cert::SERVER_CERT, expire_cert::CERT_BACKUP]),
+            (&before_skew(), &[skew_clock::UNSKEW_SCRIPT]),
+            (&after_skew(), &[skew_clock::UNSKEW_SCRIPT]),
+            (&writeback::reset(), &[ktcw_model::plan::VOLUMES_DIR]),
+        ];
+        for (script, values) in cases {
+            assert!(values.iter().all(|value| script.contains(value)), "{values:?} in {script}");
+        }
     }
 
     /// If the host loses its connection, timers in the guests must undo the fault. Acts that need the host are listed in
@@ -141,6 +160,7 @@ mod tests {
             }
             let Some(armed) = arm(&script.repair, &hit[0], Duration::from_secs(40)) else { continue };
             assert_valid_bash(&armed);
+            assert!(!armed.contains("${"), "systemd would replace the variable: {armed}");
             assert!(armed.contains("--on-active=40000ms"), "{armed}");
             assert!(arm(&script.repair, &NodeName::worker(3), Duration::from_secs(1)).is_none(), "{}", drill.name);
         }
@@ -233,7 +253,7 @@ mod tests {
                 std::fs::set_permissions(&tool, std::os::unix::fs::PermissionsExt::from_mode(0o700)).expect("mode");
             }
             let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("a path"));
-            let out = std::process::Command::new("bash").env("PATH", path).args(["-c", &restore_space()]).output().expect("bash");
+            let out = std::process::Command::new("bash").env("PATH", path).args(["-c", RESTORE_SPACE]).output().expect("bash");
             out.status.success().then(|| String::from_utf8_lossy(&out.stdout).into_owned())
         };
         let (df, du) = ("printf '     Avail\\n1000000\\n'", "printf '4096\\t/var/lib/etcd/data\\n'");
@@ -273,7 +293,7 @@ mod tests {
             std::process::Command::new("bash").env("PATH", path).args(["-c", &script]).output().expect("bash").status.success()
         };
         assert!(run(HAS_DATA) && run(&start(Process::Etcd)));
-        assert!(run(&wipe()) && !disk.join("data").exists());
+        assert!(run(WIPE) && !disk.join("data").exists());
         assert!(!run(HAS_DATA));
         std::fs::create_dir_all(disk.join("data/member")).expect("created");
         assert!(!run(HAS_DATA) && !run(&start(Process::Etcd)));

@@ -463,7 +463,7 @@ async fn claims_need_evidence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_about_vms_clocks_and_certificates_need_evidence() {
+async fn claims_about_vms_need_the_state_in_libvirt() {
     let node = NodeName::controller(1);
     let (vms, host) = vms(FakeGuests::new().on("", ""));
     let domain = vms.plan.node(&node).expect("planned").domain.name.clone();
@@ -475,14 +475,23 @@ async fn claims_about_vms_clocks_and_certificates_need_evidence() {
         let held = async |claim| vms.prove(claim).await.expect("a look").held;
         assert_eq!((held(&suspended).await, held(&off).await), expected, "{state:?}");
     }
+}
 
+#[tokio::test(start_paused = true)]
+async fn a_claim_about_a_clock_needs_the_planned_offset() {
+    let node = NodeName::controller(1);
     for (time, seconds, held) in [("1800000600.0", 600, true), ("1800000000.0", 600, false), ("1799999700.0", -300, true)] {
         let (vms, _) = self::vms(FakeGuests::new().on(TIME_COMMAND, format!("{time}00000000\n").as_str()).on("", ""));
         let proof = vms.prove(&Claim::ClockOff { node: node.clone(), seconds }).await.expect("a look");
         assert_eq!(proof.held, held, "{time}: {}", proof.evidence);
     }
+}
 
-    let (plan, _) = vms.server_cert(&node).expect("planned");
+#[tokio::test(start_paused = true)]
+async fn a_certificate_has_expired_only_if_the_clock_of_the_host_says_so() {
+    let node = NodeName::controller(1);
+    let (vms, _) = vms(FakeGuests::new().on("", ""));
+    let plan = vms.server_cert(&node).expect("planned");
     let pem = vms.keyring.identity(&plan.id).expect("made").cert;
     let in_years: fn() -> Timestamp = || Timestamp::from_second(1_800_000_000 + 3 * 366 * 86_400).expect("a time");
     for (clock, held) in [(now as fn() -> Timestamp, false), (in_years, true)] {

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The directory `state` of `crash.sh`.
 pub(crate) const STATE: &str = "/run/ktcw-drill/crash";
 
-/// For one step on a node, which may wait 10 s for the old file system to go, or replay a long journal.
+/// The timeout for one step on a node, which may wait 10 s for the old file system to go, or replay a long journal.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sweeps and searches choose its stall.
@@ -82,13 +82,21 @@ impl FaultKind for Crash {
     }
 }
 
-/// The power cut that must follow a crash, for the nodes of those claims that could not be proven. `None`: none of them is about a crash.
+/// The power cut that must follow a crash, for the nodes of those claims that could not be proven. Returns `None` if none of the claims
+/// is about a crash.
 pub fn fallback<'a>(unproven: impl IntoIterator<Item = &'a Claim>) -> Option<Script> {
-    let node = |claim: &Claim| if let Claim::VolumesDiscarded { node } = claim { Some(node.clone()) } else { None };
-    let nodes: Vec<NodeName> = unproven.into_iter().filter_map(node).collect();
+    let mut nodes = Vec::new();
+    for claim in unproven {
+        if let Claim::VolumesDiscarded { node } = claim {
+            nodes.push(node.clone());
+        }
+    }
+    if nodes.is_empty() {
+        return None;
+    }
     let claims = nodes.iter().cloned().map(|node| Claim::PoweredOff { node }).collect();
     let repair = nodes.iter().cloned().map(|node| Act::PowerOn { node }).collect();
-    (!nodes.is_empty()).then(|| Script::new(vec![Act::CutPower { nodes }], claims, repair))
+    Some(Script::new(vec![Act::CutPower { nodes }], claims, repair))
 }
 
 /// The script of a crash, in which its [`fallback`] replaces the proof and the repair of some nodes.
@@ -102,30 +110,38 @@ pub fn with_fallback(mut crash: Script, power_cut: &Script) -> Script {
     crash
 }
 
-/// Calls functions of `crash.sh`, if a crash has begun. The lock keeps a repair from overtaking the injection.
+/// The script that calls functions of `crash.sh`, if a crash has begun. The lock keeps a repair from overtaking the injection.
 fn call(functions: &str) -> String {
     format!(
         "if [ -e {STATE} ]; then exec 9<{STATE}; flock 9; fi\nif [ -e {STATE}/functions ]; then . {STATE}/functions; {functions}; exit; fi\n"
     )
 }
 
-/// No pod dies before all are frozen, because the others would see that, and react.
+/// Crashes the volumes of all these nodes.
 pub(crate) async fn crash(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {
-    let on_all = async |script: String| {
-        let script = format!("set -e\n{script}");
-        let outputs = join_all(nodes.iter().map(|node| vms.within(TIMEOUT, node, script.clone()))).await;
-        outputs.into_iter().map(|output| Ok(output?.stdout_text())).collect::<Result<String, FaultError>>()
-    };
-    if on_all(format!("{}prepare\n", include_str!("crash.sh"))).await?.is_empty() {
-        on_all(format!("rm -r {STATE}\n")).await?;
+    let pod_cgroups = run_on_all(vms, nodes, &format!("{}prepare\n", include_str!("crash.sh"))).await?;
+    if pod_cgroups.is_empty() {
+        run_on_all(vms, nodes, &format!("rm -r {STATE}\n")).await?;
         return Err(FaultError::not_applicable("no pod there has a volume on the volume disk"));
     }
-    for steps in if nodes.len() > 1 { &["freeze", "discard"][..] } else { &["freeze; discard"] } {
-        on_all(call(steps)).await?;
+    if nodes.len() > 1 {
+        // No pod may die before those on all nodes are frozen, because the others would see that, and react.
+        run_on_all(vms, nodes, &call("freeze")).await?;
+        run_on_all(vms, nodes, &call("discard")).await?;
+    } else {
+        run_on_all(vms, nodes, &call("freeze; discard")).await?;
     }
     Ok(())
 }
 
+/// Runs a script on all nodes at once, and returns their outputs one after another.
+async fn run_on_all(vms: &Vms, nodes: &[NodeName], script: &str) -> Result<String, FaultError> {
+    let script = format!("set -e\n{script}");
+    let outputs = join_all(nodes.iter().map(|node| vms.within(TIMEOUT, node, script.clone()))).await;
+    outputs.into_iter().map(|output| Ok(output?.stdout_text())).collect()
+}
+
+/// Checks that the kernel has dropped the old file system, and with it all unflushed data.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
     let held = vms.output(node, call("! is_discarded || echo discarded")).await?.trim() == "discarded";
     let evidence = if held { "nothing has its device open" } else { "something still uses it" };
@@ -137,16 +153,18 @@ pub(crate) async fn killed_containers(vms: &Vms, node: &NodeName) -> Result<Vec<
     Ok(vms.on(node, format!("cat {STATE}/containers\n")).await?.stdout_text().lines().map(str::to_owned).collect())
 }
 
-/// Ends the stall if no crash has followed it.
+/// The script that calls `remount` of `crash.sh`, with `then` appended to that command. If no crash has followed the stall, it only
+/// ends the stall.
 fn remount_script(then: &str) -> String {
     format!("set -e\n{}rm -rf {STATE}\n{}", call(&format!("remount{then}")), release(DataDisk::Volumes))
 }
 
-/// Without the host, only a reset of the VM can drop a file system that is still in use.
+/// The repair for the timer in the guest. Without the host, only a reset of the VM can drop a file system that is still in use.
 pub(crate) fn remount_in_guest() -> String {
     remount_script(" | if grep -q held; then echo b >/proc/sysrq-trigger; fi")
 }
 
+/// Repairs a crash. Cuts the node's power if something still uses the old file system, and starts a node that is off.
 pub(crate) async fn remount(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     if vms.states().await?.get(node) == Some(&DomainState::Running) {
         if !vms.within(TIMEOUT, node, remount_script("")).await?.stdout_text().contains("held") {

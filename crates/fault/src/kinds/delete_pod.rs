@@ -13,10 +13,9 @@ use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget, TargetPod};
 use crate::model::view::{ClusterView, PodView};
 use crate::vms::Vms;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use ktcw_adapters::kube::objects::grace_period;
 use ktcw_model::wait::retry;
-use serde_json::Value;
 use std::time::Duration;
 
 pub(super) const PRESET: Preset = ("delete-pod", Fault::DeletePod { force: false });
@@ -61,8 +60,8 @@ impl FaultKind for DeletePod {
     }
 
     fn script(&self, scene: &Scene) -> Script {
-        let delete = |pod| if self.force { Act::ForceDeletePod { pod } } else { Act::DeletePod { pod } };
-        Script::new(scene.each_pod(delete), scene.each_pod(|pod| Claim::PodDeleted { pod }), Vec::new())
+        let inject = scene.each_pod(|pod| if self.force { Act::ForceDeletePod { pod } } else { Act::DeletePod { pod } });
+        Script::new(inject, scene.each_pod(|pod| Claim::PodDeleted { pod }), Vec::new())
     }
 }
 
@@ -71,11 +70,11 @@ pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultErro
 }
 
 impl Vms {
-    /// Returns when the pod has ended.
+    /// Deletes a pod with its grace period, and returns when it has ended.
     pub(crate) async fn delete_pod(&self, pod: &TargetPod) -> Result<(), FaultError> {
         let Some(terminating) = self.begin_deletion(pod).await? else { return Ok(()) };
-        let is_gone = || async { self.find_pod(pod).await?.map_or(Ok(()), |_| Err(FaultError::unhealthy("it is terminating"))) };
-        retry("the pod to end", grace_period(&terminating) + POD_TERMINATION, is_gone).await.map_err(FaultError::unhealthy)
+        let deadline = grace_period(&terminating) + POD_TERMINATION;
+        retry("the pod to end", deadline, || self.check_pod_is_gone(pod)).await.map_err(FaultError::unhealthy)
     }
 
     /// Removes a pod from the API while it shuts down, so that its successor starts beside it. Returns when its processes have ended:
@@ -84,37 +83,49 @@ impl Vms {
     /// The ordinary deletion comes first, because a forced one alone cuts the grace period to two seconds, in which few successors start.
     pub(crate) async fn force_delete_pod(&self, pod: &TargetPod) -> Result<(), FaultError> {
         let Some(terminating) = self.begin_deletion(pod).await? else { return Ok(()) };
-        let events =
-            format!("/api/v1/namespaces/{}/events?fieldSelector=reason=Killing,involvedObject.uid={}", pod.namespace, pod.uid);
-        let shuts_down = || async {
-            let events = self.api()?.list(&events).await.map_err(FaultError::ours)?;
-            // A failed liveness probe has the same reason.
-            let is_stop = |event: &Value| event["message"].as_str().is_some_and(|text| text.starts_with("Stopping container"));
-            if events.iter().any(is_stop) { Ok(()) } else { Err(FaultError::unhealthy("it has not reacted")) }
-        };
         // A kubelet that cannot reach the API never reacts, so a timeout is not an error.
-        let _ = retry("the kubelet to stop the pod", KUBELET_REACTION, shuts_down).await;
+        let _ = retry("the kubelet to stop the pod", KUBELET_REACTION, || self.check_shutdown_has_begun(pod)).await;
         if let Err(error) = self.api()?.delete_pod_now(&terminating).await
             && self.find_pod(pod).await?.is_some()
         {
             return Err(FaultError::ours(error));
         }
-        let has_ended = || async {
-            let containers = self.count_containers(pod, "true").await?;
-            if containers == 0 { Ok(()) } else { Err(FaultError::unhealthy("its containers are running")) }
-        };
         // After this time, only another fault of the node can keep the pod alive or hide its end.
-        let _ = retry("the pod to end", grace_period(&terminating) + KUBELET_REACTION * 4, has_ended).await;
+        let deadline = grace_period(&terminating) + KUBELET_REACTION * 4;
+        let _ = retry("the pod to end", deadline, || self.check_containers_have_ended(pod)).await;
         Ok(())
     }
 
-    /// Returns the terminating pod, or `None` if it is already gone.
+    async fn check_pod_is_gone(&self, pod: &TargetPod) -> Result<(), FaultError> {
+        if self.find_pod(pod).await?.is_none() { Ok(()) } else { Err(FaultError::unhealthy("it is terminating")) }
+    }
+
+    /// Succeeds once the kubelet has reported that it stops a container of the pod.
+    async fn check_shutdown_has_begun(&self, pod: &TargetPod) -> Result<(), FaultError> {
+        let path =
+            format!("/api/v1/namespaces/{}/events?fieldSelector=reason=Killing,involvedObject.uid={}", pod.namespace, pod.uid);
+        let items = self.api()?.list(&path).await.map_err(FaultError::ours)?;
+        let mut messages = items.into_iter().filter_map(|item| serde_json::from_value::<Event>(item).ok()?.message);
+        // A failed liveness probe has the same reason.
+        if messages.any(|message| message.starts_with("Stopping container")) {
+            return Ok(());
+        }
+        Err(FaultError::unhealthy("it has not reacted"))
+    }
+
+    async fn check_containers_have_ended(&self, pod: &TargetPod) -> Result<(), FaultError> {
+        let containers = self.count_containers(pod, "true").await?;
+        if containers == 0 { Ok(()) } else { Err(FaultError::unhealthy("its containers are running")) }
+    }
+
+    /// Asks the API to delete a pod. Returns the terminating pod, or `None` if it is already gone.
     async fn begin_deletion(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
         let deleted = self.api()?.delete_pod(&pod.namespace, &pod.name, &pod.uid).await;
         deleted.map_err(FaultError::ours)?;
         self.find_pod(pod).await
     }
 
+    /// Reads the pod from the API. A successor with the same name does not count.
     async fn find_pod(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
         let named = self.api()?.pods(&format!("metadata.name={}", pod.name)).await.map_err(FaultError::ours)?;
         Ok(named.into_iter().find(|live| live.metadata.uid.as_ref() == Some(&pod.uid)))

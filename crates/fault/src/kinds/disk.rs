@@ -11,12 +11,14 @@ use ktcw_model::spec::{NodeName, Role};
 /// Without both options, `dmsetup` would flush the file system before it suspends the device.
 pub(super) const WITHOUT_FLUSH: &str = "--noflush --nolockfs";
 
-/// Without the option `disk`, a controller stands for its etcd member, unless it was chosen for its pods.
+/// The disk that a fault hits on a node. Without the option `disk`, a controller stands for its etcd member, unless it was chosen for
+/// its pods.
 fn target_disk(option: Option<DataDisk>, node: &NodeName, pods: &[TargetPod]) -> DataDisk {
     option.unwrap_or(if node.role() == Role::Controller && pods.is_empty() { DataDisk::Etcd } else { DataDisk::Volumes })
 }
 
 impl Scene<'_> {
+    /// Makes one act or claim for the disk of each target node. `option` is the fault's option `disk`.
     pub(super) fn each_disk<T>(&self, option: Option<DataDisk>, make: impl Fn(NodeName, DataDisk) -> T) -> Vec<T> {
         self.nodes.iter().map(|node| make(node.clone(), target_disk(option, node, self.pods))).collect()
     }
@@ -24,12 +26,12 @@ impl Scene<'_> {
 
 /// Fails unless etcd or the application has data on one of the targets' disks.
 pub(super) fn check_has_data(option: Option<DataDisk>, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-    let for_etcd = || chosen.nodes.iter().filter(|node| target_disk(option, node, &chosen.pods) == DataDisk::Etcd);
-    match for_etcd().find(|node| node.role() != Role::Controller) {
-        Some(worker) => Err(FaultError::not_applicable(format!("{worker} has no etcd disk"))),
-        None if for_etcd().next().is_some() => Ok(()),
-        None => check_has_volumes(chosen, view),
+    let with_etcd_disk: Vec<&NodeName> =
+        chosen.nodes.iter().filter(|node| target_disk(option, node, &chosen.pods) == DataDisk::Etcd).collect();
+    if let Some(worker) = with_etcd_disk.iter().find(|node| node.role() != Role::Controller) {
+        return Err(FaultError::not_applicable(format!("{worker} has no etcd disk")));
     }
+    if with_etcd_disk.is_empty() { check_has_volumes(chosen, view) } else { Ok(()) }
 }
 
 /// Fails unless all targets have a volume disk, and the application uses one of them. Without an application, the disks are enough.
@@ -37,13 +39,11 @@ pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(
     if let Some(node) = chosen.nodes.iter().find(|node| !view.kubelets().any(|kubelet| kubelet == *node)) {
         return Err(FaultError::not_applicable(format!("{node} runs no pods, so it has no volumes")));
     }
-    let is_target =
-        |it: &&PodView| if chosen.pods.is_empty() { chosen.nodes.contains(&it.pod.node) } else { chosen.pods.contains(&it.pod) };
-    let pods = || view.pods.iter().filter(is_target);
-    if view.pods.is_empty() || pods().any(|it| view.uses_volume_disk(it)) {
+    let target_pods: Vec<&PodView> = view.pods.iter().filter(|it| chosen.means(&it.pod)).collect();
+    if view.pods.is_empty() || target_pods.iter().any(|pod| view.uses_volume_disk(pod)) {
         return Ok(());
     }
-    Err(FaultError::not_applicable(match &volumes_elsewhere(pods(), view)[..] {
+    Err(FaultError::not_applicable(match &volumes_elsewhere(target_pods.into_iter(), view)[..] {
         [] => format!("the target pods have no volume on {}", chosen.names()),
         others => format!("the target pods have nothing on the volume disk of {}, only {}", chosen.names(), examples(others)),
     }))
@@ -57,17 +57,17 @@ pub fn volumes_elsewhere<'a>(pods: impl Iterator<Item = &'a PodView>, view: &Clu
         .collect()
 }
 
-/// Sets `$sectors`, `$target` (`linear`, `delay` or `flakey`), `$device` and `$options` from the disk's current mapping.
+/// The script that sets `$sectors`, `$target` (`linear`, `delay` or `flakey`), `$device` and `$options` from the disk's current mapping.
 pub(super) fn read_mapping(disk: DataDisk) -> String {
     format!("table=$(dmsetup table {}) || exit\nread -r _ sectors target device options <<<\"$table\"\n", disk.name())
 }
 
-/// Replaces the mapping, and ends a stall. It must follow `read_mapping`.
+/// The script that replaces the mapping, and ends a stall. It must follow `read_mapping`.
 pub(super) fn remap(disk: DataDisk, mapping: &str) -> String {
     format!("dmsetup load {0} --table \"0 $sectors {mapping}\"\ndmsetup resume {WITHOUT_FLUSH} {0}\n", disk.name())
 }
 
-/// Ends a stall or a delay. A disk that fails writes stays as it is, because only a power cut shows what it has lost.
+/// The script that ends a stall or a delay. A disk that fails writes stays as it is, because only a power cut shows what it has lost.
 pub(crate) fn release(disk: DataDisk) -> String {
     format!("{}[ \"$target\" != flakey ] || exit 0\n{}", read_mapping(disk), remap(disk, "linear $device 0"))
 }

@@ -15,7 +15,7 @@ use crate::model::view::ClusterView;
 use crate::vms::Vms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::objects::{full_name, is_serving};
-use ktcw_adapters::kube::{self, Budgets, Pods, RefusedEviction, Remaining};
+use ktcw_adapters::kube::{self, Api, Budgets, Pods, RefusedEviction, Remaining};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
 use tokio::sync::watch;
@@ -30,28 +30,29 @@ impl FaultKind for Drain {
     }
 
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
-        let on_targets = || view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node));
-        if on_targets().next().is_some() && on_targets().all(|it| it.is_static) {
+        let on_targets: Vec<_> = view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node)).collect();
+        if !on_targets.is_empty() && on_targets.iter().all(|pod| pod.is_static) {
             return Err(FaultError::not_applicable(format!(
                 "{} has only static pods, which a drain does not evict",
                 chosen.names()
             )));
         }
-        match view.pods.is_empty() || view.kubelets().any(|node| !chosen.nodes.contains(node)) {
-            true => Ok(()),
-            false => Err(FaultError::not_applicable(format!("the cluster has no other node for the pods of {}", chosen.names()))),
+        let has_other_node = view.kubelets().any(|node| !chosen.nodes.contains(node));
+        if !view.pods.is_empty() && !has_other_node {
+            return Err(FaultError::not_applicable(format!("the cluster has no other node for the pods of {}", chosen.names())));
         }
+        Ok(())
     }
 
     fn needs_kubelet(&self) -> bool {
         true
     }
 
-    /// It may wait for a disruption budget that another fault has used up.
     fn removal(&self) -> Option<Removal> {
         Some(Removal::All)
     }
 
+    /// A drain stands alone, because it may wait for a disruption budget that another fault has used up.
     fn profile(&self) -> Option<Profile> {
         Some(Profile {
             effect: Effect::Eviction,
@@ -79,56 +80,77 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultErro
 }
 
 impl Vms {
-    pub(crate) async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), FaultError> {
+    pub(crate) async fn uncordon(&self, node: &NodeName) -> Result<(), FaultError> {
         let api = self.api()?;
-        retry("the API", self.deadline(), || api.cordon(node, cordoned)).await.map_err(FaultError::ours)
+        retry("the API", self.deadline(), || api.cordon(node, false)).await.map_err(FaultError::ours)
     }
 
+    /// Cordons a node, and evicts its pods until they are gone. Gives up after [`POD_TERMINATION`], or as soon as an eviction is refused
+    /// for good. The cause of the error then says whether the application is to blame.
     pub(crate) async fn drain(&self, node: &NodeName) -> Result<(), FaultError> {
-        self.cordon(node, true).await?;
-        let (api, drain) = (self.api()?, kube::Drain::new(node, Pods::All));
-        let (sender, mut remaining) = watch::channel(Vec::<Remaining>::new());
-        let evict = || async { api.evict(&drain).await.inspect(|left| drop(sender.send_replace(left.clone()))) };
-        let is_permanent = |pod: &Remaining| pod.refusal.as_ref().is_some_and(|refusal| refusal.is_permanent);
-        let late = tokio::select! {
-            ended = drain.finish(POD_TERMINATION, |_| (), evict) => match ended {
+        let api = self.api()?;
+        retry("the API", self.deadline(), || api.cordon(node, true)).await.map_err(FaultError::ours)?;
+        let drain = kube::Drain::new(node, Pods::All);
+        // The channel holds the pods that the latest attempt has left on the node.
+        let (sender, mut receiver) = watch::channel(Vec::<Remaining>::new());
+        let evict = || async { api.evict(&drain).await.inspect(|remaining| drop(sender.send_replace(remaining.clone()))) };
+        let timeout_message = tokio::select! {
+            finished = drain.finish(POD_TERMINATION, |_| (), evict) => match finished {
                 Ok(()) => return Ok(()),
-                Err(late) => late.to_string(),
+                Err(timed_out) => timed_out.to_string(),
             },
-            _ = remaining.wait_for(|left| left.iter().any(is_permanent)) => String::new(),
+            _ = receiver.wait_for(|remaining| has_permanent_refusal(remaining)) => String::new(),
         };
-        let (left, mut errors) = (sender.send_replace(Vec::new()), Vec::new());
-        for refusal in left.iter().filter_map(|pod| pod.refusal.as_ref()) {
-            // After a permanent refusal, the other budgets have not had their time.
-            if refusal.is_permanent || !left.iter().any(is_permanent) {
-                errors.push(explain(refusal, &api.budgets_of(&refusal.pod).await.map_err(FaultError::ours)?));
-            }
-        }
-        let timeout = if left.is_empty() { FaultError::ours(late) } else { FaultError::unhealthy(late) };
-        Err(errors.into_iter().max_by_key(|error| error.cause).unwrap_or(timeout))
+        let remaining = sender.send_replace(Vec::new());
+        Err(match worst_refusal(api, &remaining).await? {
+            Some(error) => error,
+            None if remaining.is_empty() => FaultError::ours(timeout_message),
+            None => FaultError::unhealthy(timeout_message),
+        })
     }
+}
+
+fn has_permanent_refusal(remaining: &[Remaining]) -> bool {
+    remaining.iter().any(|pod| pod.refusal.as_ref().is_some_and(|refusal| refusal.is_permanent))
+}
+
+/// Explains the refused eviction that says the most against the application. Returns `None` if no eviction was refused.
+async fn worst_refusal(api: &Api, remaining: &[Remaining]) -> Result<Option<FaultError>, FaultError> {
+    // A permanent refusal ends the drain early, so the other budgets have not had their time.
+    let has_ended_early = has_permanent_refusal(remaining);
+    let mut errors = Vec::new();
+    for refusal in remaining.iter().filter_map(|pod| pod.refusal.as_ref()) {
+        if refusal.is_permanent || !has_ended_early {
+            let budgets = api.budgets_of(&refusal.pod).await.map_err(FaultError::ours)?;
+            errors.push(explain(refusal, &budgets));
+        }
+    }
+    Ok(errors.into_iter().max_by_key(|error| error.cause))
 }
 
 /// Decides whose fault a refused eviction is. A budget is right to wait for a replica that is not ready.
 fn explain(RefusedEviction { pod, why, is_permanent }: &RefusedEviction, Budgets { names, pods }: &Budgets) -> FaultError {
-    let is_unschedulable = |pod: &&Pod| {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        conditions.any(|condition| condition.reason.as_deref() == Some("Unschedulable"))
-    };
     let budgets = if names.is_empty() { String::new() } else { format!(" (PodDisruptionBudget {})", names.join(" and ")) };
     let refused = format!("pod {} cannot be evicted{budgets}", full_name(&pod.metadata));
-    match (pods.iter().find(is_unschedulable), pods.iter().find(|pod| !is_serving(pod))) {
-        _ if *is_permanent => FaultError::defect(format!("{refused}: {why}")),
-        (Some(pending), _) => FaultError::not_applicable(format!(
-            "{refused}, because the cluster has no room for pod {}",
-            full_name(&pending.metadata)
-        )),
-        (None, Some(unready)) => {
-            FaultError::unhealthy(format!("{refused}, because pod {} is not ready", full_name(&unready.metadata)))
-        }
-        (None, None) if names.is_empty() => FaultError::unhealthy(format!("{refused}: {why}")),
-        (None, None) => FaultError::defect(format!("{refused}, although all replicas are ready: {why}")),
+    if *is_permanent {
+        return FaultError::defect(format!("{refused}: {why}"));
     }
+    if let Some(pending) = pods.iter().find(|pod| is_unschedulable(pod)) {
+        let pending = full_name(&pending.metadata);
+        return FaultError::not_applicable(format!("{refused}, because the cluster has no room for pod {pending}"));
+    }
+    if let Some(unready) = pods.iter().find(|pod| !is_serving(pod)) {
+        return FaultError::unhealthy(format!("{refused}, because pod {} is not ready", full_name(&unready.metadata)));
+    }
+    if names.is_empty() {
+        return FaultError::unhealthy(format!("{refused}: {why}"));
+    }
+    FaultError::defect(format!("{refused}, although all replicas are ready: {why}"))
+}
+
+fn is_unschedulable(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.reason.as_deref() == Some("Unschedulable"))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// The path of the certificate and of its key, without their endings.
 pub(crate) const SERVER_CERT: &str = "/etc/etcd/pki/server";
-/// Backup of the server certificate while a drill replaces it.
+/// The directory with the backup of the server certificate while a drill replaces it.
 pub(crate) const CERT_BACKUP: &str = "/run/ktcw-drill/pki";
 
 pub(super) struct ExpireCert {
@@ -34,9 +34,12 @@ pub(super) struct ExpireCert {
 
 impl FaultKind for ExpireCert {
     fn problems(&self) -> Vec<String> {
-        let (seconds, why) = (self.seconds, "the run waits until the certificate has expired");
-        let problem = format!("fault.seconds: {seconds} is too long, {why}; accepted: up to {MAX_CERT_SECONDS}");
-        Vec::from_iter((seconds > MAX_CERT_SECONDS).then_some(problem))
+        let seconds = self.seconds;
+        if seconds <= MAX_CERT_SECONDS {
+            return Vec::new();
+        }
+        let why = "the run waits until the certificate has expired";
+        vec![format!("fault.seconds: {seconds} is too long, {why}; accepted: up to {MAX_CERT_SECONDS}")]
     }
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -62,36 +65,33 @@ impl FaultKind for ExpireCert {
     }
 }
 
+/// Reads the member's certificate, and checks by the host's clock that it has expired.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
-    let (plan, stem) = vms.server_cert(node)?;
-    let pem = vms.output(node, format!("cat {stem}.pem\n")).await?;
+    let plan = vms.server_cert(node)?;
+    let pem = vms.output(node, format!("cat {SERVER_CERT}.pem\n")).await?;
     let findings = vms.keyring.check_cert(plan, &pem, (vms.clock)());
     let expired = findings.iter().find(|finding| matches!(finding.problem, ktcw_pki::check::CertificateProblem::Expired { .. }));
     Ok(Proof { held: expired.is_some(), evidence: expired.map_or("the certificate is valid".to_owned(), ToString::to_string) })
 }
 
-/// Restores the server certificate from its backup, and keeps one that the user has installed meanwhile.
-pub(crate) fn restore_cert(stem: &str) -> String {
-    let stem = quote(stem);
-    format!(
-        "if [ -e {CERT_BACKUP}/cert.pem ]; then \
-         sha256sum {CERT_BACKUP}/{{key,cert}}.pem | sed \"s| /.*key.pem| \"{stem}\"-key.pem|; s| /.*cert.pem| \"{stem}\".pem|\" | {KEEP_EDITS} --report-later; \
-         cp {CERT_BACKUP}/key.pem {stem}-key.pem; cp {CERT_BACKUP}/cert.pem {stem}.pem; \
-         rm -rf {CERT_BACKUP}; fi\n"
-    )
+/// The script that restores the server certificate from its backup, and keeps a copy of one that the user has installed meanwhile.
+pub(crate) fn restore_cert() -> String {
+    format!("keep_edits() {{ {KEEP_EDITS} --report-later; }}\n{}", include_str!("restore_cert.sh"))
 }
 
 impl Vms {
-    /// The planned server certificate of a member, and its path without extension.
-    pub(crate) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), FaultError> {
-        let stem = SERVER_CERT;
-        let found = self.plan.certs.iter().find(|cert| cert.node.as_ref() == Some(node) && cert.at.as_deref() == Some(stem));
-        found.map(|cert| (cert, stem)).ok_or_else(|| FaultError::ours(format!("{node} has no etcd server certificate")))
+    /// The planned server certificate of a member.
+    pub(crate) fn server_cert(&self, node: &NodeName) -> Result<&CertPlan, FaultError> {
+        let found =
+            self.plan.certs.iter().find(|cert| cert.node.as_ref() == Some(node) && cert.at.as_deref() == Some(SERVER_CERT));
+        found.ok_or_else(|| FaultError::ours(format!("{node} has no etcd server certificate")))
     }
 
-    async fn put_cert(&self, node: &NodeName, stem: &str, pair: &KeyCert) -> Result<(), FaultError> {
+    /// Installs a server certificate and its key, after saving a copy of files that the user has edited.
+    async fn put_cert(&self, node: &NodeName, pair: &KeyCert) -> Result<(), FaultError> {
         let deadline = self.deadline();
-        let (key, cert) = (format!("{stem}-key.pem"), format!("{stem}.pem"));
+        let key = format!("{SERVER_CERT}-key.pem");
+        let cert = format!("{SERVER_CERT}.pem");
         // A fault cannot tell the user about a copy, so the next command that replaces files does.
         let versions = format!("{}  {key}\n{}  {cert}\n", sha256_hex(pair.key.expose()), sha256_hex(&pair.cert));
         self.within(deadline * 2, node, format!("printf %s {} | {KEEP_EDITS} --report-later\n", quote(&versions))).await?;
@@ -99,9 +99,9 @@ impl Vms {
         put(&*self.guest, node, &cert, pair.cert.as_bytes(), 0o644, deadline).await.map_err(FaultError::ours)
     }
 
-    /// SHA-256 of the server certificate that a member should have.
+    /// The SHA-256 of the server certificate that a member should have.
     pub(crate) fn server_cert_sum(&self, node: &NodeName) -> Option<String> {
-        let (plan, _) = self.server_cert(node).ok()?;
+        let plan = self.server_cert(node).ok()?;
         let pem = self.keyring.item(&PkiItem::Cert { id: plan.id.clone() })?;
         Some(sha256_hex(pem.expose()))
     }
@@ -109,28 +109,23 @@ impl Vms {
     /// Installs a server certificate that expires after a few seconds, waits until it has expired, and restarts etcd to close
     /// existing connections. Returns when etcd serves again: a member that is still starting would be silent with any certificate.
     pub(crate) async fn expire_cert(&self, node: &NodeName, seconds: u32) -> Result<(), FaultError> {
-        let (plan, stem) = self.server_cert(node)?;
-        let (backup, quoted) = (CERT_BACKUP, quote(stem));
-        let keep = format!(
-            "set -e\numask 077\nif [ ! -e {backup}/cert.pem ]; then mkdir -p {backup}; cp {quoted}-key.pem {backup}/key.pem; \
-             cp {quoted}.pem {backup}/cert.pem; fi\n"
-        );
-        self.on(node, keep).await?;
+        let plan = self.server_cert(node)?;
+        self.on(node, include_str!("back_up_cert.sh").to_owned()).await?;
         let lifetime = Duration::from_secs(u64::from(seconds));
         let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(FaultError::ours)?;
-        self.put_cert(node, stem, &pair).await?;
+        self.put_cert(node, &pair).await?;
         let margin = Duration::from_secs_f64(1.0 + self.plan.resolved.dilation.wall_clock_error_s());
         sleep(cluster_time::from_host(lifetime + margin)).await;
         let deadline = self.plan.timers.etcd_election() * RESTART_ELECTIONS;
         self.within(deadline, node, "systemctl restart etcd.service\n".to_owned()).await.map(|_| ())
     }
 
-    /// Needs no restart, because etcd reads its certificate for every connection.
+    /// Installs the normal server certificate again. That needs no restart, because etcd reads its certificate for every connection.
     pub(crate) async fn renew_cert(&self, node: &NodeName) -> Result<(), FaultError> {
-        let (plan, stem) = self.server_cert(node)?;
+        let plan = self.server_cert(node)?;
         let pair =
             self.keyring.identity(&plan.id).ok_or_else(|| FaultError::ours(format!("{} is not in the key store", plan.id)))?;
-        self.put_cert(node, stem, &pair).await?;
-        self.on(node, format!("rm -rf {}\n", CERT_BACKUP)).await.map(|_| ())
+        self.put_cert(node, &pair).await?;
+        self.on(node, format!("rm -rf {CERT_BACKUP}\n")).await.map(|_| ())
     }
 }

@@ -59,12 +59,13 @@ impl FaultKind for FailDisk {
     }
 }
 
-/// `dm-flakey` works for 0 s and fails for 1 s in turn, so it always fails. Reads still work.
+/// The script that makes all writes fail. `dm-flakey` works for 0 s and fails for 1 s in turn, so it always fails. Reads still work.
 pub(crate) fn fail(disk: DataDisk) -> String {
     read_mapping(disk) + &remap(disk, "flakey $device 0 0 1 1 error_writes")
 }
 
-/// Looks first, because a repair may be repeated, or follow an injection that never happened.
+/// Cuts the power of a node whose disk fails writes, and starts the node again. It looks at the disk first, because a repair may be
+/// repeated, or follow an injection that never happened.
 pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<(), FaultError> {
     if vms.states().await?.get(node) == Some(&DomainState::Running) {
         if !vms.output(node, format!("dmsetup table {}\n", disk.name())).await?.contains("flakey") {
@@ -75,7 +76,8 @@ pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Resul
     power_on(vms, node).await
 }
 
-/// Writes directly and without a flush. A flush would abort the journal, and the application should be the one to meet the error.
+/// Checks that a direct write fails. It does not flush: that would abort the journal, and the application should be the one to meet the
+/// error.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
     let file = format!("/var/lib/{}/.ktcw-drill", disk.name());
     let output =

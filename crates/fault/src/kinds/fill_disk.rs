@@ -26,9 +26,9 @@ const VOLUME_FILLER: &str = "/var/lib/volumes/.ktcw-drill-filler";
 /// The name of its file in [`super::boot_settings::SETTINGS_DIR`], which exists for as long as the volume disk is full.
 pub(crate) const SETTING: &str = "full-volume-disk";
 
-/// ext4 keeps this number of blocks for itself, even from root.
+/// The file with the number of blocks that ext4 keeps for itself, even from root.
 const RESERVE: &str = "/sys/fs/ext4/$(basename $(realpath /dev/mapper/volumes))/reserved_clusters";
-/// Its default on disks of 1 GiB or more, from `ext4_set_resv_clusters` in Linux.
+/// The default of that number on disks of 1 GiB or more, from `ext4_set_resv_clusters` in Linux.
 const USUAL_RESERVE: u32 = 4096;
 
 pub(super) const PRESET: Preset = ("fill-disk", Fault::FillDisk { disk: FilledDisk::Volumes });
@@ -75,7 +75,8 @@ impl FaultKind for FillDisk {
     }
 }
 
-/// Allocated blocks take no space on the host. ext4 keeps those that it could allocate before it failed.
+/// The script that fills a disk. It asks for far too much, and ext4 keeps the blocks that it could allocate before it failed. Allocated
+/// blocks take no space on the host.
 pub(crate) fn fill(disk: FilledDisk) -> String {
     match disk {
         FilledDisk::System => {
@@ -88,6 +89,7 @@ pub(crate) fn fill(disk: FilledDisk) -> String {
     }
 }
 
+/// The script that undoes [`fill`]. It does nothing if the disk has not been filled.
 pub(crate) fn free(disk: FilledDisk) -> String {
     match disk {
         // Without a restart, the kubelet would keep reporting disk pressure for five minutes.
@@ -96,13 +98,14 @@ pub(crate) fn free(disk: FilledDisk) -> String {
                 "if [ -e {SYSTEM_FILLER} ]; then rm {SYSTEM_FILLER}; systemctl --no-block try-restart kubelet.service || true; fi\n"
             )
         }
-        // Syncs only the directory, so that a power cut cannot bring the file back.
+        // This syncs only the directory, so that a power cut cannot bring the file back.
         FilledDisk::Volumes => {
             remove_setting(SETTING, &format!("echo {USUAL_RESERVE} >{RESERVE}\nrm -f {VOLUME_FILLER}\nsync {VOLUMES_DIR}\n"))
         }
     }
 }
 
+/// Checks that another MiB cannot be allocated.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: FilledDisk) -> Result<Proof, FaultError> {
     let filler = if disk == FilledDisk::System { SYSTEM_FILLER } else { VOLUME_FILLER };
     // A write would make ext4 flush other files in search of space.

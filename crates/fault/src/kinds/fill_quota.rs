@@ -14,12 +14,12 @@ use crate::vms::{OVERRIDE, override_unit};
 use etcd_client::{AlarmAction, AlarmType, CompactionOptions, DeleteOptions};
 use ktcw_model::wait::Readiness;
 
-/// Size of each of those values. etcd refuses requests above 1.5 MiB.
+/// The size of each value that fills the database. etcd refuses requests above 1.5 MiB.
 const FILL_BYTES: usize = 1 << 20;
 
-/// Number of values that exceeds every quota (8 GiB).
+/// A number of such values that exceeds every quota (8 GiB).
 const MAX_FILLS: usize = 8192;
-/// Maximum size of etcd's old write-ahead log: five files of 64 MiB.
+/// The maximum size of etcd's old write-ahead log: five files of 64 MiB.
 const OLD_LOG_MIB: u32 = 320;
 
 pub(super) struct FillQuota {
@@ -49,13 +49,17 @@ impl FaultKind for FillQuota {
     }
 
     fn script(&self, scene: &Scene) -> Script {
-        let set_quota = |mib| scene.each_node(|node| [Act::Quota { node, mib }, Act::AwaitHealthy]).concat();
         Script {
-            prepare: set_quota(Some(self.room_mib)),
-            tidy: set_quota(None),
+            prepare: set_quota_in_turn(scene, Some(self.room_mib)),
+            tidy: set_quota_in_turn(scene, None),
             ..Script::new(vec![Act::Fill], vec![Claim::Alarm { name: "NOSPACE".to_owned() }], vec![Act::FreeSpace])
         }
     }
+}
+
+/// The acts that restart one member after another with this quota, or with the normal one.
+fn set_quota_in_turn(scene: &Scene, mib: Option<u32>) -> Vec<Act> {
+    scene.each_node(|node| [Act::Quota { node, mib }, Act::AwaitHealthy]).concat()
 }
 
 /// Checks that `fill-quota` cannot fill the members' disks completely, because etcd could not be repaired after that. `bytes` is
@@ -76,6 +80,7 @@ pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -
     Err(NoTarget::InsufficientSpace { drill: name.to_owned(), room, held, max_addable: available.saturating_sub(held) })
 }
 
+/// The script that restarts etcd with a quota of `mib`. With `None`, it restores the normal quota if a fault has changed it.
 pub(crate) fn quota(mib: Option<u32>) -> String {
     let definition = match mib {
         Some(mib) => override_unit(&format!("s/--quota-backend-bytes=[0-9]+/--quota-backend-bytes={}/", u64::from(mib) << 20)),
@@ -86,35 +91,36 @@ pub(crate) fn quota(mib: Option<u32>) -> String {
 
 /// Writes until etcd refuses, and waits until all members report the alarm.
 pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
-    let link = link(etcd_cluster, 0)?;
-    let value = vec![b'x'; FILL_BYTES];
-    let mut refused = None;
-    for i in 0..MAX_FILLS {
-        let (key, value) = (format!("{FILL_KEYS}{i}"), value.clone());
-        match link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
-            Ok(_) => (),
-            Err(error) if error.to_string().contains("database space exceeded") => {
-                refused = Some(i);
-                break;
-            }
-            Err(error) => return Err(FaultError::unhealthy(format!("after {i} MiB: {error}"))),
-        }
-    }
-    if refused.is_none() {
-        return Err(FaultError::ours(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota")));
-    }
-    let probe = || async {
-        let alarmed =
-            statuses(etcd_cluster).await.iter().filter(|s| s.as_ref().is_ok_and(|s| has_alarm(&s.errors, "NOSPACE"))).count();
+    write_until_refused(etcd_cluster).await?;
+    until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), || async {
+        let statuses = statuses(etcd_cluster).await;
+        let alarmed = statuses.iter().flatten().filter(|status| has_alarm(&status.errors, "NOSPACE")).count();
         if alarmed == etcd_cluster.members.len() {
             Readiness::Ready(())
         } else {
             Readiness::NotYet(format!("{alarmed} members report it"))
         }
-    };
-    until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
+    })
+    .await
 }
 
+/// Writes values of 1 MiB until etcd says that its quota is reached.
+async fn write_until_refused(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
+    let link = link(etcd_cluster, 0)?;
+    for written in 0..MAX_FILLS {
+        let key = format!("{FILL_KEYS}{written}");
+        let value = vec![b'x'; FILL_BYTES];
+        match link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
+            Ok(_) => (),
+            Err(error) if error.to_string().contains("database space exceeded") => return Ok(()),
+            Err(error) => return Err(FaultError::unhealthy(format!("after {written} MiB: {error}"))),
+        }
+    }
+    Err(FaultError::ours(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota")))
+}
+
+/// Repairs a full quota as etcd's documentation prescribes: deletes the filler keys, compacts the history, defragments each member to
+/// shrink its file, and clears the alarms. It is safe to repeat.
 pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
     // After an interrupted run a member may still be starting.
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
@@ -125,7 +131,7 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultEr
         .await
         .map_err(FaultError::unhealthy)?;
     let revision = deleted.header().map_or(0, |header| header.revision());
-    // Waits until the compaction has finished. An earlier defragmentation would copy the old data.
+    // A physical compaction returns only when it has finished. An earlier defragmentation would copy the old data.
     let physical = Some(CompactionOptions::new().with_physical());
     let compacted = first.ask(deadline, |mut client| async move { client.compact(revision, physical).await }).await;
     match compacted {
@@ -138,11 +144,11 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultEr
         let link = link(etcd_cluster, i)?;
         link.ask(deadline * 2, |mut client| async move { client.defragment().await }).await.map_err(FaultError::unhealthy)?;
     }
-    for alarm in list_alarms(etcd_cluster).await? {
+    for (member, _) in list_alarms(etcd_cluster).await? {
         first
             .ask(deadline, |mut client| async move {
                 let mut options = etcd_client::AlarmOptions::new();
-                options.with_member(alarm.0.0);
+                options.with_member(member.0);
                 client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(options)).await
             })
             .await

@@ -49,22 +49,28 @@ impl FaultKind for Flap {
 /// Kills the current leader `times` times. A cluster that does not recover in between has a defect.
 pub(crate) async fn flap(etcd_cluster: &EtcdCluster, injector: &dyn Injector, times: u8) -> Result<(), FaultError> {
     let defect = |why: FaultError| FaultError::defect(format!("{}: {why}", Act::Flap { times }));
-    for i in 0..times {
+    for kill in 1..=times {
         let members = views(etcd_cluster, &statuses(etcd_cluster).await);
-        let no_leader = || defect(FaultError::unhealthy(format!("no leader before kill {}", i + 1)));
-        let (leader, view) = leader_among(&members).ok_or_else(no_leader)?;
+        let Some((leader, view)) = leader_among(&members) else {
+            return Err(defect(FaultError::unhealthy(format!("no leader before kill {kill}"))));
+        };
         let node = view.node.clone();
         injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
-        let probe = || async {
-            let members = views(etcd_cluster, &statuses(etcd_cluster).await);
-            match leader_among(&members) {
-                Some((next, _)) if next != leader => Readiness::Ready(()),
-                _ => Readiness::NotYet("no leader".to_owned()),
-            }
-        };
-        until("another etcd member to become the leader", recovery_timeout(etcd_cluster), probe).await.map_err(defect)?;
+        await_other_leader(etcd_cluster, leader).await.map_err(defect)?;
         injector.perform(&Act::Start { node, process: Process::Etcd }).await?;
         await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(defect)?;
     }
     Ok(())
+}
+
+/// Waits until a member other than the one with the index `old_leader` leads.
+async fn await_other_leader(etcd_cluster: &EtcdCluster, old_leader: usize) -> Result<(), FaultError> {
+    until("another etcd member to become the leader", recovery_timeout(etcd_cluster), || async {
+        let members = views(etcd_cluster, &statuses(etcd_cluster).await);
+        match leader_among(&members) {
+            Some((leader, _)) if leader != old_leader => Readiness::Ready(()),
+            _ => Readiness::NotYet("no leader".to_owned()),
+        }
+    })
+    .await
 }

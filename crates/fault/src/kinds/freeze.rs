@@ -39,6 +39,7 @@ pub(crate) async fn suspend(vms: &Vms, node: &NodeName) -> Result<(), FaultError
     vms.with_domain(node, |host, domain, owner| host.suspend(domain, owner)).await
 }
 
+/// Lets a suspended VM run again, and corrects its clock, which has stood still.
 pub(crate) async fn resume(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.resume(domain, owner)).await?;
     super::skew_clock::set_clock(vms, node, 0).await

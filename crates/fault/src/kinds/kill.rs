@@ -10,8 +10,13 @@ use crate::model::injector::Proof;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{ETCD_DIR, HAS_DATA, JOINING, OVERRIDE, PROCESSES, Vms};
+use crate::vms::Vms;
 use ktcw_model::spec::NodeName;
+
+/// Defines the shell function `processes`.
+pub(crate) const PROCESSES: &str = include_str!("processes.sh");
+/// Defines the shell function `is_joining`.
+pub(crate) const IS_JOINING: &str = include_str!("is_joining.sh");
 
 pub(super) struct Kill {
     pub process: Process,
@@ -46,32 +51,56 @@ impl FaultKind for Kill {
     }
 }
 
-pub(crate) fn down(process: Process, graceful: bool) -> String {
-    // The `stop` keeps systemd from restarting the service after a second.
-    let kill = if graceful { String::new() } else { format!("systemctl kill --signal=KILL {process}.service || true\n") };
-    format!("{kill}systemctl stop {process}.service\n")
+/// The script that stops a unit gracefully.
+pub(crate) fn stop(process: Process) -> String {
+    format!("systemctl stop {process}.service\n")
 }
 
-/// Starts a unit without waiting for it, because etcd is only ready once it has a quorum, which may need the next member. Refuses
-/// to start etcd without data: it could take part in creating a new, empty cluster.
+/// The script that kills a unit's processes. It also stops the unit, which keeps systemd from restarting it after a second.
+pub(crate) fn kill(process: Process) -> String {
+    format!("systemctl kill --signal=KILL {process}.service || true\n{}", stop(process))
+}
+
+/// The script that starts a unit. It does not wait, because etcd is only ready once it has a quorum, which may need the next member.
+/// It refuses to start etcd without data, which could take part in creating a new, empty cluster.
 pub(crate) fn start(process: Process) -> String {
     let unit =
         format!("systemctl reset-failed {process}.service 2>/dev/null || true\nsystemctl start --no-block {process}.service\n");
     if process != Process::Etcd {
         return unit;
     }
-    format!(
-        "if ! mountpoint -q {ETCD_DIR}; then systemctl start var-lib-etcd.mount; fi\n\
-         if ! {{ {HAS_DATA}; }}; then echo 'etcd has no data here, and would start as a new, empty member' >&2; exit 1; fi\n\
-         if {JOINING}; then rm -f {OVERRIDE}; systemctl daemon-reload; fi\n{unit}"
-    )
+    format!("{IS_JOINING}{}{unit}", include_str!("before_etcd_start.sh"))
 }
 
-/// Whether the process runs, or, without `should_run`, whether it is down.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process, should_run: bool) -> Result<Proof, FaultError> {
-    let seen = vms.output(node, format!("{PROCESSES}systemctl show -P ActiveState {process}\nprocesses {process}\n")).await?;
-    let (unit, running) = seen.split_once('\n').unwrap_or((&seen, ""));
-    let count = running.lines().count();
-    let held = if should_run { unit == "active" && count > 0 } else { ["inactive", "failed"].contains(&unit) && count == 0 };
-    Ok(Proof { held, evidence: format!("unit {unit}, {count} processes") })
+/// Checks that the unit is inactive or has failed, and that no process of it is left.
+pub(crate) async fn prove_down(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
+    let unit = ObservedUnit::read(vms, node, process).await?;
+    let held = matches!(unit.state.as_str(), "inactive" | "failed") && unit.processes == 0;
+    Ok(Proof { held, evidence: unit.describe() })
+}
+
+/// Checks that the unit is active and has a process.
+pub(crate) async fn prove_running(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
+    let unit = ObservedUnit::read(vms, node, process).await?;
+    Ok(Proof { held: unit.state == "active" && unit.processes > 0, evidence: unit.describe() })
+}
+
+/// A systemd unit at one moment.
+struct ObservedUnit {
+    /// systemd's `ActiveState`.
+    state: String,
+    processes: usize,
+}
+
+impl ObservedUnit {
+    async fn read(vms: &Vms, node: &NodeName, process: Process) -> Result<ObservedUnit, FaultError> {
+        let output =
+            vms.output(node, format!("{PROCESSES}systemctl show -P ActiveState {process}\nprocesses {process}\n")).await?;
+        let (state, processes) = output.split_once('\n').unwrap_or((&output, ""));
+        Ok(ObservedUnit { state: state.to_owned(), processes: processes.lines().count() })
+    }
+
+    fn describe(&self) -> String {
+        format!("unit {}, {} processes", self.state, self.processes)
+    }
 }

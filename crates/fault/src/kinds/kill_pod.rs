@@ -38,7 +38,7 @@ impl FaultKind for KillPod {
     }
 }
 
-/// For [`Vms::change_containers`].
+/// The command for [`Vms::change_containers`] that kills all processes of a container.
 pub(crate) const KILL: &str = "echo 1 >$group/cgroup.kill";
 
 pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {

@@ -91,7 +91,7 @@ pub enum Removal {
 
 /// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
 pub trait FaultKind {
-    /// What is wrong with its options, one line each, with the accepted values.
+    /// Lists what is wrong with its options, one line each, with the accepted values.
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
@@ -140,7 +140,7 @@ pub trait FaultKind {
         None
     }
 
-    /// `None`: sweeps and searches never use it, and no optional step shares a node with it.
+    /// How sweeps and searches use the fault. Without a profile they never use it, and no optional step shares a node with it.
     fn profile(&self) -> Option<Profile>;
 
     /// The acts that inject and repair the fault on these targets, and the claims that prove it.
@@ -148,7 +148,7 @@ pub trait FaultKind {
 }
 
 impl Fault {
-    /// The implementation of this fault, with its options.
+    /// The implementation of this fault, with its options. Each is in the file of `kinds` that has its name.
     pub fn kind(&self) -> Box<dyn FaultKind> {
         match *self {
             Fault::Kill { process } => Box::new(kill::Kill { process, graceful: false }),
@@ -215,11 +215,11 @@ pub struct Scene<'a> {
     pub target: &'a FaultTarget,
     /// The target nodes, or the nodes of the target pods.
     pub nodes: &'a [NodeName],
-    /// Empty unless the rule selects pods.
+    /// The target pods. The list is empty unless the rule selects pods.
     pub pods: &'a [TargetPod],
     /// All etcd members.
     pub members: &'a [NodeName],
-    /// All physical hosts. Empty if this computer runs all nodes.
+    /// All physical hosts. The list is empty if this computer runs all nodes.
     pub hosts: &'a [HostView],
     /// The cluster's timers, for acts that wait.
     pub timing: &'a Timing,
@@ -228,10 +228,12 @@ pub struct Scene<'a> {
 }
 
 impl Scene<'_> {
+    /// Makes one act or claim for each target node.
     fn each_node<T>(&self, make: impl Fn(NodeName) -> T) -> Vec<T> {
         self.nodes.iter().cloned().map(make).collect()
     }
 
+    /// Makes one act or claim for each target pod.
     fn each_pod<T>(&self, make: impl Fn(TargetPod) -> T) -> Vec<T> {
         self.pods.iter().cloned().map(make).collect()
     }
@@ -242,10 +244,13 @@ impl Scene<'_> {
         members.map(|node| Claim::Silent { node: node.clone() }).collect()
     }
 
-    /// The hosts that are the target, starting with that of the first node. Empty for other targets.
+    /// The hosts that are the target, starting with the host of the first node. The list is empty if the target is not about hosts.
     fn target_hosts(&self) -> Vec<&HostView> {
-        let is_target = |host: &&HostView| self.target.is_host() && host.nodes.iter().any(|node| self.nodes.contains(node));
-        let mut hosts: Vec<&HostView> = self.hosts.iter().filter(is_target).collect();
+        if !self.target.is_host() {
+            return Vec::new();
+        }
+        let mut hosts: Vec<&HostView> =
+            self.hosts.iter().filter(|host| host.nodes.iter().any(|node| self.nodes.contains(node))).collect();
         hosts.sort_by_key(|host| self.nodes.first().is_none_or(|first| !host.nodes.contains(first)));
         hosts
     }
@@ -256,16 +261,19 @@ pub fn script(fault: &Fault, nodes: &[NodeName], members: &[NodeName], timing: &
     fault.kind().script(&Scene { target: &FaultTarget::AllMembers, nodes, pods: &[], members, hosts: &[], timing, snapshot })
 }
 
+/// The targets that choose a single physical host.
 const ONE_HOST: [FaultTarget; 3] = [FaultTarget::Host, FaultTarget::HostOfLeader, FaultTarget::HostOfVip];
 
+/// Refuses a target that is not among the `accepted` ones, and gives `why` as the reason.
 fn only(target: &FaultTarget, why: &str, accepted: &[FaultTarget]) -> Result<(), FaultError> {
+    if accepted.contains(target) {
+        return Ok(());
+    }
     let names: Vec<&str> = accepted.iter().map(FaultTarget::as_str).collect();
-    accepted
-        .contains(target)
-        .then_some(())
-        .ok_or_else(|| FaultError::user(format!("target: {why}; accepted: {}", names.join(", "))))
+    Err(FaultError::user(format!("target: {why}; accepted: {}", names.join(", "))))
 }
 
+/// Accepts only the targets that always choose etcd members.
 fn only_members(target: &FaultTarget, why: &str) -> Result<(), FaultError> {
     match target {
         FaultTarget::Node(node) if node.role() == Role::Controller => Ok(()),
@@ -273,23 +281,28 @@ fn only_members(target: &FaultTarget, why: &str) -> Result<(), FaultError> {
     }
 }
 
+/// Refuses the targets that choose pods or physical hosts.
 fn only_nodes(target: &FaultTarget) -> Result<(), FaultError> {
-    match target {
-        _ if target.is_pods() => Err(FaultError::user("target: this fault affects nodes; use node-of")),
-        _ if target.is_host() => {
-            Err(FaultError::user("target: this fault needs single nodes, such as leader, worker or node-of"))
-        }
-        _ => Ok(()),
+    if target.is_pods() {
+        return Err(FaultError::user("target: this fault affects nodes; use node-of"));
     }
+    if target.is_host() {
+        return Err(FaultError::user("target: this fault needs single nodes, such as leader, worker or node-of"));
+    }
+    Ok(())
 }
 
+/// Accepts only the targets that can choose pods.
 fn only_pods(target: &FaultTarget) -> Result<(), FaultError> {
-    let problem = "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }";
-    (target.is_pods() || target.needs_drill() || matches!(target, FaultTarget::Replicas { .. }))
-        .then_some(())
-        .ok_or_else(|| FaultError::user(problem))
+    if target.is_pods() || target.needs_drill() || matches!(target, FaultTarget::Replicas { .. }) {
+        return Ok(());
+    }
+    Err(FaultError::user(
+        "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }",
+    ))
 }
 
+/// Accepts only the targets that choose nodes on which this process can run.
 fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), FaultError> {
     match process {
         // With `--controller-kubelet`, all members have one.

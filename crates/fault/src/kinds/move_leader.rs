@@ -37,9 +37,11 @@ impl FaultKind for MoveLeader {
     }
 }
 
+/// Asks the leader `from` to hand its role over to the follower `to`.
 pub(crate) async fn move_leader(etcd_cluster: &EtcdCluster, from: &NodeName, to: &NodeName) -> Result<(), FaultError> {
-    let (from, to) = (link(etcd_cluster, index(etcd_cluster, from)?)?, link(etcd_cluster, index(etcd_cluster, to)?)?);
-    let to = to.status(etcd_cluster.ask_timeout()).await.map_err(FaultError::unhealthy)?.id;
-    let asked = from.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.move_leader(to.0).await }).await;
-    asked.map(|_| ()).map_err(FaultError::unhealthy)
+    let leader = link(etcd_cluster, index(etcd_cluster, from)?)?;
+    let follower = link(etcd_cluster, index(etcd_cluster, to)?)?;
+    let follower_id = follower.status(etcd_cluster.ask_timeout()).await.map_err(FaultError::unhealthy)?.id;
+    let request = leader.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.move_leader(follower_id.0).await });
+    request.await.map(drop).map_err(FaultError::unhealthy)
 }

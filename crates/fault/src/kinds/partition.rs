@@ -31,6 +31,9 @@ pub(super) const GROUPS: Preset = ("partition-groups", from_peers(None, true));
 /// How long the proof waits for a peer, which another fault may have stopped.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
+const API_PORT: u16 = 6443;
+const SSH_PORT: u16 = 22;
+
 const fn from_peers(direction: Option<Direction>, together: bool) -> Fault {
     Fault::Partition { from: Sides::Peers, direction, together }
 }
@@ -43,8 +46,11 @@ pub(super) struct Partition {
 
 impl FaultKind for Partition {
     fn problems(&self) -> Vec<String> {
-        let problem = "fault: direction and together describe the peers; accepted with from = \"peers\" or \"peers-and-api\"";
-        Vec::from_iter((self.from == Sides::Api && (self.direction.is_some() || self.together)).then(|| problem.to_owned()))
+        if self.from == Sides::Api && (self.direction.is_some() || self.together) {
+            let problem = "fault: direction and together describe the peers; accepted with from = \"peers\" or \"peers-and-api\"";
+            return vec![problem.to_owned()];
+        }
+        Vec::new()
     }
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -58,7 +64,8 @@ impl FaultKind for Partition {
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         match self.from {
             Sides::Api => Ok(()),
-            Sides::Peers | Sides::PeersAndApi => separates(chosen, &view.pods, self.together)
+            Sides::Peers | Sides::PeersAndApi => self
+                .check_separates(chosen, &view.pods)
                 .map_err(|why| FaultError::not_applicable(format!("the partition separates nothing: {why}"))),
         }
     }
@@ -95,76 +102,113 @@ impl FaultKind for Partition {
     fn script(&self, scene: &Scene) -> Script {
         let mut script = Script::default();
         for &from in self.from.each() {
-            let barrier = |node: NodeName| {
-                let is_spared = |other: &&NodeName| self.together && from == Side::Peers && **other != node;
-                let spared = scene.nodes.iter().filter(is_spared).cloned().collect();
-                Barrier { node, from, direction: self.direction.filter(|_| from == Side::Peers), spared }
-            };
-            script.inject.extend(scene.each_node(|node| Act::Partition(barrier(node))));
-            script.claims.extend(scene.each_node(|node| Claim::Partitioned(barrier(node))));
+            let barriers = scene.each_node(|node| self.barrier(node, from, scene.nodes));
+            script.inject.extend(barriers.iter().cloned().map(Act::Partition));
+            script.claims.extend(barriers.into_iter().map(Claim::Partitioned));
             script.repair.extend(scene.each_node(|node| Act::Reconnect { node, from }));
         }
         script
     }
 }
 
-/// Fails unless cutting off the chosen nodes comes between the replicas that the target means, or else between any pods.
-/// `together`: the chosen nodes still reach each other.
-fn separates(chosen: &Chosen, pods: &[PodView], together: bool) -> Result<(), FaultError> {
-    // An agent on every node would make every partition count.
-    let is_selected = |owner: &Option<String>| pods.iter().any(|pod| pod.is_match && pod.owner == *owner);
-    let is_agent =
-        |pod: &PodView| !is_selected(&pod.owner) && pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"));
-    let has_others = pods.iter().any(|pod| pod.owner.is_some() && !is_agent(pod));
-    let pods: Vec<&PodView> = pods.iter().filter(|pod| pod.owner.is_some() && !(has_others && is_agent(pod))).collect();
-    let is_cut_off = |pod: &&PodView| chosen.nodes.contains(&pod.pod.node);
-    if !pods.iter().any(is_cut_off) {
-        return Err(FaultError::not_applicable(format!("the application has no pod on {}", chosen.names())));
+impl Partition {
+    /// What the partition blocks on `node`, which is one of the `targets`. The options `direction` and `together` concern only peers.
+    fn barrier(&self, node: NodeName, from: Side, targets: &[NodeName]) -> Barrier {
+        if from == Side::Api {
+            return Barrier { node, from, direction: None, spared: Vec::new() };
+        }
+        let spared = if self.together { targets.iter().filter(|other| **other != node).cloned().collect() } else { Vec::new() };
+        Barrier { node, from, direction: self.direction, spared }
     }
-    // Replicas have the same owner, or match the same selector.
-    let mut groups: BTreeMap<&str, Vec<&PodView>> = BTreeMap::new();
-    for pod in &pods {
-        for group in pod.owner.as_deref().into_iter().chain(pod.is_match.then_some("the target")) {
-            groups.entry(group).or_default().push(pod);
+
+    /// Fails unless cutting off the chosen nodes comes between the replicas that the target means. If it means no pod with replicas, it
+    /// is enough to come between any two pods of the application.
+    fn check_separates(&self, chosen: &Chosen, pods: &[PodView]) -> Result<(), FaultError> {
+        let pods = pods_that_count(pods);
+        if !pods.iter().any(|it| chosen.nodes.contains(&it.pod.node)) {
+            return Err(FaultError::not_applicable(format!("the application has no pod on {}", chosen.names())));
+        }
+        let mut groups = replica_groups(&pods);
+        groups.retain(|_, replicas| replicas.len() > 1 && replicas.iter().any(|it| chosen.means(&it.pod)));
+        if groups.values().any(|replicas| self.common_side(chosen, replicas).is_none()) {
+            return Ok(());
+        }
+        let (subject, pods) = match groups.first_key_value() {
+            Some((group, replicas)) => (format!("all {} replicas of {group}", replicas.len()), replicas),
+            None => ("all pods of the application".to_owned(), &pods),
+        };
+        match self.common_side(chosen, pods) {
+            Some(side) => Err(FaultError::not_applicable(format!("{subject} are on {side}"))),
+            None => Ok(()),
         }
     }
-    let is_meant = |pod: &&PodView| if chosen.pods.is_empty() { is_cut_off(pod) } else { chosen.pods.contains(&pod.pod) };
-    groups.retain(|_, replicas| replicas.len() > 1 && replicas.iter().any(is_meant));
-    let side = |pod: &&PodView| if together && is_cut_off(pod) { chosen.names() } else { pod.pod.node.to_string() };
-    let is_spread = |pods: &Vec<&PodView>| pods.iter().any(|pod| side(pod) != side(&pods[0]));
-    match groups.first_key_value() {
-        Some(_) if groups.values().any(is_spread) => Ok(()),
-        Some((group, replicas)) => {
-            Err(FaultError::not_applicable(format!("all {} replicas of {group} are on {}", replicas.len(), side(&replicas[0]))))
+
+    /// Names the node that has all these pods, or the chosen nodes if they have all and still reach each other. Returns `None` if the
+    /// pods are spread more widely.
+    fn common_side(&self, chosen: &Chosen, pods: &[&PodView]) -> Option<String> {
+        let first = &pods.first()?.pod.node;
+        if self.together && chosen.nodes.contains(first) {
+            return pods.iter().all(|it| chosen.nodes.contains(&it.pod.node)).then(|| chosen.names());
         }
-        None if is_spread(&pods) => Ok(()),
-        None => Err(FaultError::not_applicable(format!("all pods of the application are on {}", side(&pods[0])))),
+        pods.iter().all(|it| it.pod.node == *first).then(|| first.to_string())
     }
 }
 
-/// Each side has its own chains, so that both partitions can overlap. `matches`: for incoming and for outgoing packets.
-/// The priority is after connection tracking (-200), and before the translation of addresses (-100).
+/// The pods between which a partition counts. Those of Jobs never do, and agents only if the application has nothing else.
+fn pods_that_count(pods: &[PodView]) -> Vec<&PodView> {
+    let permanent = pods.iter().filter(|pod| pod.owner.is_some());
+    let (agents, others): (Vec<_>, Vec<_>) = permanent.partition(|pod| is_agent(pod, pods));
+    if others.is_empty() { agents } else { others }
+}
+
+/// Whether a pod belongs to a DaemonSet that the target does not select. Such an agent on every node would make every partition count.
+fn is_agent(pod: &PodView, all: &[PodView]) -> bool {
+    let is_selected = all.iter().any(|other| other.is_match && other.owner == pod.owner);
+    !is_selected && pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"))
+}
+
+/// Groups the pods that have the same owner. Those that match the target's selector also form a group of their own.
+fn replica_groups<'a>(pods: &[&'a PodView]) -> BTreeMap<&'a str, Vec<&'a PodView>> {
+    let mut groups: BTreeMap<&str, Vec<&PodView>> = BTreeMap::new();
+    for &pod in pods {
+        if let Some(owner) = &pod.owner {
+            groups.entry(owner).or_default().push(pod);
+        }
+        if pod.is_match {
+            groups.entry("the target").or_default().push(pod);
+        }
+    }
+    groups
+}
+
+/// The script that replaces the rules for one side. Each side has its own chains, so that both partitions can overlap. `matches` selects
+/// the incoming and the outgoing packets to drop. Without it, the chains stay empty.
 fn chains(side: Side, matches: Option<[String; 2]>) -> String {
     let mut rules = format!("add table {TABLE}\n");
     for (i, hook) in ["prerouting", "postrouting"].into_iter().enumerate() {
         let chain = format!("{TABLE} {}_{hook}", side.as_str());
+        // The priority is after connection tracking (-200), and before the translation of addresses (-100).
         rules += &format!("add chain {chain} {{ type filter hook {hook} priority -150; }}\nflush chain {chain}\n");
-        rules.extend(matches.as_ref().map(|matches| format!("add rule {chain} {} counter drop\n", matches[i])));
+        if let Some(matches) = &matches {
+            rules += &format!("add rule {chain} {} counter drop\n", matches[i]);
+        }
     }
     load_rules(&rules)
 }
 
+/// The nodes with a kubelet on the other side of a barrier.
 fn peers<'a>(plan: &'a Plan, barrier: &Barrier) -> impl Iterator<Item = &'a NodePlan> {
     plan.kubelets().filter(|other| other.name != barrier.node && !barrier.spared.contains(&other.name))
 }
 
-/// Controllers keep their own addresses open, because the connections of probes and clients come from there.
+/// The addresses and pod networks to block. The controllers' own addresses stay open, because probes and clients connect from there.
 fn addresses_of_peers(plan: &Plan, barrier: &Barrier) -> Vec<String> {
-    let others = || peers(plan, barrier);
-    let workers = others().filter(|other| other.role == Role::Worker).map(|other| other.ip.to_string());
-    workers.chain(others().filter_map(|other| other.pod_subnet).map(|subnet| subnet.to_string())).collect()
+    let workers = peers(plan, barrier).filter(|peer| peer.role == Role::Worker).map(|peer| peer.ip.to_string());
+    let pod_networks = peers(plan, barrier).filter_map(|peer| peer.pod_subnet).map(|subnet| subnet.to_string());
+    workers.chain(pod_networks).collect()
 }
 
+/// The script that installs the packet rules of a barrier on its node.
 pub(crate) fn disconnect(plan: &Plan, barrier: &Barrier) -> String {
     let matches = match barrier.from {
         Side::Peers => [("saddr", Direction::In), ("daddr", Direction::Out)].map(|(end, packets)| {
@@ -180,36 +224,45 @@ pub(crate) fn disconnect(plan: &Plan, barrier: &Barrier) -> String {
         Side::Api => {
             let servers = plan.control_planes().map(|node| node.ip).chain([plan.network.vip]);
             let servers = servers.map(|ip| ip.to_string()).collect::<Vec<_>>().join(", ");
-            ["s", "d"].map(|end| format!("ip {end}addr {{ {servers} }} tcp {end}port 6443"))
+            ["s", "d"].map(|end| format!("ip {end}addr {{ {servers} }} tcp {end}port {API_PORT}"))
         }
     };
     chains(barrier.from, Some(matches))
 }
 
+/// The script that removes the packet rules for one side.
 pub(crate) fn reconnect(from: Side) -> String {
     chains(from, None)
 }
 
-/// Tries to connect first, because the application may send nothing by itself.
+/// Checks that the rules have dropped packets. It tries to connect across the barrier first, because the application may send nothing.
 pub(crate) async fn prove(vms: &Vms, barrier @ Barrier { node, from, .. }: &Barrier) -> Result<Proof, FaultError> {
-    let connect = |address: &dyn Display, port: u16| format!("timeout 0.2 bash -c ': </dev/tcp/{address}/{port}'\n");
-    let list = |hook: &str| format!("nft list chain {TABLE} {}_{hook}\n", from.as_str());
     let script = match (from, barrier.direction) {
-        (Side::Api, _) => connect(&vms.plan.network.vip, 6443) + &list("postrouting"),
+        (Side::Api, _) => try_to_connect(vms.plan.network.vip, API_PORT) + &list_chain(*from, "postrouting"),
+        // Only incoming connections are blocked, so the peers must try.
         (Side::Peers, Some(Direction::In)) => {
-            let script = connect(&vms.node(node)?.ip, 22);
+            let script = try_to_connect(vms.node(node)?.ip, SSH_PORT);
             let attempts: Vec<_> =
                 peers(&vms.plan, barrier).map(|peer| timeout(PEER_TIMEOUT, vms.output(&peer.name, script.clone()))).collect();
             join_all(attempts).await;
-            list("prerouting")
+            list_chain(*from, "prerouting")
         }
         (Side::Peers, _) => {
             let addresses = addresses_of_peers(&vms.plan, barrier);
-            connect(&addresses.first().and_then(|peer| peer.split('/').next()).unwrap_or_default(), 22) + &list("postrouting")
+            let address = addresses.first().and_then(|peer| peer.split('/').next()).unwrap_or_default();
+            try_to_connect(address, SSH_PORT) + &list_chain(*from, "postrouting")
         }
     };
     let packets = dropped(&vms.output(node, script).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
+}
+
+fn try_to_connect(address: impl Display, port: u16) -> String {
+    format!("timeout 0.2 bash -c ': </dev/tcp/{address}/{port}'\n")
+}
+
+fn list_chain(side: Side, hook: &str) -> String {
+    format!("nft list chain {TABLE} {}_{hook}\n", side.as_str())
 }
 
 #[cfg(test)]
@@ -238,12 +291,8 @@ mod tests {
         };
         let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
         let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));
-        separates(
-            &Chosen { nodes: workers.iter().copied().map(NodeName::worker).collect(), pods: named, ..Chosen::default() },
-            &pods,
-            together,
-        )
-        .is_ok()
+        let chosen = Chosen { nodes: workers.iter().copied().map(NodeName::worker).collect(), pods: named, ..Chosen::default() };
+        Partition { from: Sides::Peers, direction: None, together }.check_separates(&chosen, &pods).is_ok()
     }
 
     #[test]
@@ -256,13 +305,17 @@ mod tests {
     }
 
     #[test]
-    fn a_group_keeps_its_members_and_needs_a_replica_outside() {
+    fn the_nodes_of_a_group_still_reach_each_other() {
         let (plan, group) = (samples::plan("lab", 1, 3, samples::kvm()), [0, 1].map(NodeName::worker));
         let script = crate::kinds::script(&GROUPS.1, &group, &[], &crate::model::time_bounds::Timing::native(), "");
         for act in &script.inject {
             let Act::Partition(barrier) = act else { panic!("{act}") };
             assert_eq!(peers(&plan, barrier).map(|peer| &peer.name).collect::<Vec<_>>(), [&NodeName::worker(2)]);
         }
+    }
+
+    #[test]
+    fn a_group_needs_a_replica_outside() {
         let pods = [("db", 0), ("db", 1), ("db", 2)];
         assert!(counts_for(&[0, 1], true, &pods, 0) && counts_for(&[0, 1], false, &pods[..2], 0));
         assert!(!counts_for(&[0, 1], true, &pods[..2], 0));

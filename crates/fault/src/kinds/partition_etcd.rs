@@ -60,39 +60,44 @@ impl FaultKind for Cut {
     }
 }
 
+/// The script that drops packets on etcd's ports, on those links of the `targets` that the shape describes.
 pub(super) fn between_members(shape: Shape, ports: Ports, targets: &[NodeName], members: &[NodeName]) -> Script {
-    let rules = |node: &NodeName, directions: &[Direction]| -> Vec<Rule> {
-        // Clients can have any address.
-        let peers: Vec<Option<NodeName>> = match (shape, ports) {
-            (Shape::Bridge, _) => targets.iter().filter(|t| *t != node).cloned().map(Some).collect(),
-            (_, Ports::Client) => vec![None],
-            (_, Ports::Peer | Ports::All) => members.iter().filter(|m| *m != node).cloned().map(Some).collect(),
-        };
-        peers.iter().flat_map(|peer| directions.iter().map(|&direction| Rule { peer: peer.clone(), direction, ports })).collect()
-    };
-    let both = [Direction::In, Direction::Out];
-    let at: Vec<(NodeName, Vec<Rule>)> = match shape {
-        Shape::Isolate => targets.iter().map(|t| (t.clone(), rules(t, &both))).collect(),
-        Shape::Deaf => targets.iter().map(|t| (t.clone(), rules(t, &[Direction::In]))).collect(),
-        Shape::Mute => targets.iter().map(|t| (t.clone(), rules(t, &[Direction::Out]))).collect(),
+    let nodes_with_rules = match shape {
+        Shape::Isolate | Shape::Deaf | Shape::Mute => targets,
         // Rules on one of the two nodes are enough, because they drop packets in both directions.
-        Shape::Bridge => targets.first().map(|t| (t.clone(), rules(t, &both))).into_iter().collect(),
-        Shape::SplitAll => members.iter().map(|m| (m.clone(), rules(m, &both))).collect(),
+        Shape::Bridge => targets.get(..1).unwrap_or_default(),
+        Shape::SplitAll => members,
     };
-    Script {
-        inject: at.iter().map(|(node, rules)| Act::Cut { node: node.clone(), rules: rules.clone() }).collect(),
-        claims: at.iter().map(|(node, _)| Claim::Dropping { node: node.clone() }).collect(),
-        repair: at.iter().map(|(node, _)| Act::Uncut { node: node.clone() }).collect(),
-        ..Script::default()
+    let mut script = Script::default();
+    for node in nodes_with_rules {
+        let peers: Vec<Option<NodeName>> = match (shape, ports) {
+            (Shape::Bridge, _) => targets.iter().filter(|target| *target != node).cloned().map(Some).collect(),
+            // Clients can have any address.
+            (_, Ports::Client) => vec![None],
+            (_, Ports::Peer | Ports::All) => members.iter().filter(|member| *member != node).cloned().map(Some).collect(),
+        };
+        script.inject.push(Act::Cut { node: node.clone(), rules: rules_against(&peers, shape, ports) });
+        script.claims.push(Claim::Dropping { node: node.clone() });
+        script.repair.push(Act::Uncut { node: node.clone() });
     }
+    script
 }
 
-/// Rules on one side are enough, because they drop packets in both directions. This computer still reaches every node.
-fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
-    let both = |peer: &NodeName| {
-        [Direction::In, Direction::Out].map(|direction| Rule { peer: Some(peer.clone()), direction, ports: Ports::All })
+/// One rule for each peer, and for each direction that the shape blocks. A peer that is `None` stands for any address.
+fn rules_against(peers: &[Option<NodeName>], shape: Shape, ports: Ports) -> Vec<Rule> {
+    let directions: &[Direction] = match shape {
+        Shape::Deaf => &[Direction::In],
+        Shape::Mute => &[Direction::Out],
+        Shape::Isolate | Shape::Bridge | Shape::SplitAll => &[Direction::In, Direction::Out],
     };
-    let rules: Vec<Rule> = peers.iter().flat_map(both).collect();
+    peers.iter().flat_map(|peer| directions.iter().map(move |&direction| Rule { peer: peer.clone(), direction, ports })).collect()
+}
+
+/// The script that drops all packets between the nodes of a host and these peers. Rules on one side are enough, because they drop
+/// packets in both directions. This computer still reaches every node.
+fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
+    let peers: Vec<Option<NodeName>> = peers.iter().cloned().map(Some).collect();
+    let rules = rules_against(&peers, Shape::Isolate, Ports::All);
     Script {
         inject: host.nodes.iter().map(|node| Act::Cut { node: node.clone(), rules: rules.clone() }).collect(),
         claims: host.talkers().into_iter().map(|node| Claim::Dropping { node }).collect(),
@@ -101,10 +106,12 @@ fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
     }
 }
 
+/// The script that deletes all packet rules of faults. It declares the table first, so that it also succeeds if there is none.
 pub(crate) fn remove_partition() -> String {
     load_rules(&format!("table {TABLE}\ndelete table {TABLE}\n"))
 }
 
+/// Replaces the packet rules on a node.
 pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result<(), FaultError> {
     let ruleset = if rules.iter().any(|rule| rule.ports == Ports::All) {
         let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
@@ -115,6 +122,7 @@ pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result
     vms.change(node, load_rules(&ruleset)).await
 }
 
+/// Checks that the rules on a node have dropped packets.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
     let packets = dropped(&vms.output(node, format!("nft list table {TABLE} 2>/dev/null\n")).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })

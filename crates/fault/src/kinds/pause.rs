@@ -1,5 +1,6 @@
 //! `pause`: a process gets SIGSTOP. Its connections stay open, but it does not respond.
 
+use super::kill::PROCESSES;
 use super::only_nodes_of;
 use crate::kinds::{FaultKind, Removal, Scene};
 use crate::model::act::Act;
@@ -10,7 +11,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{PROCESSES, Vms, one_line_or};
+use crate::vms::{Vms, one_line_or};
 use ktcw_model::spec::NodeName;
 
 pub(super) struct Pause {
@@ -53,6 +54,7 @@ pub(crate) fn resume(process: Process) -> String {
     format!("systemctl kill --signal=CONT {process}.service\n")
 }
 
+/// Checks that the unit has processes, and that all are in the kernel's state `T`, which means stopped by a signal.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("{PROCESSES}processes {process}\n")).await?;
     let states: Vec<&str> = seen.lines().filter_map(|line| line.split(' ').nth(1)).collect();

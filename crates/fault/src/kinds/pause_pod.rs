@@ -45,11 +45,11 @@ impl FaultKind for PausePod {
     }
 }
 
-/// Lists the processes of the container `$group`.
+/// A shell expression that lists the processes of the container `$group`.
 const PIDS: &str = "$(find $group -name cgroup.procs -exec cat {} +)";
 
-/// For [`Vms::change_containers`]. The freezer keeps processes from forking while they get their signals. The runtime's own process is
-/// spared, because containerd waits for it while it starts a probe.
+/// The command for [`Vms::change_containers`] that stops all processes of a container. The freezer keeps them from forking while they
+/// get their signals. The runtime's own process is spared, because containerd waits for it while it starts a probe.
 pub(crate) fn pause() -> String {
     format!(
         "echo 1 >$group/cgroup.freeze; \
@@ -58,13 +58,14 @@ pub(crate) fn pause() -> String {
     )
 }
 
-/// A liveness probe may be ending the container at this moment.
+/// The script that lets the processes of a pod continue. It ignores errors, because a liveness probe may be ending the container.
 pub(crate) fn resume(pod: &TargetPod) -> String {
     for_containers(pod, &format!("echo 0 >$group/cgroup.freeze && kill -CONT {PIDS} || true"))
 }
 
 pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
     let is_stopped = format!("grep -qs '^State:.T' $(printf '/proc/%s/status ' {PIDS})");
-    let (stopped, all) = (vms.count_containers(pod, &is_stopped).await?, pod.containers.len());
+    let stopped = vms.count_containers(pod, &is_stopped).await?;
+    let all = pod.containers.len();
     Ok(Proof { held: stopped > 0 && stopped == all, evidence: format!("{stopped} of {all} containers are stopped") })
 }

@@ -26,10 +26,10 @@ use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The user's command may only begin a shutdown.
+/// How long a host may take to go off. The user's command may only begin a shutdown.
 const OFF_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Servers test their memory for minutes.
+/// How long a host may take to boot. Servers test their memory for minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Sweeps and searches choose its stall.
@@ -88,27 +88,32 @@ impl FaultKind for PowerOff {
     }
 }
 
+/// What is wrong with the option `stall_ms`, if anything.
 pub(super) fn stall_problem(stall_ms: u32) -> Option<String> {
     (stall_ms > MAX_STALL_MS).then(|| format!("fault.stall_ms: {stall_ms} is too long; accepted: 0 to {MAX_STALL_MS}"))
 }
 
+/// Switches these VMs off, at what is one instant for them.
 pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {
-    // Ending QEMU takes so long that a VM would see the others die, and react.
+    // All are suspended first. Ending QEMU takes so long that a VM would see the others die, and react.
     if nodes.len() > 1 {
         try_join_all(nodes.iter().map(|node| super::freeze::suspend(vms, node))).await?;
     }
-    let switch_off = async |node| {
-        vms.with_domain(node, |host, domain, owner| host.power_off(domain, owner)).await?;
-        // An existing connection would only notice by a timeout.
-        vms.guest.forget(node).await;
-        Ok(())
-    };
-    join_all(nodes.iter().map(switch_off)).await.into_iter().collect()
+    join_all(nodes.iter().map(|node| switch_off(vms, node))).await.into_iter().collect()
 }
 
+async fn switch_off(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+    vms.with_domain(node, |host, domain, owner| host.power_off(domain, owner)).await?;
+    // An existing connection would only notice by a timeout.
+    vms.guest.forget(node).await;
+    Ok(())
+}
+
+/// Starts a VM without waiting for its boot, and remembers that its clock must be set.
 pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     vms.guest.forget(node).await;
-    let (plan, name) = (vms.plan.clone(), node.clone());
+    let plan = vms.plan.clone();
+    let name = node.clone();
     vms.with_domain(node, move |host, domain, owner| start_domain(host, &plan, domain, &name, owner)).await?;
     vms.switched_on().insert(node.clone());
     Ok(())
@@ -127,36 +132,54 @@ fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeNa
 }
 
 impl Vms {
+    /// Runs the user's command that cuts the power of a host, and waits until the host no longer answers.
     pub(crate) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName]) -> Result<(), FaultError> {
         let member = self.member(host)?;
         run_command("run the power-off command", member.entry.power_off.as_deref()).await?;
-        let is_off = || async {
-            match probe(&member).await {
-                Err((Cause::NoAnswer, _)) => Readiness::Ready(()),
-                _ => Readiness::NotYet("it still answers".to_owned()),
-            }
-        };
-        until(format!("host {host} to power off"), OFF_TIMEOUT, Duration::from_millis(200), |_| (), is_off)
-            .await
-            .map_err(FaultError::ours)?;
+        let off = until(
+            format!("host {host} to power off"),
+            OFF_TIMEOUT,
+            Duration::from_millis(200),
+            |_| (),
+            || async {
+                match probe(&member).await {
+                    HostState::Down(_) => Readiness::Ready(()),
+                    HostState::Up | HostState::Unusable(_) => Readiness::NotYet("it still answers".to_owned()),
+                }
+            },
+        );
+        off.await.map_err(FaultError::ours)?;
         join_all(nodes.iter().map(|node| self.guest.forget(node))).await;
         Ok(())
     }
 
-    /// Waits until the host's libvirt answers. Does not run the command for a host that is on, because it may toggle the power.
+    /// Runs the user's command that restores the power of a host, and waits until its libvirt answers. Does not run the command for a
+    /// host that is on, because it may toggle the power.
     pub(crate) async fn power_on_host(&self, host: &HostName) -> Result<(), FaultError> {
         let member = self.member(host)?;
-        if let Err((Cause::NoAnswer, _)) = probe(&member).await {
+        if let HostState::Down(_) = probe(&member).await {
             run_command("run the power-on command", member.entry.power_on.as_deref()).await?;
         }
-        let is_on = || async { probe(&member).await.map_or_else(|(_, detail)| Readiness::NotYet(detail), Readiness::Ready) };
-        until(format!("host {host} to boot"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on).await.map_err(FaultError::ours)
+        let on = until(
+            format!("host {host} to boot"),
+            BOOT_TIMEOUT,
+            Duration::from_secs(1),
+            |_| (),
+            || async {
+                match probe(&member).await {
+                    HostState::Up => Readiness::Ready(()),
+                    HostState::Down(detail) | HostState::Unusable(detail) => Readiness::NotYet(detail),
+                }
+            },
+        );
+        on.await.map_err(FaultError::ours)
     }
 
     pub(crate) async fn prove_host_down(&self, host: &HostName) -> Result<Proof, FaultError> {
         Ok(match probe(&self.member(host)?).await {
-            Ok(()) => Proof { held: false, evidence: "its libvirt answers".to_owned() },
-            Err((cause, evidence)) => Proof { held: cause == Cause::NoAnswer, evidence },
+            HostState::Up => Proof { held: false, evidence: "its libvirt answers".to_owned() },
+            HostState::Unusable(evidence) => Proof { held: false, evidence },
+            HostState::Down(evidence) => Proof { held: true, evidence },
         })
     }
 
@@ -166,23 +189,34 @@ impl Vms {
     }
 }
 
+/// What an attempt to connect says about a physical host.
+enum HostState {
+    /// Its libvirt answers.
+    Up,
+    /// The host does not answer at all. The text has the details.
+    Down(String),
+    /// The connection fails for another reason, so the host may well have power.
+    Unusable(String),
+}
+
 /// Opens a new connection to the host's libvirt.
-async fn probe(member: &Arc<Member>) -> Result<(), (Cause, String)> {
+async fn probe(member: &Arc<Member>) -> HostState {
     let member = member.clone();
     let connected = blocking(move || {
         member.disconnect();
         member.libvirt().map(drop)
     });
-    connected.await.map_err(|error| {
-        error.outage().map_or_else(|| (Cause::Libvirt, error.to_string()), |outage| (outage.cause, outage.detail))
-    })
+    let Err(error) = connected.await else { return HostState::Up };
+    match error.outage() {
+        Some(outage) if outage.cause == Cause::NoAnswer => HostState::Down(outage.detail),
+        Some(outage) => HostState::Unusable(outage.detail),
+        None => HostState::Unusable(error.to_string()),
+    }
 }
 
-/// Errors do not show the command, which may contain a password.
+/// Runs a command of the user on this computer. Errors do not show the command, which may contain a password.
 async fn run_command(action: &'static str, command: Option<&str>) -> Result<(), FaultError> {
-    let script = format!(
-        "sh -c {} || exit 1",
-        quote(command.ok_or_else(|| FaultError::user("the host has no such command; see ktcw-vm host add --help"))?)
-    );
+    let command = command.ok_or_else(|| FaultError::user("the host has no such command; see ktcw-vm host add --help"))?;
+    let script = format!("sh -c {} || exit 1", quote(command));
     blocking(move || Shell::Local.run(action, &script)).await.map(drop).map_err(FaultError::ours)
 }

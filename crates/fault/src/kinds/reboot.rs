@@ -65,7 +65,7 @@ impl FaultKind for Reboot {
     }
 }
 
-/// Returns when the VM is off.
+/// Shuts a worker down in order, and returns when its VM is off. Refuses if its kubelet would not delay the shutdown to end the pods.
 pub(crate) async fn shut_down(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     let pods = vms.api()?.pods_on(node).await.map_err(FaultError::ours)?;
     if !vms.output(node, "systemd-inhibit --list --no-pager\n".to_owned()).await?.contains("kubelet") {
@@ -74,13 +74,13 @@ pub(crate) async fn shut_down(vms: &Vms, node: &NodeName) -> Result<(), FaultErr
         )));
     }
     vms.change(node, format!("systemctl poweroff\n: >{SHUTDOWN_MARKER}\n")).await?;
-    let is_off = || async {
-        let proof = vms.prove_state(node, DomainState::ShutOff).await?;
-        if proof.held { Ok(()) } else { Err(FaultError::ours(proof.evidence)) }
-    };
     // Critical pods end after all others.
     let deadline = pods.iter().map(grace_period).max().unwrap_or_default() + POD_TERMINATION * 2;
-    retry(format!("{node} to power off"), deadline, is_off).await.map_err(FaultError::ours)?;
+    let off = retry(format!("{node} to power off"), deadline, || async {
+        let proof = vms.prove_state(node, DomainState::ShutOff).await?;
+        if proof.held { Ok(()) } else { Err(FaultError::ours(proof.evidence)) }
+    });
+    off.await.map_err(FaultError::ours)?;
     vms.guest.forget(node).await;
     Ok(())
 }

@@ -43,25 +43,26 @@ impl FaultKind for ReplaceMember {
 
     fn script(&self, scene: &Scene) -> Script {
         let process = Process::Etcd;
-        let remove = |node: NodeName| {
-            let down = Act::Down { node: node.clone(), process, graceful: false };
-            [down, Act::RemoveMember { node: node.clone() }, Act::Wipe { node }]
-        };
+        let inject = scene.each_node(|node| {
+            [
+                Act::Down { node: node.clone(), process, graceful: false },
+                Act::RemoveMember { node: node.clone() },
+                Act::Wipe { node },
+            ]
+        });
         let claims = [
             scene.each_node(|node| Claim::Down { node, process }),
             scene.each_node(|node| Claim::Wiped { node }),
             scene.each_node(|node| Claim::NewIdentity { node }),
         ];
-        Script::new(scene.each_node(remove).concat(), claims.concat(), scene.each_node(|node| Act::Rejoin { node })).in_sequence()
+        Script::new(inject.concat(), claims.concat(), scene.each_node(|node| Act::Rejoin { node })).in_sequence()
     }
 }
 
-pub(crate) fn wipe() -> String {
-    format!(
-        "if systemctl is-active --quiet etcd.service; then echo 'etcd is running' >&2; exit 1; fi\ntouch {WIPED_MARKER}\nrm -rf {DATA_DIR}\n"
-    )
-}
+/// The script that deletes the data of a stopped member.
+pub(crate) const WIPE: &str = include_str!("wipe.sh");
 
+/// The script that starts a member without data, so that it joins the existing cluster and gets its data from there.
 pub(crate) fn start_joining() -> String {
     let existing = override_unit("s/--initial-cluster-state=new/--initial-cluster-state=existing/");
     format!(
@@ -88,89 +89,101 @@ async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc
     Err(FaultError::unhealthy(last))
 }
 
-/// The entry of a node in the member list. Matches the peer URL, because the name is empty before a member's first start.
+/// The URL at which the other members reach a node.
+fn peer_url<'a>(etcd_cluster: &'a EtcdCluster, node: &NodeName) -> Result<&'a String, FaultError> {
+    let member = etcd_cluster.members.get(index(etcd_cluster, node)?);
+    Ok(&member.ok_or_else(|| FaultError::ours("no such member"))?.peer_url)
+}
+
+/// Finds a node in the member list. It matches the peer URL, because the name is empty before a member's first start.
 async fn find_member(etcd_cluster: &EtcdCluster, link: &Link, node: &NodeName) -> Result<Option<Member>, FaultError> {
-    let url = &etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or_else(|| FaultError::ours("no such member"))?.peer_url;
+    let url = peer_url(etcd_cluster, node)?;
     let list = link.members(etcd_cluster.ask_timeout()).await.map_err(FaultError::unhealthy)?;
     Ok(list.into_iter().find(|member| member.peer_urls.contains(url)))
 }
 
+/// Removes a node from etcd's member list, if it is there. It retries, because with one of three members down, etcd refuses the removal
+/// until the others have been connected for 5 s.
 pub(crate) async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), FaultError> {
-    // With one of three members down, etcd refuses the removal until the others have been connected for 5 s.
-    let probe = || async {
-        let removed = async {
-            let healthy_peer = healthy_peer(etcd_cluster, node).await?;
-            let Some(member) = find_member(etcd_cluster, &healthy_peer, node).await? else { return Ok(()) };
-            let asked = healthy_peer
-                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await })
-                .await;
-            asked.map(|_| ()).map_err(FaultError::unhealthy)
-        };
-        match removed.await {
+    until("the etcd member to be removed", recovery_timeout(etcd_cluster), || async {
+        match try_to_remove(etcd_cluster, node).await {
             Ok(()) => Readiness::Ready(()),
-            Err::<(), FaultError>(why) => Readiness::NotYet(why.message),
+            Err(error) => Readiness::NotYet(error.message),
         }
-    };
-    until("the etcd member to be removed", recovery_timeout(etcd_cluster), probe).await
+    })
+    .await
+}
+
+async fn try_to_remove(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), FaultError> {
+    let peer = healthy_peer(etcd_cluster, node).await?;
+    let Some(member) = find_member(etcd_cluster, &peer, node).await? else { return Ok(()) };
+    let request = peer.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await });
+    request.await.map(drop).map_err(FaultError::unhealthy)
 }
 
 /// Brings a node back as a voting member, whether it is absent, added, started or a learner.
 pub(crate) async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &NodeName) -> Result<(), FaultError> {
-    let url =
-        etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or_else(|| FaultError::ours("no such member"))?.peer_url.clone();
-    let probe = || async {
-        match rejoin_once(etcd_cluster, injector, node, &url).await {
-            Ok(None) => Readiness::Ready(()),
-            Ok(Some(now)) | Err(FaultError { message: now, .. }) => Readiness::NotYet(now),
-        }
-    };
-    until("the etcd member to become a voting member", recovery_timeout(etcd_cluster), probe).await
+    let url = peer_url(etcd_cluster, node)?;
+    until("the etcd member to become a voting member", recovery_timeout(etcd_cluster), || async {
+        rejoin_step(etcd_cluster, injector, node, url).await.unwrap_or_else(|error| Readiness::NotYet(error.message))
+    })
+    .await
 }
 
-/// Performs the next step and returns its name, or `None` when finished.
-async fn rejoin_once(
+/// Looks a node up in the member list, and takes the next step towards making it a voting member: an absent node is added as a learner
+/// and started, and a learner is promoted. The result names the step that was taken, or is `Ready` if the node already votes.
+async fn rejoin_step(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     node: &NodeName,
     url: &str,
-) -> Result<Option<String>, FaultError> {
-    let healthy_peer = healthy_peer(etcd_cluster, node).await?;
-    match find_member(etcd_cluster, &healthy_peer, node).await? {
+) -> Result<Readiness<()>, FaultError> {
+    let peer = healthy_peer(etcd_cluster, node).await?;
+    let timeout = etcd_cluster.ask_timeout();
+    let step = match find_member(etcd_cluster, &peer, node).await? {
         None => {
             let options = MemberAddOptions::new().with_is_learner();
-            let deadline = etcd_cluster.ask_timeout();
-            healthy_peer
-                .ask(deadline, |mut client| async move { client.member_add([url], Some(options)).await })
-                .await
-                .map_err(FaultError::unhealthy)?;
-            // The data on its disk belongs to the removed member.
-            injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
-            injector.perform(&Act::Wipe { node: node.clone() }).await?;
-            injector.perform(&Act::StartJoining { node: node.clone() }).await?;
-            let started = until("the new etcd member to start", recovery_timeout(etcd_cluster) / 2, || async {
-                match find_member(etcd_cluster, &healthy_peer, node).await {
-                    Ok(Some(member)) if !member.name.is_empty() => Readiness::Ready(()),
-                    Ok(_) => Readiness::NotYet("it has not published its name".to_owned()),
-                    Err(error) => Readiness::NotYet(error.message),
-                }
-            });
-            started.await?;
-            Ok(Some("started".to_owned()))
+            let request = peer.ask(timeout, |mut client| async move { client.member_add([url], Some(options)).await });
+            request.await.map_err(FaultError::unhealthy)?;
+            restart_without_data(injector, node).await?;
+            await_first_start(etcd_cluster, &peer, node).await?;
+            "started"
         }
-        // An earlier attempt was interrupted. The disk may hold the removed member's data, or entries that the new member has already
-        // acknowledged. Raft does not allow a member to forget those, so start again with a new member ID.
-        Some(member) if member.name.is_empty() => remove_member(etcd_cluster, node).await.map(|()| Some("removed".to_owned())),
+        // A member without a name has never started, so an earlier attempt was interrupted. The disk may hold the removed member's
+        // data, or entries that the new member has already acknowledged. Raft does not allow a member to forget those, so it must start
+        // again with a new member ID.
+        Some(member) if member.name.is_empty() => {
+            remove_member(etcd_cluster, node).await?;
+            "removed"
+        }
         Some(member) if member.learner => {
-            let deadline = etcd_cluster.ask_timeout();
-            healthy_peer
-                .ask(deadline, |mut client| async move { client.member_promote(member.id.0).await })
-                .await
-                .map_err(FaultError::unhealthy)?;
-            Ok(Some("promoted".to_owned()))
+            let request = peer.ask(timeout, |mut client| async move { client.member_promote(member.id.0).await });
+            request.await.map_err(FaultError::unhealthy)?;
+            "promoted"
         }
         Some(_) => {
             injector.perform(&Act::Start { node: node.clone(), process: Process::Etcd }).await?;
-            Ok(None)
+            return Ok(Readiness::Ready(()));
         }
-    }
+    };
+    Ok(Readiness::NotYet(step.to_owned()))
+}
+
+/// Starts etcd so that it joins the cluster. The data on its disk is deleted first, because it belongs to the removed member.
+async fn restart_without_data(injector: &dyn Injector, node: &NodeName) -> Result<(), FaultError> {
+    injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
+    injector.perform(&Act::Wipe { node: node.clone() }).await?;
+    injector.perform(&Act::StartJoining { node: node.clone() }).await
+}
+
+/// Waits until a new member has published its name, which it does when it first starts.
+async fn await_first_start(etcd_cluster: &EtcdCluster, peer: &Link, node: &NodeName) -> Result<(), FaultError> {
+    until("the new etcd member to start", recovery_timeout(etcd_cluster) / 2, || async {
+        match find_member(etcd_cluster, peer, node).await {
+            Ok(Some(member)) if !member.name.is_empty() => Readiness::Ready(()),
+            Ok(_) => Readiness::NotYet("it has not published its name".to_owned()),
+            Err(error) => Readiness::NotYet(error.message),
+        }
+    })
+    .await
 }

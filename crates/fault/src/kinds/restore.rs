@@ -4,8 +4,8 @@
 
 use super::only;
 use crate::etcd::{EtcdCluster, link, recovery_timeout, statuses, views};
-use crate::kinds::kill::down;
-use crate::kinds::replace_member::wipe;
+use crate::kinds::kill::kill;
+use crate::kinds::replace_member::WIPE;
 use crate::kinds::{FaultKind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
@@ -19,6 +19,7 @@ use crate::model::view::leader_among;
 use crate::vms::{DATA_DIR, ETCD_DIR, HAS_DATA, Vms, WIPED_MARKER};
 use ktcw_adapters::ssh::put;
 use ktcw_model::cluster_time;
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Product;
@@ -31,8 +32,13 @@ use tokio::io::AsyncWriteExt as _;
 pub const SNAPSHOT: &str = "snapshot.db";
 /// Its temporary path on a node. etcd's disk has enough room for it.
 const UPLOAD: &str = "/var/lib/etcd/ktcw-drill.db";
-/// Name of the container that restores a snapshot on a node.
+/// The name of the container that restores a snapshot on a node.
 pub(crate) const RESTORER: &str = "ktcw-drill-restore";
+
+/// The script that keeps other restores away from etcd's data, until the script that includes it ends.
+pub(crate) const LOCK_DATA: &str = include_str!("lock_etcd_data.sh");
+/// The script that prints the bytes that a restore can use, as `room N`.
+pub(crate) const RESTORE_SPACE: &str = include_str!("restore_space.sh");
 
 pub(super) struct Restore;
 
@@ -51,7 +57,8 @@ impl FaultKind for Restore {
     }
 
     fn script(&self, scene: &Scene) -> Script {
-        let (process, snapshot) = (Process::Etcd, scene.snapshot.to_owned());
+        let process = Process::Etcd;
+        let snapshot = scene.snapshot.to_owned();
         let inject = [
             vec![Act::SaveSnapshot { snapshot: snapshot.clone() }, Act::Rest { ms: 500 }],
             scene.each_node(|node| Act::Down { node, process, graceful: false }),
@@ -70,90 +77,93 @@ impl FaultKind for Restore {
 /// # Errors
 /// [`NoTarget::NotRestorable`], with the size of the largest database that would fit.
 pub fn ensure_restorable(drill: &str, database: i64, room: Option<u64>) -> Result<(), NoTarget> {
+    let Some(room) = room else { return Ok(()) };
     let database = u64::try_from(database).unwrap_or(0);
-    let judged = room.map_or(Ok(()), |room| restorable(database, room));
-    judged.map_err(|why| NoTarget::NotRestorable { drill: drill.to_owned(), why })
+    restorable(database, room).map_err(|why| NoTarget::NotRestorable { drill: drill.to_owned(), why })
 }
 
-/// Takes an exclusive lock on etcd's data until the end of the script. First stops a restore whose caller has gone, because it
-/// would overwrite the data of this one. The lock is on the directory, to leave no lock file; child processes must not inherit
-/// it. The timeout keeps a script whose caller has gone from acting late.
-pub(crate) fn lock_data() -> String {
-    format!(
-        "podman rm --force --ignore --time 0 {RESTORER} >&2\nexec 9<{ETCD_DIR}\n\
-         if ! flock --timeout 20 9; then echo 'another restore is still using {ETCD_DIR}' >&2; exit 1; fi\n"
-    )
+/// The new etcd cluster that a restore creates. All its members must use the same values.
+struct RestoredCluster {
+    /// The value of `--initial-cluster`: the names and peer URLs of all members.
+    members: String,
+    /// Member IDs derive from this token. Each restore has a new one, so that members of an earlier restore cannot join.
+    token: String,
+    /// The container image that has `etcdutl`.
+    image: String,
 }
 
-/// Prints the bytes available for an etcd restore as `room N`: free space plus current data. Ignores files that disappear during
-/// the count.
-pub(crate) fn restore_space() -> String {
-    format!(
-        "set -eo pipefail\nmountpoint -q {ETCD_DIR}\nfree=$(df --block-size=1 --output=avail {ETCD_DIR} | tail -n 1)\n\
-         own=$(du --summarize --block-size=1 {DATA_DIR} 2>/dev/null | cut -f 1) || true\necho \"room $((free + ${{own:-0}}))\"\n"
-    )
+impl RestoredCluster {
+    fn new(plan: &Plan) -> RestoredCluster {
+        let members: Vec<String> = plan.controllers().map(|node| format!("{}=https://{}:2380", node.name, node.ip)).collect();
+        RestoredCluster {
+            members: members.join(","),
+            token: format!("{}-restored-{}", plan.cluster, ktcw_state::random_id()),
+            image: Product::Etcd.container_image(plan.releases().etcd).to_string(),
+        }
+    }
+
+    /// The script that restores the uploaded snapshot on a member. It restores to another path first, so that the data directory is
+    /// complete or absent.
+    fn restore_script(&self, NodePlan { name, ip, .. }: &NodePlan) -> String {
+        let RestoredCluster { members, token, image } = self;
+        format!(
+            "set -e\n\
+             trap 'rm -f {UPLOAD}' EXIT\n\
+             {LOCK_DATA}\
+             rm -rf {DATA_DIR}.new\n\
+             podman run --rm --name {RESTORER} --pull=never --network=none --volume {ETCD_DIR}:{ETCD_DIR} {image} \
+             etcdutl snapshot restore {UPLOAD} --bump-revision=1000000000 --mark-compacted --data-dir={DATA_DIR}.new \
+             --name={name} --initial-cluster={members} --initial-cluster-token={token} \
+             --initial-advertise-peer-urls=https://{ip}:2380 >&2 9>&-\n\
+             mv -T {DATA_DIR}.new {DATA_DIR}\n\
+             rm -f {WIPED_MARKER}\n"
+        )
+    }
 }
 
 impl Vms {
-    /// `restore_space` for one node.
+    /// The bytes that a restore can use on one node.
     pub(crate) async fn restore_space_on(&self, node: &NodeName) -> Result<u64, FaultError> {
-        let text = self.on(node, restore_space()).await?.stdout_text();
+        let text = self.on(node, RESTORE_SPACE.to_owned()).await?.stdout_text();
         let bytes = text.trim().strip_prefix("room ").and_then(|bytes| bytes.parse().ok());
         bytes.ok_or_else(|| FaultError::ours(format!("{node}: {:?} is not a number of bytes", one_line(&text))))
     }
 
     /// Restores all members from one snapshot. Does nothing if all members have their own data.
     ///
-    /// Deletes any data that members have created since they were wiped, which happens when a VM boots. Member IDs derive
-    /// from the cluster token, so each call uses a new token: members of an earlier or interrupted restore cannot join this
-    /// cluster.
+    /// Deletes any data that members have created since they were wiped, which happens when a VM boots.
     pub(crate) async fn restore(&self, nodes: &[NodeName], snapshot: &str) -> Result<(), FaultError> {
-        let mut missing = false;
-        for node in nodes {
-            let answer = self.on(node, format!("if {}; then echo there; fi\n", HAS_DATA)).await?;
-            missing |= answer.stdout_text().trim() != "there";
-        }
-        if !missing {
+        if self.all_have_data(nodes).await? {
             return Ok(());
         }
         let bytes = tokio::fs::read(snapshot).await.map_err(|error| FaultError::ours(format!("{snapshot}: {error}")))?;
-        let initial: Vec<String> =
-            self.plan.controllers().map(|node| format!("{}=https://{}:2380", node.name, node.ip)).collect();
-        let initial = initial.join(",");
-        let token = format!("{}-restored-{}", self.plan.cluster, ktcw_state::random_id());
-        let image = Product::Etcd.container_image(self.plan.releases().etcd);
-        // Wipe all members before restoring the first. Otherwise, after an interruption, the next repair could mistake old data for
-        // restored data.
+        let cluster = RestoredCluster::new(&self.plan);
+        // All members are wiped before the first is restored. Otherwise, after an interruption, the next repair could mistake old data
+        // for restored data.
         for node in nodes {
-            let down = format!("{}{}{}", down(Process::Etcd, false), lock_data(), wipe());
-            self.on(node, format!("set -e\n{down}")).await?;
+            self.change(node, format!("{}{LOCK_DATA}{WIPE}", kill(Process::Etcd))).await?;
         }
-        let timeout = |least| restore_timeout(least, bytes.len() as u64);
+        let size = bytes.len() as u64;
         for node in nodes {
-            let uploaded = put(&*self.guest, node, UPLOAD, &bytes, 0o600, timeout(self.deadline() * 4));
-            uploaded.await.map_err(FaultError::ours)?;
-            // Restore to another path first, so that the data directory is complete or absent.
-            let restore = format!(
-                "set -e\ntrap 'rm -f {UPLOAD}' EXIT\n{alone}rm -rf {data}.new\n\
-                 podman run --rm --name {restorer} --pull=never --network=none --volume {disk}:{disk} {image} \
-                 etcdutl snapshot restore {UPLOAD} --bump-revision=1000000000 --mark-compacted --data-dir={data}.new \
-                 --name={node} --initial-cluster={initial} --initial-cluster-token={token} \
-                 --initial-advertise-peer-urls=https://{ip}:2380 >&2 9>&-\n\
-                 mv -T {data}.new {data}\nrm -f {wiped}\n",
-                alone = lock_data(),
-                restorer = RESTORER,
-                disk = ETCD_DIR,
-                data = DATA_DIR,
-                wiped = WIPED_MARKER,
-                ip = self.node(node)?.ip,
-            );
-            self.within(timeout(self.deadline()), node, restore).await?;
+            let upload = put(&*self.guest, node, UPLOAD, &bytes, 0o600, restore_timeout(self.deadline() * 4, size));
+            upload.await.map_err(FaultError::ours)?;
+            self.within(restore_timeout(self.deadline(), size), node, cluster.restore_script(self.node(node)?)).await?;
         }
         Ok(())
     }
+
+    /// Whether every member has valid data. Fails unless all of them answer.
+    async fn all_have_data(&self, nodes: &[NodeName]) -> Result<bool, FaultError> {
+        let mut all_have_data = true;
+        for node in nodes {
+            let answer = self.on(node, format!("if {HAS_DATA}; then echo there; fi\n")).await?;
+            all_have_data &= answer.stdout_text().trim() == "there";
+        }
+        Ok(all_have_data)
+    }
 }
 
-/// Name of a file while it is being written.
+/// The name of a file while it is being written.
 pub fn partial(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".partial");
@@ -187,30 +197,40 @@ where
     Filled: Future<Output = Result<File, FaultError>>,
 {
     let partial = partial(path);
-    let io_error = |error: std::io::Error| FaultError::ours(format!("{}: {error}", partial.display()));
+    let io_error = |error: std::io::Error| file_error(&partial, &error);
     let mut options = tokio::fs::OpenOptions::new();
-    // Outside the timeout: a cancelled open may still create the file.
-    let out = options.create(true).write(true).truncate(true).mode(0o600).open(&partial).await.map_err(io_error)?;
-    let work = async {
-        let mut out = fill(out).await?;
+    // The file is opened outside the timeout, because a cancelled open may still create it.
+    let file = options.create(true).write(true).truncate(true).mode(0o600).open(&partial).await.map_err(io_error)?;
+    let writing = async {
+        let mut file = fill(file).await?;
         // Only `flush` reports a failure of the last write.
-        out.flush().await.map_err(io_error)?;
-        out.sync_all().await.map_err(io_error)
+        file.flush().await.map_err(io_error)?;
+        file.sync_all().await.map_err(io_error)
     };
-    let filled = cluster_time::timeout(deadline, work).await;
-    let filled = filled.unwrap_or_else(|_| Err(FaultError::ours(format!("timed out after {} s", deadline.as_secs()))));
-    let made = match filled {
-        Ok(()) => tokio::fs::rename(&partial, path).await.map_err(io_error),
-        Err(why) => Err(why),
+    let result = match cluster_time::timeout(deadline, writing).await {
+        Ok(Ok(())) => tokio::fs::rename(&partial, path).await.map_err(io_error),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(FaultError::ours(format!("timed out after {} s", deadline.as_secs()))),
     };
-    let Err(why) = made else { return Ok(()) };
-    match tokio::fs::remove_file(&partial).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(FaultError::ours(format!(
-            "{why}; could not delete the partial snapshot, which contains secrets: {}",
-            io_error(error)
-        ))),
-        _ => Err(why),
+    match result {
+        Ok(()) => Ok(()),
+        Err(error) => Err(delete_partial(&partial, error).await),
     }
+}
+
+/// Deletes an incomplete snapshot after the failure `why`. Returns that failure, with a warning if the file is still there.
+async fn delete_partial(partial: &Path, why: FaultError) -> FaultError {
+    match tokio::fs::remove_file(partial).await {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            let error = file_error(partial, &error);
+            FaultError::ours(format!("{why}; could not delete the partial snapshot, which contains secrets: {error}"))
+        }
+        _ => why,
+    }
+}
+
+fn file_error(path: &Path, error: &std::io::Error) -> FaultError {
+    FaultError::ours(format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]

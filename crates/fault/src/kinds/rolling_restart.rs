@@ -34,12 +34,13 @@ impl FaultKind for RollingRestart {
     }
 }
 
+/// The acts that restart one member, wait until the cluster is healthy, and then rest for an election timeout.
 fn restart(node: &NodeName, timing: &Timing) -> [Act; 4] {
-    let (node, process) = (node.clone(), Process::Etcd);
+    let process = Process::Etcd;
     let rest = u32::try_from(timing.election_ms).unwrap_or(u32::MAX);
     [
         Act::Down { node: node.clone(), process, graceful: true },
-        Act::Start { node, process },
+        Act::Start { node: node.clone(), process },
         Act::AwaitHealthy,
         Act::Rest { ms: rest },
     ]

@@ -10,16 +10,16 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{STATE_DIR, Vms};
+use crate::vms::Vms;
 use ktcw_adapters::ssh::clock;
 use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 
-/// Script that undoes all clock changes since the first one.
+/// The path of the script that undoes all clock changes since the first one.
 pub(crate) const UNSKEW_SCRIPT: &str = "/run/ktcw-drill/skew";
 
-/// Whether the time service was stopped after it had run since boot. Takes its state and the time of its last activation. If it
-/// has never run, no drill has stopped it.
+/// Defines the shell function `time_stopped`, which succeeds if the time service was stopped after it had run since boot. Its arguments
+/// are the service's state and the time of its last activation. If it has never run, no drill has stopped it.
 pub(crate) const TIME_STOPPED: &str = r#"time_stopped() { [ "$1" = inactive ] && [ "$2" != 0 ]; }
 "#;
 
@@ -34,7 +34,8 @@ pub(super) struct SkewClock {
 
 impl FaultKind for SkewClock {
     fn problems(&self) -> Vec<String> {
-        let (seconds, least) = (self.seconds, CLOCK_TOLERANCE_SECONDS * 2 + 1);
+        let seconds = self.seconds;
+        let least = CLOCK_TOLERANCE_SECONDS * 2 + 1;
         Vec::from_iter((seconds.unsigned_abs() < least).then(|| {
             format!(
                 "fault.seconds: a clock change of {seconds:+} s is too small to be detected; accepted: at least {least}, or at most -{least}"
@@ -82,11 +83,14 @@ pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Resul
     Ok(())
 }
 
+/// Checks that a guest's clock is this far ahead of the host's.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName, seconds: i32) -> Result<Proof, FaultError> {
-    let (seen, within) = (vms.clock_of(node).await?, f64::from(CLOCK_TOLERANCE_SECONDS));
+    let seen = vms.clock_of(node).await?;
+    let tolerance = f64::from(CLOCK_TOLERANCE_SECONDS);
+    let is_as_planned = (seen.ahead_s - f64::from(seconds)).abs() < tolerance + seen.uncertain_s;
     Ok(Proof {
         // An imprecise measurement proves nothing.
-        held: (seen.ahead_s - f64::from(seconds)).abs() < within + seen.uncertain_s && seen.uncertain_s < within,
+        held: is_as_planned && seen.uncertain_s < tolerance,
         evidence: format!("off by {:+.2} s, ± {:.2} s", seen.ahead_s, seen.uncertain_s),
     })
 }
@@ -97,7 +101,7 @@ pub(crate) fn clock_limit_s() -> f64 {
 }
 
 impl Vms {
-    /// Offset of a guest's clock from the host's, with its uncertainty.
+    /// The offset of a guest's clock from the host's, with its uncertainty.
     pub(crate) async fn clock_of(&self, node: &NodeName) -> Result<clock::ClockOffset, FaultError> {
         let now = self.clock;
         clock::read(&*self.guest, node, &now, self.deadline()).await.map_err(FaultError::ours)?.map_err(FaultError::ours)
@@ -128,31 +132,17 @@ impl Vms {
     }
 }
 
-/// Prepares a clock change: first writes the script that undoes it, then stops the time service. Keeps an existing undo script,
-/// which restores the time from before the first change.
+/// The script that prepares a clock change: it writes [`UNSKEW_SCRIPT`], and then stops the time service.
 pub(crate) fn before_skew() -> String {
-    // Relative to the boot time clock, which never changes. So it is safe to run the script twice, or without a change.
-    let uptime = format!("{} * t.clock_gettime(t.CLOCK_BOOTTIME)", cluster_time::dilation());
-    let offset = format!("import time as t; print(\"%.6f\" % (t.clock_gettime(t.CLOCK_REALTIME) - {uptime}))");
-    let set = format!("import time as t; t.clock_settime(t.CLOCK_REALTIME, {uptime} + ($offset))");
-    format!(
-        "mkdir -p -m 0700 {STATE_DIR}\nif [ ! -e {UNSKEW_SCRIPT} ]; then\noffset=$(python3 -S -c '{offset}')\n\
-         echo \"python3 -S -c '{set}'\" >{UNSKEW_SCRIPT}.new\nmv {UNSKEW_SCRIPT}.new {UNSKEW_SCRIPT}\nfi\n\
-         systemctl stop systemd-timesyncd.service\n"
-    )
+    format!("dilation={}\n{}", cluster_time::dilation(), include_str!("before_skew.sh"))
 }
 
-/// Cleans up after the host has set the clock: removes the undo script and starts the time service.
+/// The script that cleans up after the clock has been corrected: it removes [`UNSKEW_SCRIPT`], and starts the time service.
 pub(crate) fn after_skew() -> String {
-    let shown = |property: &str| format!("\"$(systemctl show -P {property} systemd-timesyncd.service)\"");
-    let (state, entered) = (shown("ActiveState"), shown("ActiveEnterTimestampMonotonic"));
-    format!(
-        "{TIME_STOPPED}rm -f {UNSKEW_SCRIPT} {UNSKEW_SCRIPT}.new\n\
-         if time_stopped {state} {entered}; then systemctl start --no-block systemd-timesyncd.service; fi\n"
-    )
+    format!("{TIME_STOPPED}{}", include_str!("after_skew.sh"))
 }
 
-/// Restores the clock without the host, for the timer in the guest.
+/// The script that restores the clock without the host, for the timer in the guest.
 pub(crate) fn unskew() -> String {
     format!("if [ -e {UNSKEW_SCRIPT} ]; then . {UNSKEW_SCRIPT}; fi\n{}", after_skew())
 }

@@ -10,17 +10,18 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::model::view::HostView;
 use crate::vms::{Vms, one_line_or};
 use ktcw_model::spec::NodeName;
 
-/// Whether `slow` or `slow_link` is in effect.
+/// A shell condition: `slow` or `slow_link` is in effect.
 pub(crate) const IS_SLOWED: &str = "tc qdisc show dev eth0 root | grep -qE 'netem|htb 6b74:'";
 
 pub(super) const DELAY: Preset = ("delay", Fault::Slow { delay_ms: 200, jitter_ms: 50, loss_percent: 0 });
 pub(super) const LOSS: Preset = ("loss", Fault::Slow { delay_ms: 0, jitter_ms: 0, loss_percent: 20 });
 
-pub(super) struct Slow {
+/// How netem delays and drops packets.
+#[derive(Clone, Copy)]
+pub(crate) struct Slow {
     pub delay_ms: u32,
     pub jitter_ms: u32,
     pub loss_percent: u8,
@@ -72,89 +73,110 @@ impl FaultKind for Slow {
             let inject = scene.each_node(|node| Act::Slow { node, delay_ms, jitter_ms, loss_percent });
             return Script::new(inject, scene.each_node(claim), repair);
         };
-        let ends = [(a, b), (b, a)].into_iter().flat_map(|(from, to)| from.nodes.iter().map(move |node| (node, to)));
-        let link = |(node, to): (&NodeName, &HostView)| Act::SlowLink {
-            node: node.clone(),
-            peers: to.nodes.clone(),
-            delay_ms,
-            jitter_ms,
-            loss_percent,
-        };
-        Script::new(ends.map(link).collect(), a.talkers().into_iter().chain(b.talkers()).map(claim).collect(), repair)
+        let mut inject = Vec::new();
+        for (from, to) in [(a, b), (b, a)] {
+            for node in &from.nodes {
+                inject.push(Act::SlowLink { node: node.clone(), peers: to.nodes.clone(), delay_ms, jitter_ms, loss_percent });
+            }
+        }
+        Script::new(inject, a.talkers().into_iter().chain(b.talkers()).map(claim).collect(), repair)
     }
 }
 
-pub(crate) fn slow(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
-    format!("tc qdisc replace dev eth0 root {}\n", netem(delay_ms, jitter_ms, loss_percent))
+/// The script that delays and drops all packets that a node sends.
+pub(crate) fn slow(settings: Slow) -> String {
+    format!("tc qdisc replace dev eth0 root {}\n", netem(settings))
 }
 
-/// Like `slow`, for packets to these networks. HTB only sorts the packets: it sends those that no filter matches at once.
-pub(crate) fn slow_link(networks: &[String], delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
-    let filter =
-        |network| format!("filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst {network} flowid 6b74:1\n");
-    format!(
-        "{}tc -batch - <<'RULES'\nqdisc add dev eth0 root handle 6b74: htb\n\
-         class add dev eth0 parent 6b74: classid 6b74:1 htb rate 10gbit quantum 60000\nqdisc add dev eth0 parent 6b74:1 {}\n{}RULES\n",
-        remove_netem(),
-        netem(delay_ms, jitter_ms, loss_percent),
-        networks.iter().map(filter).collect::<String>()
-    )
+/// Like [`slow`], but only for packets to these networks. HTB only sorts the packets: it sends those that no filter matches at once.
+pub(crate) fn slow_link(networks: &[String], settings: Slow) -> String {
+    let mut script = remove_netem();
+    script += "tc -batch - <<'RULES'\n";
+    script += "qdisc add dev eth0 root handle 6b74: htb\n";
+    script += "class add dev eth0 parent 6b74: classid 6b74:1 htb rate 10gbit quantum 60000\n";
+    script += &format!("qdisc add dev eth0 parent 6b74:1 {}\n", netem(settings));
+    for network in networks {
+        script += &format!("filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst {network} flowid 6b74:1\n");
+    }
+    script + "RULES\n"
 }
 
+/// The script that undoes [`slow`] and [`slow_link`].
 pub(crate) fn remove_netem() -> String {
     format!("if {IS_SLOWED}; then tc qdisc del dev eth0 root; fi\n")
 }
 
-fn netem(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+fn netem(Slow { delay_ms, jitter_ms, loss_percent }: Slow) -> String {
     // The queue must hold all delayed packets. The default limit of 1000 is too low for a delay of seconds.
     format!("netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%")
 }
 
-pub(crate) async fn prove(
-    vms: &Vms,
-    node: &NodeName,
-    delay_ms: u32,
-    jitter_ms: u32,
-    loss_percent: u8,
-) -> Result<Proof, FaultError> {
-    let seen = vms.output(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
-    Ok(Proof { held: slowed(&seen, delay_ms, jitter_ms, loss_percent), evidence: one_line_or(&seen, "no queue discipline") })
+/// Checks that netem has these settings on a node, and that packets have passed through it.
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, settings: Slow) -> Result<Proof, FaultError> {
+    let listing = vms.output(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
+    Ok(Proof { held: is_slowed(&listing, settings), evidence: one_line_or(&listing, "no queue discipline") })
 }
 
 /// Whether the output of `tc -s` shows this delay, jitter and loss, and packets affected by them.
-fn slowed(listing: &str, delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> bool {
+fn is_slowed(listing: &str, wanted: Slow) -> bool {
     let words: Vec<&str> = listing.split_whitespace().collect();
-    let nth_after = |word: &str, n: usize| words.iter().position(|w| *w == word).and_then(|at| words.get(at + n)).copied();
-    let after = |word: &str| nth_after(word, 1);
-    let ms = |text: &str| -> Option<f64> {
-        let split = text.find(|c: char| c.is_ascii_alphabetic())?;
-        let (number, unit) = text.split_at(split);
-        let number: f64 = number.parse().ok()?;
-        match unit {
-            "us" => Some(number / 1e3),
-            "ms" => Some(number),
-            "s" => Some(number * 1e3),
-            _ => None,
-        }
-    };
-    let delay = after("delay").and_then(ms).unwrap_or(0.0);
-    // `delay 200ms  20ms`: the jitter follows the delay without a keyword. Without jitter, another option follows.
-    let jitter = nth_after("delay", 2).and_then(ms).unwrap_or(0.0);
-    let loss = after("loss").and_then(|text| text.trim_end_matches('%').parse::<f64>().ok()).unwrap_or(0.0);
-    // `Sent 1200 bytes 12 pkt`
-    let sent =
-        words.iter().position(|w| *w == "pkt").and_then(|at| words.get(at.checked_sub(1)?)).and_then(|n| n.parse::<u64>().ok());
-    let near = |seen: f64, wanted: f64| (seen - wanted).abs() <= wanted * 0.01 + 0.01;
+    // In `delay 200ms  20ms`, the jitter follows the delay without a keyword. Without jitter, another option follows.
+    let delay = word_near(&words, "delay", 1).and_then(parse_ms).unwrap_or(0.0);
+    let jitter = word_near(&words, "delay", 2).and_then(parse_ms).unwrap_or(0.0);
+    let loss = word_near(&words, "loss", 1).and_then(|text| text.trim_end_matches('%').parse().ok()).unwrap_or(0.0);
+    // The statistics read `Sent 1200 bytes 12 pkt`.
+    let packets: u64 = word_near(&words, "pkt", -1).and_then(|count| count.parse().ok()).unwrap_or(0);
     words.contains(&"netem")
-        && near(delay, f64::from(delay_ms))
-        && near(jitter, f64::from(jitter_ms))
-        && near(loss, f64::from(loss_percent))
-        && sent.is_some_and(|n| n > 0)
+        && is_close(delay, wanted.delay_ms.into())
+        && is_close(jitter, wanted.jitter_ms.into())
+        && is_close(loss, wanted.loss_percent.into())
+        && packets > 0
+}
+
+/// The word that is `offset` places after the first occurrence of `keyword`.
+fn word_near<'a>(words: &[&'a str], keyword: &str, offset: isize) -> Option<&'a str> {
+    let position = words.iter().position(|word| *word == keyword)?;
+    words.get(position.checked_add_signed(offset)?).copied()
+}
+
+/// Converts a time of `tc`, such as `1.5s`, to milliseconds.
+fn parse_ms(text: &str) -> Option<f64> {
+    let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
+    let number: f64 = number.parse().ok()?;
+    match unit {
+        "us" => Some(number / 1e3),
+        "ms" => Some(number),
+        "s" => Some(number * 1e3),
+        _ => None,
+    }
+}
+
+/// Whether two values agree within 1 %, because `tc` rounds what it prints.
+fn is_close(seen: f64, wanted: f64) -> bool {
+    (seen - wanted).abs() <= wanted * 0.01 + 0.01
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn slowed(listing: &str, delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> bool {
+        is_slowed(listing, Slow { delay_ms, jitter_ms, loss_percent })
+    }
+
+    #[test]
+    fn a_slow_link_has_one_filter_for_each_network() {
+        let networks = ["10.0.0.1/32", "10.1.0.0/24"].map(str::to_owned);
+        let script = slow_link(&networks, Slow { delay_ms: 200, jitter_ms: 20, loss_percent: 1 });
+        let expected = "tc -batch - <<'RULES'\n\
+             qdisc add dev eth0 root handle 6b74: htb\n\
+             class add dev eth0 parent 6b74: classid 6b74:1 htb rate 10gbit quantum 60000\n\
+             qdisc add dev eth0 parent 6b74:1 netem limit 20000 delay 200ms 20ms loss 1%\n\
+             filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst 10.0.0.1/32 flowid 6b74:1\n\
+             filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst 10.1.0.0/24 flowid 6b74:1\n\
+             RULES\n";
+        assert_eq!(script, remove_netem() + expected);
+    }
 
     #[test]
     fn a_delay_claim_needs_matching_settings_and_affected_packets() {

@@ -16,7 +16,7 @@ use crate::model::view::ClusterView;
 use crate::vms::Vms;
 use ktcw_model::spec::NodeName;
 
-/// `/proc/uptime` counts in steps of 10 ms, and the kernel's timers in steps of 4 ms.
+/// By how much a flush may seem shorter than the delay. `/proc/uptime` counts in steps of 10 ms, and the kernel's timers in steps of 4 ms.
 const TOLERANCE_MS: u32 = 14;
 
 pub(super) const PRESET: Preset = ("slow-disk", Fault::SlowDisk { delay_ms: 200, disk: Some(DataDisk::Volumes) });
@@ -28,8 +28,10 @@ pub(super) struct SlowDisk {
 
 impl FaultKind for SlowDisk {
     fn problems(&self) -> Vec<String> {
-        let problem = format!("fault.delay_ms: {} is out of range; accepted: 1 to {MAX_DISK_DELAY_MS}", self.delay_ms);
-        Vec::from_iter((!(1..=MAX_DISK_DELAY_MS).contains(&self.delay_ms)).then_some(problem))
+        if (1..=MAX_DISK_DELAY_MS).contains(&self.delay_ms) {
+            return Vec::new();
+        }
+        vec![format!("fault.delay_ms: {} is out of range; accepted: 1 to {MAX_DISK_DELAY_MS}", self.delay_ms)]
     }
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
@@ -62,19 +64,14 @@ impl FaultKind for SlowDisk {
     }
 }
 
-/// `dm-delay` takes a device, an offset and a delay for reads, and then the same for writes and flushes.
+/// The script that delays a disk. `dm-delay` takes a device, an offset and a delay for reads, and then the same for writes and flushes.
 pub(crate) fn slow_down(disk: DataDisk, delay_ms: u32) -> String {
     read_mapping(disk) + &remap(disk, &format!("delay $device 0 0 $device 0 {delay_ms}"))
 }
 
 /// Times a flush of the device, which leaves the files' data in memory. A busy node is slow anyway, so the mapping must agree.
 pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk, delay_ms: u32) -> Result<Proof, FaultError> {
-    let script = format!(
-        "{}read -r from _ </proc/uptime\nsync /dev/mapper/{}\nread -r to _ </proc/uptime\n\
-         echo $target ${{options##* }} $(((${{to/.}} - ${{from/.}}) * 10))\n",
-        read_mapping(disk),
-        disk.name()
-    );
+    let script = format!("{}disk={}\n{}", read_mapping(disk), disk.name(), include_str!("time_flush.sh"));
     let output = vms.output(node, script).await?;
     Ok(match output.trim().strip_prefix(&format!("delay {delay_ms} ")).and_then(|ms| ms.parse::<u32>().ok()) {
         Some(ms) => Proof { held: ms >= delay_ms.saturating_sub(TOLERANCE_MS), evidence: format!("a flush took {ms} ms") },

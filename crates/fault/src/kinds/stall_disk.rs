@@ -53,7 +53,7 @@ impl FaultKind for StallDisk {
     }
 }
 
-/// New requests wait in the guest's memory and never reach QEMU, so a power cut drops them.
+/// The script that stalls a disk. New requests wait in the guest's memory and never reach QEMU, so a power cut drops them.
 pub(crate) fn stall(disk: DataDisk) -> String {
     format!("dmsetup suspend {WITHOUT_FLUSH} {}\n", disk.name())
 }

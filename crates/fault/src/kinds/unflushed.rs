@@ -14,12 +14,13 @@ use std::time::Duration;
 const LEAD: Duration = Duration::from_millis(850);
 /// How long SSH may need to start it, and to return its result.
 const RETURN: Duration = Duration::from_millis(400);
-/// Of each kind. A report names only a few.
+/// How many unflushed files a sample keeps, and how many with a hanging flush. A report names only a few.
 const MAX_FILES: usize = 20;
 
-/// `length`: how long the stall will still last.
+/// Samples the files of these pods shortly before the end of a stall that will last for another `length`.
 pub(crate) async fn sample(vms: &Vms, node: &NodeName, pods: &[TargetPod], length: Duration) -> Result<DiskSample, FaultError> {
-    let [due, end] = [LEAD, RETURN].map(|time| length.saturating_sub(time).as_secs_f64());
+    let due = length.saturating_sub(LEAD).as_secs_f64();
+    let end = length.saturating_sub(RETURN).as_secs_f64();
     let containers: Vec<String> = pods.iter().flat_map(|pod| &pod.containers).map(|id| quote(id)).collect();
     let script = format!(
         "read -r start _ </proc/uptime\nexec python3 -IS - $start {due} {end} {} <<'PYTHON'\n{}PYTHON\n",
@@ -29,6 +30,7 @@ pub(crate) async fn sample(vms: &Vms, node: &NodeName, pods: &[TargetPod], lengt
     Ok(parse(&vms.within(length, node, script).await?.stdout_text(), pods))
 }
 
+/// Parses the output of `unflushed.py`: lines such as `dirty CONTAINER PATH`, and `end` if it has seen all files.
 fn parse(output: &str, pods: &[TargetPod]) -> DiskSample {
     let mut sample = DiskSample::default();
     // A line without its end has been cut short.
@@ -38,9 +40,11 @@ fn parse(output: &str, pods: &[TargetPod]) -> DiskSample {
             ["dirty", container, path] => (&mut sample.unflushed, container, path),
             _ => continue,
         };
-        let pod = pods.iter().find(|pod| pod.containers.iter().any(|id| id == container));
-        let file = pod.map(|pod| PodFile { pod: pod.name.clone(), path: one_line(path) });
-        files.extend(file.filter(|file| files.len() < MAX_FILES && !files.contains(file)));
+        let Some(pod) = pods.iter().find(|pod| pod.containers.iter().any(|id| id == container)) else { continue };
+        let file = PodFile { pod: pod.name.clone(), path: one_line(path) };
+        if files.len() < MAX_FILES && !files.contains(&file) {
+            files.push(file);
+        }
     }
     DiskSample { is_complete: output == "end\n" || output.ends_with("\nend\n"), ..sample }
 }

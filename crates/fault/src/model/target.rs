@@ -113,7 +113,7 @@ impl FaultTarget {
         matches!(self, FaultTarget::EachDataNode | FaultTarget::PodTakingWrites)
     }
 
-    /// The label selector of the rule, such as `app=db`. `None`: it does not select by labels.
+    /// The label selector of the rule, such as `app=db`, or `None` if it does not select by labels.
     pub fn selector(&self) -> Option<&str> {
         match self {
             FaultTarget::Pods(selector) | FaultTarget::OnePod(selector) | FaultTarget::NodeOf(selector) => Some(selector),
@@ -122,7 +122,7 @@ impl FaultTarget {
         }
     }
 
-    /// Its keyword in drill files, without any value: `leader` or `node-of`.
+    /// The rule's keyword in drill files, without any value: `leader` or `node-of`.
     pub fn as_str(&self) -> &'static str {
         match self {
             FaultTarget::Leader => "leader",
@@ -176,11 +176,15 @@ impl FaultTarget {
     }
 }
 
-/// As on the command line: `leader`, or a key and its value, as in `node-of=app=db`.
+/// Parses a rule as it is written on the command line: `leader`, or a key and its value, as in `node-of=app=db`.
 impl std::str::FromStr for FaultTarget {
     type Err = serde_json::Error;
     fn from_str(text: &str) -> Result<FaultTarget, serde_json::Error> {
-        serde_json::from_value(text.split_once('=').map_or_else(|| text.into(), |(key, value)| serde_json::json!({ key: value })))
+        let value = match text.split_once('=') {
+            Some((key, value)) => serde_json::json!({ key: value }),
+            None => text.into(),
+        };
+        serde_json::from_value(value)
     }
 }
 
@@ -212,6 +216,11 @@ pub struct Chosen {
 }
 
 impl Chosen {
+    /// Whether the target means this pod: it is one of the chosen pods, or, if the rule has selected none, it runs on a chosen node.
+    pub(crate) fn means(&self, pod: &TargetPod) -> bool {
+        if self.pods.is_empty() { self.nodes.contains(&pod.node) } else { self.pods.contains(pod) }
+    }
+
     /// The nodes, separated by commas.
     pub fn names(&self) -> String {
         self.nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", ")
@@ -270,7 +279,7 @@ pub enum NoTarget {
         process: Process,
         /// The first target that does not run it.
         node: NodeName,
-        /// The nodes that do, separated by commas, or "no node of this cluster".
+        /// The nodes that run it, separated by commas, or "no node of this cluster".
         available_on: String,
     },
     /// `fill-quota` could fill the members' disks completely, and etcd cannot recover from that.
@@ -282,7 +291,7 @@ pub enum NoTarget {
         room: u32,
         /// The current size of the database, in MiB.
         held: u32,
-        /// Maximum that could be added now, in MiB.
+        /// The most that could be added now, in MiB.
         max_addable: u32,
     },
     /// `restore` would delete a database that the members' disks have no space to restore.

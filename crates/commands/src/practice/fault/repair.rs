@@ -19,25 +19,27 @@ use std::time::Duration;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often, in real time, `expire` looks whether it is still needed.
 const POLL: Duration = Duration::from_secs(5);
+/// How often `expire` tries a failed repair again.
 const EXPIRY_ATTEMPTS: usize = 10;
 
-/// Locks the cluster. `verb`: shown to other users who find it locked. Waits only for other `fault` commands, because a drill holds
-/// the lock for as long as its own fault lasts.
+/// Whether to wait for the lock that this error reports as taken. `fault expire` waits for anyone. Other commands wait only for `fault`
+/// commands, because a drill holds the lock for as long as its own fault lasts.
+fn is_worth_waiting(error: &OpError, verb: &str) -> bool {
+    let brief_holders = [Command::InjectFault.words(), Command::RepairFault.words(), WATCH];
+    error.kind == Kind::Busy && (verb == WATCH || brief_holders.iter().any(|holder| error.message.contains(holder)))
+}
+
+/// Locks the cluster, and creates the clients for faults. Other users who find the cluster locked see `verb`.
 pub(super) async fn open(env: &Env, command: Command, verb: &str) -> Result<(LockedCluster, DrillContext), OpError> {
-    // Not beside a lab: a repair would also remove the lab's faults. The fault to repair may be a host without power.
-    let lock = || LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(command, &session.dir));
-    let is_brief = |error: &OpError| {
-        let holders = [Command::InjectFault.words(), Command::RepairFault.words(), WATCH];
-        error.kind == Kind::Busy && (verb == WATCH || holders.iter().any(|holder| error.message.contains(holder)))
-    };
-    let attempt = || async {
-        match lock() {
-            Err(error) if is_brief(&error) => Err(error.message),
+    let locking = retry("the cluster's lock", LOCK_TIMEOUT, || async {
+        // The preconditions refuse an open lab, whose faults a repair would remove too. Not every host needs to be reachable, because
+        // the fault to repair may be a host without power.
+        match LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(command, &session.dir)) {
+            Err(error) if is_worth_waiting(&error, verb) => Err(error.message),
             result => Ok(result),
         }
-    };
-    let locking = retry("the cluster's lock", LOCK_TIMEOUT, attempt);
-    let cluster = locking.await.map_err(|late| OpError::busy(late.to_string()))??;
+    });
+    let cluster = locking.await.map_err(|timed_out| OpError::busy(timed_out.to_string()))??;
     let context = DrillContext::new(Session::open(env)?, &cluster.lock, cluster.host.clone(), command.words())?;
     context.ensure_not_stopped().await?;
     Ok((cluster, context))
@@ -61,7 +63,8 @@ pub async fn repair(env: &Env, ids: &[String]) -> Result<Vec<String>, OpError> {
     Ok(done)
 }
 
-/// Only the repair of the last fault waits until the nodes answer again, and searches them for leftovers.
+/// Repairs one fault while the others stay, and returns what was repaired. Acts on a node that another fault has stopped are handed over
+/// to that fault. Only the repair of the last fault waits until the nodes answer again, and searches them for leftovers.
 pub(super) async fn repair_one(context: &DrillContext, id: &str) -> Result<Vec<String>, OpError> {
     let DrillContext { etcd_cluster, vms, log, plan, .. } = context;
     let (own, others): (Vec<Pending>, Vec<_>) =
@@ -73,20 +76,31 @@ pub(super) async fn repair_one(context: &DrillContext, id: &str) -> Result<Vec<S
     let Release { acts, heirs } = release(fault, &others);
     heirs.iter().try_for_each(|heir| log.record(heir)).map_err(OpError::failed)?;
     // Some acts must wait for a node that an earlier one has switched on.
-    let attempt = || async { perform_each(etcd_cluster, vms, &acts, &|_| ()).await.map_err(|(_, error)| error) };
-    let repaired = retry(format!("the repair of {id}"), plan.timers.boot_deadline(), attempt).await;
-    repaired.map_err(|late| not_repaired(plan, &RepairError::NotRepaired(late.to_string())))?;
-    let clear =
-        |ended: &Pending| log.clear(&ended.run).map(|()| format!("{} ({})", ended.drill, ended.run)).map_err(OpError::failed);
-    ended_by(&others, &acts).into_iter().chain([fault]).map(clear).collect()
+    let repairing = retry(format!("the repair of {id}"), plan.timers.boot_deadline(), || async {
+        perform_each(etcd_cluster, vms, &acts, &|_| ()).await
+    });
+    repairing.await.map_err(|timed_out| not_repaired(plan, &RepairError::NotRepaired(timed_out.to_string())))?;
+    // A repair that cuts the power of a node also ends other faults there.
+    let mut repaired = Vec::new();
+    for ended in ended_by(&others, &acts).into_iter().chain([fault]) {
+        log.clear(&ended.run).map_err(OpError::failed)?;
+        repaired.push(format!("{} ({})", ended.drill, ended.run));
+    }
+    Ok(repaired)
 }
 
-/// The real time until the fault must be repaired. `None`: it is gone, or its cluster is.
+/// The real time until the fault must be repaired, or `None` if the fault or its cluster is gone.
 fn time_left(env: &Env, id: &str) -> Result<Option<Duration>, OpError> {
     let Ok(dir) = ClusterDir::open(&env.state_dir, &env.cluster) else { return Ok(None) };
     let faults = ktcw_fault::journal::open(&dir.history()?).map_err(OpError::failed)?;
     let until = faults.iter().find(|fault| fault.run == id).and_then(|fault| fault.until);
     Ok(until.map(|until| Timestamp::now().duration_until(until).try_into().unwrap_or_default()))
+}
+
+/// Locks the cluster, and repairs the fault unless its end has moved meanwhile. `fault inject` moves it when it has proven the fault.
+async fn repair_if_due(env: &Env, id: &str) -> Result<Vec<String>, OpError> {
+    let (_cluster, context) = open(env, Command::RepairFault, WATCH).await?;
+    if time_left(env, id)?.is_some_and(|left| left.is_zero()) { repair_one(&context, id).await } else { Ok(Vec::new()) }
 }
 
 /// `fault expire`: repairs a fault when its time is over. Ends early if another command repairs it.
@@ -100,12 +114,7 @@ pub async fn expire(env: &Env, id: &str) -> Result<(), OpError> {
             sleep(from_host(left.min(POLL))).await;
             continue;
         }
-        let repairing = async {
-            let (_cluster, context) = open(env, Command::RepairFault, WATCH).await?;
-            // `fault inject` moves the end when it has proven the fault.
-            if time_left(env, id)?.is_some_and(|left| left.is_zero()) { repair_one(&context, id).await } else { Ok(Vec::new()) }
-        };
-        match repairing.await {
+        match repair_if_due(env, id).await {
             Ok(done) => done.iter().for_each(|what| env.status(&format!("repaired: {what}"))),
             Err(error) if failures == EXPIRY_ATTEMPTS => return Err(error),
             Err(error) => {

@@ -153,7 +153,7 @@ async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog
         .await
         .expect("repaired");
     process.disarm(&Scope::AllNodes).await.expect("disarmed");
-    perform_each(etcd_cluster, process, &script.tidy, &|_| ()).await.map_err(|(_, error)| error).expect("tidied");
+    perform_each(etcd_cluster, process, &script.tidy, &|_| ()).await.expect("tidied");
     log.clear("r").expect("cleared");
 }
 
