@@ -1,4 +1,4 @@
-//! Faults that stay active after `fault inject` has ended: which ones can, and how several share a cluster. No I/O.
+//! Faults that stay active after `fault inject` has ended: which ones can, and how several share a cluster. This module does no I/O.
 
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
@@ -17,7 +17,7 @@ use std::fmt;
 pub struct ActiveFault {
     pub(crate) id: String,
     pub(crate) description: String,
-    /// When it is repaired. `None`: it belongs to a drill.
+    /// When the fault will be repaired. It is `None` if the fault belongs to a drill.
     pub(crate) until: Option<Timestamp>,
 }
 
@@ -35,35 +35,50 @@ impl fmt::Display for ActiveFault {
     }
 }
 
-/// A fault from the command line: its type, and options such as `from=api`.
+/// Parses a fault from the command line: its type, and options such as `from=api`.
 ///
 /// # Errors
-/// It is not valid in a drill file either, or only a drill can prove it.
+/// The fault would not be valid in a drill file either, or only a drill can prove it.
 pub fn parse(kind: &str, options: &[String]) -> Result<Fault, FaultError> {
     let mut table = Map::from_iter([("type".to_owned(), Value::from(kind))]);
     for option in options {
         let (key, value) = option
             .split_once('=')
             .ok_or_else(|| FaultError::user(format!("{option:?} is not an option; accepted: KEY=VALUE")))?;
-        let typed = value.parse::<i64>().map(Value::from).or_else(|_| value.parse::<bool>().map(Value::from));
-        if table.insert(key.to_owned(), typed.unwrap_or_else(|_| value.into())).is_some() {
+        if table.insert(key.to_owned(), option_value(value)).is_some() {
             return Err(FaultError::user(format!("{key} is set twice")));
         }
     }
-    use Fault::{ExpireCert, FillQuota, Flap, MoveLeader, ReplaceMember, Restore, RollingRestart, Upgrade};
-    match serde_json::from_value(table.into()).map_err(FaultError::user)? {
-        MoveLeader {}
-        | RollingRestart {}
-        | Upgrade {}
-        | Flap { .. }
-        | FillQuota { .. }
-        | ReplaceMember {}
-        | Restore {}
-        | ExpireCert { .. } => {
-            Err(FaultError::user(format!("{kind} is a procedure on etcd that only a drill can prove; see ktcw-vm drill list")))
-        }
-        fault => Ok(fault),
+    let fault = serde_json::from_value(table.into()).map_err(FaultError::user)?;
+    if is_etcd_procedure(&fault) {
+        return Err(FaultError::user(format!(
+            "{kind} is a procedure on etcd that only a drill can prove; see ktcw-vm drill list"
+        )));
     }
+    Ok(fault)
+}
+
+/// Reads the value of an option as a number or a boolean if it is one, and otherwise as text.
+fn option_value(text: &str) -> Value {
+    if let Ok(number) = text.parse::<i64>() {
+        return number.into();
+    }
+    text.parse::<bool>().map_or_else(|_| text.into(), Value::from)
+}
+
+/// Whether the fault is a sequence of steps on etcd, whose proof needs the samples of a drill.
+fn is_etcd_procedure(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::MoveLeader {}
+            | Fault::RollingRestart {}
+            | Fault::Upgrade {}
+            | Fault::Flap { .. }
+            | Fault::FillQuota { .. }
+            | Fault::ReplaceMember {}
+            | Fault::Restore {}
+            | Fault::ExpireCert { .. }
+    )
 }
 
 /// Whether the fault keeps this node from answering.
@@ -83,7 +98,7 @@ pub fn share_a_repair(a: &Act, b: &Act) -> bool {
     }
 }
 
-/// A disk has only one mapping, and it must work to be filled or freed.
+/// The disk that a repair works on. Two faults cannot share it: a disk has only one mapping, and it must work to be filled or freed.
 fn repaired_disk(repair: &Act) -> Option<(&NodeName, DataDisk)> {
     match repair {
         Act::ReleaseDisk { node, disk } | Act::RecoverDisk { node, disk } => Some((node, *disk)),
@@ -118,15 +133,16 @@ pub fn is_needless_after_power_cut(repair: &Act, off: &[&NodeName]) -> bool {
 /// How to end one fault while others stay.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Release {
-    /// To perform now.
+    /// The acts to perform now.
     pub acts: Vec<Act>,
-    /// Faults that have stopped a node, with the acts added that must wait until it runs again.
+    /// The other faults that have stopped a node. Each has inherited the acts that must wait until its node runs again.
     pub heirs: Vec<Pending>,
 }
 
 /// Splits the repair of `fault` into the acts that can run now, and those that wait for a node that one of `others` has stopped.
 pub fn release(fault: &Pending, others: &[Pending]) -> Release {
-    let (mut acts, mut heirs) = (Vec::new(), others.to_vec());
+    let mut acts = Vec::new();
+    let mut heirs = others.to_vec();
     for act in &fault.repair {
         // A cordon is in the API, not on its node.
         let needs_node = !matches!(act, Act::Uncordon { .. });
@@ -135,6 +151,7 @@ pub fn release(fault: &Pending, others: &[Pending]) -> Release {
             None => acts.push(act.clone()),
         }
     }
+    // A fault that is unchanged has inherited nothing.
     heirs.retain(|heir| !others.contains(heir));
     Release { acts, heirs }
 }

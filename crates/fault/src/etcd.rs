@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Prefix of the keys that the load writes, followed by the name of the run.
+/// The prefix of the keys that the load writes, followed by the name of the run.
 pub const PROBE_KEYS: &str = "/ktcw/probe/";
-/// Prefix of the keys that `load::measure` writes. Separate, because the history of the probe keys is judged.
+/// The prefix of the keys that `load::measure` writes. It is separate, because the history of the probe keys is judged.
 pub const WARM_KEYS: &str = "/ktcw/warm/";
-/// Prefix of the keys written to exhaust the quota.
+/// The prefix of the keys written to exhaust the quota.
 pub(crate) const FILL_KEYS: &str = "/ktcw/fill/";
-/// The default of the controller manager, which `ktcw-vm` does not change.
+/// How long the controller manager waits for a silent node. This is its default, which `ktcw-vm` does not change.
 const NODE_MONITOR_GRACE_MS: u64 = 50_000;
 
 /// Addresses of an etcd member.
@@ -42,13 +42,13 @@ pub struct MemberUrls {
 /// The cluster being drilled, as reached from the host.
 #[derive(Clone)]
 pub struct EtcdCluster {
-    /// One for each controller. Other code refers to a member by its index in this list.
+    /// There is one member for each controller. Other code refers to a member by its index in this list.
     pub members: Vec<MemberUrls>,
-    /// etcd's CA and the host's client certificate. `None`: connect without TLS.
+    /// etcd's CA and the host's client certificate. Without them, connections use no TLS.
     pub tls: Option<Tls>,
     /// The members' configured quota, in MiB. Their disks are sized for it.
     pub quota_mib: u32,
-    /// Its timers decide the timeouts of all requests to the members.
+    /// The cluster and its host. The timers in it decide the timeouts of all requests to the members.
     pub environment: Environment,
 }
 
@@ -57,15 +57,15 @@ impl EtcdCluster {
     pub fn nodes(&self) -> Vec<NodeName> {
         self.members.iter().map(|member| member.node.clone()).collect()
     }
-    /// Timeout for connecting to a member.
+    /// The timeout for connecting to a member.
     pub(crate) fn connect_timeout(&self) -> Duration {
         (self.environment.timing.election() / 2).max(Duration::from_millis(300))
     }
-    /// Timeout for a quick request to one member, in cluster time.
+    /// The timeout for a quick request to one member, in cluster time.
     pub fn ask_timeout(&self) -> Duration {
         self.environment.timing.election().max(Duration::from_secs(1)) * 2
     }
-    /// A new link to the member with this index. `None`: the index is out of range.
+    /// A new link to the member with this index, or `None` if the index is out of range.
     pub fn link(&self, member: usize) -> Option<Arc<Link>> {
         let endpoint = self.members.get(member)?;
         let max_silence = self.environment.timing.election();
@@ -73,7 +73,7 @@ impl EtcdCluster {
     }
 }
 
-/// Status of all members, requested in parallel.
+/// The statuses of all members, requested in parallel.
 pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdError>> {
     join_all((0..etcd_cluster.members.len()).map(|i| async move {
         let link = etcd_cluster.link(i).ok_or_else(|| EtcdError::Other("no such member".to_owned()))?;
@@ -84,18 +84,18 @@ pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdErro
 
 /// Converts statuses to the form from which targets are chosen.
 pub fn views(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberView> {
-    let view = |(endpoint, status): (&MemberUrls, &Result<Status, EtcdError>)| match status {
+    let views = etcd_cluster.members.iter().zip(statuses).map(|(member, status)| match status {
         Ok(status) => MemberView {
-            node: endpoint.node.clone(),
+            node: member.node.clone(),
             id: status.id,
             leader: status.is_leader(),
             term: status.term,
             reachable: true,
             db_bytes: status.db_bytes,
         },
-        Err(_) => MemberView::unknown(endpoint.node.clone()),
-    };
-    etcd_cluster.members.iter().zip(statuses).map(view).collect()
+        Err(_) => MemberView::unknown(member.node.clone()),
+    });
+    views.collect()
 }
 
 /// Why the members do not all follow one leader, or `None` if they do.
@@ -111,25 +111,28 @@ pub fn disagreement(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdE
     }
     leaders.dedup();
     // An empty list of members is in agreement.
-    (leaders.len() > 1 || (leaders.is_empty() && !etcd_cluster.members.is_empty()))
-        .then(|| format!("members follow {} different leaders", leaders.len()))
+    let agree = leaders.len() == 1 || etcd_cluster.members.is_empty();
+    (!agree).then(|| format!("members follow {} different leaders", leaders.len()))
 }
 
+/// Collects the addresses, credentials and timers with which the host reaches the etcd members of a plan. The load and the number of
+/// processors of the host are only for the report.
+///
 /// Returns `None` if the key store lacks etcd's CA or the host's client certificate.
 pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<EtcdCluster> {
     let identity = keyring.identity("etcd-admin")?;
     let tls = Tls { ca: keyring.ca_pem(Ca::Etcd)?.to_owned(), cert: identity.cert, key: identity.key };
-    let member = |node: &ktcw_model::plan::NodePlan| MemberUrls {
+    let members = plan.controllers().map(|node| MemberUrls {
         node: node.name.clone(),
         client_url: format!("https://{}:2379", node.ip),
         peer_url: format!("https://{}:2380", node.ip),
-    };
+    });
     let acceleration = match plan.resolved.accel {
         Accel::Kvm { .. } => "kvm",
         Accel::Tcg => "tcg",
     };
     Some(EtcdCluster {
-        members: plan.controllers().map(member).collect(),
+        members: members.collect(),
         tls: Some(tls),
         quota_mib: plan.etcd_quota_mib(),
         environment: Environment {
@@ -144,9 +147,13 @@ pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: u
     })
 }
 
+fn ms(seconds: u32) -> u64 {
+    u64::from(seconds) * 1000
+}
+
+/// The timers of a plan. The write latency is only an assumption, until a drill has measured it.
 fn timing(plan: &Plan) -> Timing {
     let timers = &plan.timers;
-    let ms = |seconds: u32| u64::from(seconds) * 1000;
     Timing {
         heartbeat_ms: u64::from(timers.etcd_heartbeat_ms),
         election_ms: u64::from(timers.etcd_election_ms),
@@ -172,43 +179,53 @@ pub fn recovery_timeout(etcd_cluster: &EtcdCluster) -> Duration {
 /// # Errors
 /// `Cause::Unhealthy`, with the last [`disagreement`], once `deadline` has passed in cluster time.
 pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), FaultError> {
-    let probe = || async {
-        match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
-            None => Readiness::Ready(()),
-            Some(why) => Readiness::NotYet(why),
-        }
-    };
-    wait::until("all etcd members to follow one leader", deadline, Duration::from_millis(100), |_| (), probe)
-        .await
-        .map_err(FaultError::unhealthy)
+    let waiting = wait::until(
+        "all etcd members to follow one leader",
+        deadline,
+        Duration::from_millis(100),
+        |_| (),
+        || async {
+            match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
+                None => Readiness::Ready(()),
+                Some(why) => Readiness::NotYet(why),
+            }
+        },
+    );
+    waiting.await.map_err(FaultError::unhealthy)
 }
 
-/// All active alarms: member ID and kind.
+/// All active alarms, each as the ID of its member and its name. The first member that answers provides them.
 ///
 /// # Errors
 /// `Cause::Unhealthy`, with the error of the last member, if no member answers.
 pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, FaultError> {
-    let mut last = "no member".to_owned();
-    for i in 0..etcd_cluster.members.len() {
-        let link = link(etcd_cluster, i)?;
-        let asked =
-            link.ask(etcd_cluster.ask_timeout(), |mut client| async move {
-                client.alarm(AlarmAction::Get, AlarmType::None, None).await
-            })
-            .await;
-        match asked {
+    let mut last_error = "no member".to_owned();
+    for member in 0..etcd_cluster.members.len() {
+        let link = link(etcd_cluster, member)?;
+        let request = link.ask(etcd_cluster.ask_timeout(), |mut client| async move {
+            client.alarm(AlarmAction::Get, AlarmType::None, None).await
+        });
+        match request.await {
             Ok(answer) => {
-                let name = |alarm: AlarmType| match alarm {
-                    AlarmType::None => "NONE",
-                    AlarmType::Nospace => "NOSPACE",
-                    AlarmType::Corrupt => "CORRUPT",
-                };
-                return Ok(answer.alarms().iter().map(|a| (Id(a.member_id()), name(a.alarm()).to_owned())).collect());
+                return Ok(answer
+                    .alarms()
+                    .iter()
+                    .map(|alarm| (Id(alarm.member_id()), alarm_name(alarm.alarm()).to_owned()))
+                    .collect());
             }
-            Err(error) => last = error.to_string(),
+            Err(error) => last_error = error.to_string(),
         }
     }
-    Err(FaultError::unhealthy(last))
+    Err(FaultError::unhealthy(last_error))
+}
+
+/// The name of an alarm as etcd spells it.
+fn alarm_name(alarm: AlarmType) -> &'static str {
+    match alarm {
+        AlarmType::None => "NONE",
+        AlarmType::Nospace => "NOSPACE",
+        AlarmType::Corrupt => "CORRUPT",
+    }
 }
 
 /// Whether a member's status reports an alarm.
@@ -221,25 +238,27 @@ pub fn has_alarm(errors: &[String], alarm: &str) -> bool {
 pub async fn delete_keys(etcd_cluster: &EtcdCluster, prefixes: &[String]) -> i64 {
     let mut removed = 0;
     for prefix in prefixes {
-        let mut answered = false;
-        for link in (0..etcd_cluster.members.len()).filter_map(|member| etcd_cluster.link(member)) {
-            let options = etcd_client::DeleteOptions::new().with_prefix();
-            let asked = link
-                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.delete(prefix.as_str(), Some(options)).await });
-            if let Ok(answer) = asked.await {
-                removed += answer.deleted();
-                answered = true;
-                break;
-            }
-        }
         // If no member accepts this deletion, none will accept the next.
-        if !answered {
-            break;
-        }
+        let Some(deleted) = delete_prefix(etcd_cluster, prefix).await else { break };
+        removed += deleted;
     }
     removed
 }
 
+/// Deletes the keys with a prefix through the first member that accepts the request. Returns their number, or `None` if all refuse.
+async fn delete_prefix(etcd_cluster: &EtcdCluster, prefix: &str) -> Option<i64> {
+    for link in (0..etcd_cluster.members.len()).filter_map(|member| etcd_cluster.link(member)) {
+        let options = etcd_client::DeleteOptions::new().with_prefix();
+        let request =
+            link.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.delete(prefix, Some(options)).await });
+        if let Ok(answer) = request.await {
+            return Some(answer.deleted());
+        }
+    }
+    None
+}
+
+/// The position of a node in the list of members.
 pub(crate) fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize, FaultError> {
     etcd_cluster
         .members
@@ -248,10 +267,12 @@ pub(crate) fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize
         .ok_or_else(|| FaultError::ours(format!("{node} is not an etcd member")))
 }
 
+/// A new link to the member with this index, which must exist.
 pub(crate) fn link(etcd_cluster: &EtcdCluster, member: usize) -> Result<Arc<Link>, FaultError> {
     etcd_cluster.link(member).ok_or_else(|| FaultError::ours(format!("there is no member {member}")))
 }
 
+/// Polls until etcd has reached a state. After `deadline`, the cluster counts as unhealthy.
 pub(crate) async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), FaultError>
 where
     F: FnMut() -> Fut,

@@ -14,40 +14,45 @@ use std::time::Duration;
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 impl Removal {
+    /// Which pods the fault can remove if it lasts for `hold`.
     fn of(fault: &Fault, hold: Duration) -> Option<Removal> {
         // The taint comes after the grace period, but also stays until the node has booted, so the whole hold counts.
-        fault
-            .kind()
-            .removal()
-            .filter(|removal| *removal != Removal::Impatient || hold >= Duration::from_millis(Timing::native().grace_ms))
+        let grace_period = Duration::from_millis(Timing::native().grace_ms);
+        fault.kind().removal().filter(|removal| *removal != Removal::Impatient || hold >= grace_period)
     }
 
+    /// Whether the fault removes this pod of a target node, and no controller would recreate it.
     fn loses(self, pod: &Pod, chosen: &Chosen, hold: Duration) -> bool {
         let is_removed = match self {
             Removal::Targets => chosen.pods.iter().any(|target| pod.metadata.uid.as_ref() == Some(&target.uid)),
             Removal::All => true,
-            Removal::Impatient => {
-                let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
-                let relevant = tolerations.filter(|it| it.key.as_deref().is_none_or(|key| key == UNREACHABLE));
-                relevant.filter_map(|it| it.toleration_seconds).any(|seconds| seconds <= hold.as_secs().cast_signed())
-            }
+            Removal::Impatient => is_evicted_within(pod, hold),
         };
         is_removed && pod.metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
     }
 }
 
-/// `hold`: cluster time. `has_snapshot`: a setup's snapshot can bring deleted pods back.
+/// Whether the pod's toleration of an unreachable node ends within `hold`. A toleration without a key applies to every taint.
+fn is_evicted_within(pod: &Pod, hold: Duration) -> bool {
+    let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
+    let relevant = tolerations.filter(|toleration| toleration.key.as_deref().is_none_or(|key| key == UNREACHABLE));
+    relevant.filter_map(|toleration| toleration.toleration_seconds).any(|seconds| seconds <= hold.as_secs().cast_signed())
+}
+
+/// Checks that the fault can last for `hold` of cluster time without destroying the user's work. `has_snapshot` says whether the
+/// snapshot of a setup can bring deleted pods back.
 ///
 /// # Errors
 /// Not applicable if the fault would remove a pod that nothing recreates, or its repair would undo the user's own cordon. Ours if the
 /// API does not answer.
 pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, has_snapshot: bool) -> Result<(), FaultError> {
-    for node in chosen.nodes.iter().filter(|_| *fault == Fault::Drain {}) {
-        if api.node(node).await.map_err(FaultError::ours)?.spec.is_some_and(|spec| spec.unschedulable == Some(true)) {
-            return Err(FaultError::not_applicable(format!("{node} is already cordoned")));
-        }
+    if *fault == (Fault::Drain {}) {
+        check_not_cordoned(api, chosen).await?;
     }
-    let Some(removal) = Removal::of(fault, hold).filter(|_| !has_snapshot) else { return Ok(()) };
+    if has_snapshot {
+        return Ok(());
+    }
+    let Some(removal) = Removal::of(fault, hold) else { return Ok(()) };
     for node in &chosen.nodes {
         let pods = match api.evictable_pods(node).await {
             // An earlier fault may have stopped the API, and nothing evicts pods without it.
@@ -60,6 +65,17 @@ pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, ha
                 "{fault} would remove pod {} for good: it has no controller, and no setup can install it again",
                 full_name(&pod.metadata)
             )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses nodes that the user has cordoned, because the repair of a drain would uncordon them.
+async fn check_not_cordoned(api: &Api, chosen: &Chosen) -> Result<(), FaultError> {
+    for node in &chosen.nodes {
+        let spec = api.node(node).await.map_err(FaultError::ours)?.spec;
+        if spec.is_some_and(|spec| spec.unschedulable == Some(true)) {
+            return Err(FaultError::not_applicable(format!("{node} is already cordoned")));
         }
     }
     Ok(())

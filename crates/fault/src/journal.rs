@@ -8,7 +8,7 @@ use ktcw_state::journal::{Entry, Journal};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Prefix of the keys of drills among the journal's undo records.
+/// The prefix of the keys of drills among the journal's undo records.
 const KEY: &str = "drill ";
 
 /// A [`FaultLog`] that outlives the process: each fault is an undo record in the journal.
@@ -20,7 +20,7 @@ pub struct JournalLog {
 }
 
 impl JournalLog {
-    /// Includes the causes of the error.
+    /// Wraps an error of the journal, together with its causes.
     fn error(&self, error: impl std::error::Error + 'static) -> FaultLogError {
         let all = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
         let reason = all.map(ToString::to_string).collect::<Vec<_>>().join(": ");
@@ -44,16 +44,16 @@ impl FaultLog for JournalLog {
     }
 }
 
-/// Open faults in the journal, oldest first.
+/// The open faults in the journal, oldest first.
 ///
 /// # Errors
 /// The undo record of an open fault is not a valid [`Pending`], for example because it has an act that this version does not know.
 pub fn open(history: &journal::History) -> Result<Vec<Pending>, serde_json::Error> {
-    let undo = |record: &journal::JournalRecord| match &record.entry {
+    let faults = history.undos().into_iter().filter_map(|record| match &record.entry {
         Entry::Undo { key, undo, .. } if key.starts_with(KEY) => Some(serde_json::from_value(undo.clone())),
         _ => None,
-    };
-    history.undos().into_iter().filter_map(undo).collect()
+    });
+    faults.collect()
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use tokio::net::TcpStream;
 
 const NAME: &str = "ktcw-drill-probe";
 
-/// A smoke-test pod answers with the name of its node. With the policy `Local`, that is the node that holds the address.
+/// The service in front of the smoke-test pods. Such a pod answers with the name of its node. With the policy `Local`, that is the node
+/// that holds the address.
 pub(super) fn service() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": { "name": NAME, "namespace": "ktcw-system" },
@@ -28,15 +29,14 @@ pub(super) fn service() -> Value {
 /// Creates the service, and returns its address once it answers. The error has the last status.
 pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, FaultError> {
     api.apply(&service(), true).await.map_err(FaultError::unhealthy)?;
-    let probe = || async {
+    let ready = retry("a LoadBalancer service to be ready", plan.timers.probe_deadline() * 2, || async {
         match api.service("ktcw-system", NAME).await.ok().flatten().as_ref().and_then(load_balancer_address) {
             Some(address) if holder(plan, address).await.is_some() => Readiness::Ready(address),
             Some(address) => Readiness::NotYet(format!("{address} does not answer")),
             None => Readiness::NotYet("it has no IP address".to_owned()),
         }
-    };
-    let waited = retry("a LoadBalancer service to be ready", plan.timers.probe_deadline() * 2, probe);
-    waited.await.map_err(FaultError::unhealthy)
+    });
+    ready.await.map_err(FaultError::unhealthy)
 }
 
 /// The worker that answers the host's request to the address within one election timeout.

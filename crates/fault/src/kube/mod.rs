@@ -71,7 +71,7 @@ pub struct ObservedPod {
     pub ailing: bool,
 }
 
-/// State of Kubernetes before the fault.
+/// The state of Kubernetes before the fault.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct KubeView {
     /// Controllers that run an API server, a controller manager and a scheduler.
@@ -80,7 +80,7 @@ pub struct KubeView {
     pub workers: Vec<WorkerView>,
     /// The node that holds each lease, by the name of the lease. Leases without a holder are left out.
     pub lease_holders: BTreeMap<String, NodeName>,
-    /// The controller with the API's virtual address. `None`: no holder was found.
+    /// The controller with the API's virtual address, if a holder was found.
     pub vip_holder: Option<NodeName>,
     /// Problems, one line each: API servers or nodes that are not ready, and leases without a holder.
     pub unready: Vec<String>,
@@ -94,11 +94,12 @@ pub struct KubeView {
 pub trait Kube: Send + Sync {
     /// Reads what is needed to choose targets. It also asks the controllers over SSH which of them has the virtual address.
     fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>>;
-    /// Only [`KubeView::unready`]. Unlike `view`, it runs nothing on the nodes, so a drill can poll it while it measures.
+    /// Reads only [`KubeView::unready`]. Unlike `view`, it runs nothing on the nodes, so a drill can poll it while it measures.
     fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
-    /// Addresses of the API to probe.
+    /// The addresses of the API to probe.
     fn endpoints(&self) -> Vec<ApiEndpoint>;
-    /// Sends one probe. The implementation must limit its duration.
+    /// Sends one probe, over a new connection if `fresh`. It updates a ConfigMap if `write`, and otherwise asks whether the server is
+    /// ready. The implementation must limit its duration.
     fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Watches the object that write probes update through the virtual address, until the watch ends. Calls `on_event` for each event.
     fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {
@@ -106,7 +107,7 @@ pub trait Kube: Send + Sync {
     }
     /// Reads the leases and the nodes once. The caller sets the time of the sample.
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>>;
-    /// Pods that are meant to run permanently.
+    /// Lists the pods that are meant to run permanently.
     fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>>;
     /// Deletes all objects that write probes created, in this run or earlier ones.
     fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>>;

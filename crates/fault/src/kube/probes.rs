@@ -20,7 +20,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each endpoint has its own ConfigMap, because writers of one object would wait for each other.
+/// The name of the ConfigMap that probes write. Each endpoint has its own, because writers of one object would wait for each other.
 fn probe_name(endpoint: &ApiEndpoint) -> String {
     match endpoint {
         ApiEndpoint::Vip => "ktcw-drill-probe".to_owned(),
@@ -31,19 +31,19 @@ fn probe_name(endpoint: &ApiEndpoint) -> String {
 /// The implementation of [`Kube`] for a cluster of VMs.
 #[derive(Clone)]
 pub struct ApiProbes {
-    /// Provides the addresses of the API servers, and the timers from which timeouts derive.
+    /// The plan provides the addresses of the API servers, and the timers from which timeouts derive.
     pub plan: Arc<Plan>,
-    /// Reuses connections.
+    /// A client that reuses its connections.
     pub kept: Api,
-    /// Opens a new connection for every request.
+    /// A client that opens a new connection for every request.
     pub fresh: Api,
-    /// SSH to the controllers, to find the holder of the virtual address.
+    /// The SSH client for the controllers, to find the holder of the virtual address.
     pub guest: Arc<dyn Guest>,
-    /// Clock of the host.
+    /// The clock of the host.
     pub clock: fn() -> Timestamp,
-    /// Address of the service that `with_load_balancer` created.
+    /// The address of the service that `with_load_balancer` created.
     pub load_balancer: Option<Ipv4Addr>,
-    /// Do not probe each API server at its own address.
+    /// Whether to probe only the virtual address, and not each API server at its own address.
     pub only_vip: bool,
 }
 
@@ -58,7 +58,7 @@ impl ApiProbes {
         Ok(ApiProbes { load_balancer, ..self.clone() })
     }
 
-    /// Timeout of a probe.
+    /// The timeout of a probe.
     fn timeout(&self) -> Duration {
         self.plan.timers.etcd_election() * 2
     }
@@ -84,10 +84,12 @@ impl ApiProbes {
         answer.map_err(FaultError::unhealthy)
     }
 
+    /// The status of each node's condition `Ready`, by the name of the node.
     async fn nodes(&self, timeout: Duration) -> Result<BTreeMap<String, String>, FaultError> {
         Ok(ready(&self.ask_any(timeout, async |api| api.nodes().await).await?))
     }
 
+    /// The leases of the controller manager and the scheduler. The holder of the load balancer's address counts as a third one.
     async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, FaultError> {
         let mut leases = BTreeMap::new();
         for (name, lease) in self.ask_any(timeout, async |api| api.leases().await).await? {
@@ -121,7 +123,7 @@ impl ApiProbes {
     }
 
     /// Asks the control planes over SSH which of them has the API's virtual address. During a partition, this is the first of several.
-    /// `None`: none of those that answer has it.
+    /// Returns `None` if none of those that answer has it.
     pub async fn vip_holder(&self) -> Option<NodeName> {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
@@ -139,21 +141,12 @@ impl Kube for ApiProbes {
             let timeout = self.timeout() * 2;
             let nodes = self.nodes(timeout).await?;
             let pods = self.pods().await?;
-            let worker = |node: &ktcw_model::plan::NodePlan| {
-                let name = node.name.to_string();
-                WorkerView {
-                    ready: nodes.get(&name).is_some_and(|ready| ready == "True"),
-                    pods: pods.iter().filter(|pod| pod.node == name).count().try_into().unwrap_or(u32::MAX),
-                    node: node.name.clone(),
-                }
-            };
             let leases = self.leases(timeout).await?;
             let unready = self.unready_parts(&nodes, &leases, timeout).await;
-            let holder = |(name, lease): (String, Lease)| Some((name, NodeName::parse(lease_holder(&lease.holder)).ok()?));
             Ok(KubeView {
                 control_planes: self.plan.control_planes().map(|node| node.name.clone()).collect(),
-                workers: self.plan.workers().map(worker).collect(),
-                lease_holders: leases.into_iter().filter_map(holder).collect(),
+                workers: self.plan.workers().map(|node| worker_view(&node.name, &nodes, &pods)).collect(),
+                lease_holders: lease_holders(leases),
                 vip_holder: self.vip_holder().await,
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
                 foreign_claims: super::volume_claims::foreign_claims(&self.kept).await.map_err(FaultError::unhealthy)?,
@@ -166,7 +159,8 @@ impl Kube for ApiProbes {
     fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async move {
             let timeout = self.timeout() * 2;
-            let (nodes, leases) = (self.nodes(timeout).await?, self.leases(timeout).await?);
+            let nodes = self.nodes(timeout).await?;
+            let leases = self.leases(timeout).await?;
             Ok(self.unready_parts(&nodes, &leases, timeout).await)
         }
         .boxed()
@@ -212,7 +206,6 @@ impl Kube for ApiProbes {
         async move { Ok(pods(&self.ask_any(self.timeout() * 2, async |api| api.pods("").await).await?)) }.boxed()
     }
 
-    /// Tries each API server.
     fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async move {
             let mut objects = vec![load_balancer::service()];
@@ -226,6 +219,21 @@ impl Kube for ApiProbes {
     }
 }
 
+/// Describes a worker, from the `Ready` status of all nodes and the list of all permanent pods.
+fn worker_view(node: &NodeName, nodes: &BTreeMap<String, String>, pods: &[ObservedPod]) -> WorkerView {
+    let name = node.to_string();
+    WorkerView {
+        ready: nodes.get(&name).is_some_and(|ready| ready == "True"),
+        pods: pods.iter().filter(|pod| pod.node == name).count().try_into().unwrap_or(u32::MAX),
+        node: node.clone(),
+    }
+}
+
+/// The node that holds each lease. Leases whose holder is not a node are left out.
+fn lease_holders(leases: BTreeMap<String, Lease>) -> BTreeMap<String, NodeName> {
+    leases.into_iter().filter_map(|(name, lease)| Some((name, NodeName::parse(lease_holder(&lease.holder)).ok()?))).collect()
+}
+
 /// Why Kubernetes is not ready for a drill, one reason per entry.
 fn unready(
     servers: &[(NodeName, Result<(), FaultError>)],
@@ -233,19 +241,25 @@ fn unready(
     nodes: &BTreeMap<String, String>,
     leases: &BTreeMap<String, Lease>,
 ) -> Vec<String> {
-    let server = |(node, asked): &(NodeName, Result<(), FaultError>)| {
-        asked.as_ref().err().map(|error| format!("kube-apiserver on {node} is not ready: {error}"))
-    };
-    let node = |node: &NodeName| match nodes.get(&node.to_string()).map(String::as_str) {
-        Some("True") => None,
-        Some(_) => Some(format!("{node} is not Ready")),
-        None => Some(format!("{node} is not registered")),
-    };
-    let lease = |name: &&str| {
-        let held = leases.get(*name).is_some_and(|lease| !lease.holder.is_empty());
-        (!held).then(|| format!("the lease {name} has no holder"))
-    };
-    servers.iter().filter_map(server).chain(workers.iter().filter_map(node)).chain(ELECTIONS.iter().filter_map(lease)).collect()
+    let mut reasons = Vec::new();
+    for (node, readiness) in servers {
+        if let Err(error) = readiness {
+            reasons.push(format!("kube-apiserver on {node} is not ready: {error}"));
+        }
+    }
+    for node in workers {
+        match nodes.get(&node.to_string()).map(String::as_str) {
+            Some("True") => {}
+            Some(_) => reasons.push(format!("{node} is not Ready")),
+            None => reasons.push(format!("{node} is not registered")),
+        }
+    }
+    for name in ELECTIONS {
+        if leases.get(name).is_none_or(|lease| lease.holder.is_empty()) {
+            reasons.push(format!("the lease {name} has no holder"));
+        }
+    }
+    reasons
 }
 
 /// The ConfigMap that a write probe applies.
@@ -260,19 +274,20 @@ fn ready(nodes: &[Node]) -> BTreeMap<String, String> {
     nodes.iter().map(|node| (node.metadata.name.clone().unwrap_or_default(), status(node))).collect()
 }
 
-/// Pods that should run permanently. Finished pods and pods of Jobs come and go without a fault, so they say nothing about one.
+/// The pods that should run permanently. Finished pods and pods of Jobs come and go without a fault, so they say nothing about one.
 fn pods(all: &[Pod]) -> Vec<ObservedPod> {
-    let observed = |pod: &Pod| {
-        let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
-        ObservedPod {
-            uid: pod.metadata.uid.clone().unwrap_or_default(),
-            name: full_name(&pod.metadata),
-            node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
-            restarts: containers.map(|container| u64::from(container.restart_count.unsigned_abs())).sum(),
-            ailing: !is_serving(pod),
-        }
-    };
-    all.iter().filter(|pod| is_permanent(pod)).map(observed).collect()
+    all.iter().filter(|pod| is_permanent(pod)).map(observe_pod).collect()
+}
+
+fn observe_pod(pod: &Pod) -> ObservedPod {
+    let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    ObservedPod {
+        uid: pod.metadata.uid.clone().unwrap_or_default(),
+        name: full_name(&pod.metadata),
+        node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+        restarts: containers.map(|container| u64::from(container.restart_count.unsigned_abs())).sum(),
+        ailing: !is_serving(pod),
+    }
 }
 
 /// Whether a pod should run permanently and has not ended. `restartPolicy` is always set, because the API fills in the default.
@@ -288,13 +303,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn api_responses_are_parsed() {
+    fn a_node_without_a_ready_condition_is_unknown() {
         let nodes = json!({"items": [
             {"metadata": {"name": "worker-0"}, "status": {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": "True"}]}},
             {"metadata": {"name": "worker-1"}},
         ]});
         assert_eq!(ready(&items(&nodes)).into_values().collect::<Vec<_>>(), ["True", "Unknown"]);
+    }
 
+    #[test]
+    fn a_pod_sums_its_restarts_and_ails_unless_it_serves() {
         let list = json!({"items": [{"metadata": {"uid": "u", "namespace": "n", "name": "p"}, "spec": {"nodeName": "worker-0"},
             "status": {"containerStatuses": [{"restartCount": 1}, {"restartCount": 2}],
                 "conditions": [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": "True"}]}}]});

@@ -1,24 +1,29 @@
 //! Finds the claims that disk faults cannot reach.
 
 use crate::model::disk::is_on_volume_disk;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use ktcw_adapters::kube::{Api, ApiError};
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The bound claims whose data is not on a volume disk, as `NAMESPACE/NAME`.
-///
-/// # Errors
-/// The API does not answer.
 pub async fn foreign_claims(api: &Api) -> Result<BTreeSet<String>, ApiError> {
-    Ok(api.list("/api/v1/persistentvolumes").await?.iter().filter_map(foreign_claim).collect())
+    Ok(api.list_all::<PersistentVolume>("").await?.iter().filter_map(foreign_claim).collect())
 }
 
-fn foreign_claim(volume: &Value) -> Option<String> {
-    let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
-    let is_local = ["hostPath", "local"].iter().any(|source| spec[source]["path"].as_str().is_some_and(is_on_volume_disk));
+/// The claim that a volume is bound to, unless its data is on a volume disk.
+fn foreign_claim(volume: &PersistentVolume) -> Option<String> {
     // A released volume still names its claim, and a new claim may have that name.
-    let name = format!("{}/{}", claim["namespace"].as_str()?, claim["name"].as_str()?);
-    (!is_local && volume["status"]["phase"] == "Bound").then_some(name)
+    if volume.status.as_ref()?.phase.as_deref() != Some("Bound") {
+        return None;
+    }
+    let spec = volume.spec.as_ref()?;
+    let is_local = spec.host_path.as_ref().is_some_and(|source| is_on_volume_disk(&source.path))
+        || spec.local.as_ref().is_some_and(|source| is_on_volume_disk(&source.path));
+    if is_local {
+        return None;
+    }
+    let claim = spec.claim_ref.as_ref()?;
+    Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
 }
 
 #[cfg(test)]
@@ -30,7 +35,7 @@ mod tests {
     fn the_path_of_a_bound_volume_decides() {
         let of = |source: &str, path: &str, phase: &str| {
             let spec = json!({ source: { "path": path }, "claimRef": { "namespace": "shop", "name": "db" } });
-            foreign_claim(&json!({ "spec": spec, "status": { "phase": phase } }))
+            foreign_claim(&serde_json::from_value(json!({ "spec": spec, "status": { "phase": phase } })).expect("a volume"))
         };
         assert_eq!(of("hostPath", "/var/lib/volumes/pvc-1", "Bound"), None);
         assert_eq!(of("local", "/var/lib/volumes/db", "Bound"), None);

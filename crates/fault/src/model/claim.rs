@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Tolerance in seconds when checking a changed clock. Clock changes must be more than twice as large, so that an unchanged clock
+/// The tolerance in seconds when a changed clock is checked. A change must be more than twice as large, so that an unchanged clock
 /// cannot be mistaken for a changed one.
 pub(crate) const CLOCK_TOLERANCE_SECONDS: u32 = 3;
 
@@ -210,6 +210,7 @@ impl Claim {
 }
 
 impl fmt::Display for Claim {
+    /// Writes a statement that can follow "no proof that", such as `pod db-0 is gone`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Claim::Down { node, process } => write!(f, "{process} on {node} is down"),

@@ -19,7 +19,7 @@ pub enum DataDisk {
 }
 
 impl DataDisk {
-    /// Its name in `/dev/mapper`, and that of its mount point in `/var/lib`.
+    /// The disk's name in `/dev/mapper`, which is also the name of its mount point in `/var/lib`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             DataDisk::Etcd => "etcd",
@@ -96,9 +96,9 @@ pub struct PodFile {
 /// A volume of a pod that can keep data through a reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Volume {
-    /// With the name of the claim.
+    /// A persistent volume claim, with its name.
     Claim(String),
-    /// With its absolute path on the node.
+    /// A `hostPath` volume, with its absolute path on the node.
     HostPath(String),
     /// An `emptyDir` on the disk of the node, with the name of the volume. Its data ends with the pod.
     EmptyDir(String),
@@ -107,7 +107,7 @@ pub enum Volume {
 }
 
 impl Volume {
-    /// The name of its claim. `None`: it is another kind of volume.
+    /// The name of its claim, or `None` if it is another kind of volume.
     pub fn claim(&self) -> Option<&str> {
         match self {
             Volume::Claim(name) => Some(name),
@@ -127,7 +127,7 @@ impl fmt::Display for Volume {
     }
 }
 
-/// `path`: an absolute path on a node.
+/// Whether an absolute path on a node lies on its volume disk.
 pub(crate) fn is_on_volume_disk(path: &str) -> bool {
     Path::new(path).starts_with(VOLUMES_DIR)
 }

@@ -31,28 +31,27 @@ pub struct FaultError {
 }
 
 impl FaultError {
-    /// See [`Cause::Ours`].
+    /// An error of ktcw-vm, its connections or this host; see [`Cause::Ours`].
     pub fn ours(message: impl Display) -> FaultError {
         FaultError { cause: Cause::Ours, message: message.to_string() }
     }
 
-    /// See [`Cause::User`].
     /// The drill asks for something impossible; see [`Cause::User`].
     pub fn user(message: impl Display) -> FaultError {
         FaultError { cause: Cause::User, message: message.to_string() }
     }
 
-    /// See [`Cause::NotApplicable`].
+    /// The fault would prove nothing here, or destroy the user's work; see [`Cause::NotApplicable`].
     pub fn not_applicable(message: impl Display) -> FaultError {
         FaultError { cause: Cause::NotApplicable, message: message.to_string() }
     }
 
-    /// See [`Cause::Unhealthy`].
+    /// The target is not in the state that the fault needs; see [`Cause::Unhealthy`].
     pub fn unhealthy(message: impl Display) -> FaultError {
         FaultError { cause: Cause::Unhealthy, message: message.to_string() }
     }
 
-    /// See [`Cause::Defect`].
+    /// The target has failed to do what it must; see [`Cause::Defect`].
     pub fn defect(message: impl Display) -> FaultError {
         FaultError { cause: Cause::Defect, message: message.to_string() }
     }

@@ -175,7 +175,7 @@ impl Fault {
         self.explicit_stall_ms().unwrap_or(0)
     }
 
-    /// The value of its option `stall_ms`. `None`: it is not set, or the fault has no such option.
+    /// The value of its option `stall_ms`, or `None` if it is not set or the fault has no such option.
     pub fn explicit_stall_ms(&self) -> Option<u32> {
         if let Fault::PowerOff { stall_ms } | Fault::Crash { stall_ms } = self { *stall_ms } else { None }
     }
@@ -310,6 +310,7 @@ pub enum Sides {
 }
 
 impl Sides {
+    /// The parts of the partition, each of which gets packet rules of its own.
     pub(crate) fn each(self) -> &'static [Side] {
         match self {
             Sides::Peers => &[Side::Peers],
@@ -335,24 +336,25 @@ impl Side {
     }
 }
 
-/// Maximum delay and loss of `slow` faults. ktcw-vm controls the node over the same link, and each command needs several packets.
+/// The maximum delay of `slow` faults. ktcw-vm controls the node over the same link, and each command needs several packets.
 pub(crate) const MAX_DELAY_MS: u32 = 5000;
 
+/// The maximum loss of `slow` faults, for the same reason.
 pub(crate) const MAX_LOSS_PERCENT: u8 = 50;
 
 /// The stall before a power cut. A client writes at least once a second, so several of its writes fall into this time.
 pub const DEFAULT_STALL_MS: u32 = 2000;
 
-/// The stall does not count as an outage, so a longer one should be a `stall-disk` of its own.
+/// The longest stall before a power cut. It does not count as an outage, so a longer one should be a `stall-disk` of its own.
 pub(crate) const MAX_STALL_MS: u32 = 30_000;
 
-/// Maximum delay of `slow-disk`. Its proof waits for a flush, which takes a few times as long.
+/// The maximum delay of `slow-disk`. Its proof waits for a flush, which takes a few times as long.
 pub(crate) const MAX_DISK_DELAY_MS: u32 = 5000;
 
-/// Maximum of `room_mib`: enough to see the alarm, and quick to fill.
+/// The maximum of `room_mib`: enough to see the alarm, and quick to fill.
 pub(crate) const MAX_ROOM_MIB: u32 = 256;
 
-/// Maximum lifetime of the certificate in an `expire-cert` fault, in seconds. The run waits until it has expired.
+/// The maximum lifetime of the certificate in an `expire-cert` fault, in seconds. The run waits until it has expired.
 pub(crate) const MAX_CERT_SECONDS: u32 = 600;
 
 /// The message of a TOML error, with its line. Corrects serde's "there are no fields" for faults without options, which still

@@ -56,7 +56,7 @@ pub struct ObservedProcess {
     pub incarnation: String,
 }
 
-/// The nodes on which a repair runs its scripts. If they run on all nodes at once, they can stall etcd for longer than a drill's limits allow.
+/// The nodes on which a repair runs its scripts. Scripts on all nodes at once can stall etcd for longer than a drill's limits allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     /// The whole cluster, for when any node may have been changed.
@@ -66,7 +66,8 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The nodes on which these scripts have something to repair. A step that names no node, such as a user's command, can have changed any.
+    /// The nodes on which these scripts have something to repair. A step that names no node, such as a user's command, can
+    /// have changed any.
     pub fn of<'a>(scripts: impl IntoIterator<Item = &'a Script>) -> Scope {
         let mut nodes = BTreeSet::new();
         for script in scripts {
@@ -93,7 +94,7 @@ pub trait Injector: Send + Sync {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Checks whether a claim is true now.
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>>;
-    /// The physical hosts that run nodes. Empty if this computer runs all of them.
+    /// The physical hosts that run nodes. The list is empty if this computer runs all of them.
     fn hosts(&self) -> Vec<HostView> {
         Vec::new()
     }
@@ -110,7 +111,7 @@ pub trait Injector: Send + Sync {
     ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
         async { Ok(DiskSample::default()) }.boxed()
     }
-    /// For tests only: skip the injection, but do everything else. Such a run must be invalid.
+    /// Whether a run skips the injection, but does everything else. Only tests ask for that, and such a run must be invalid.
     fn skips_injection(&self) -> bool {
         false
     }
@@ -118,30 +119,29 @@ pub trait Injector: Send + Sync {
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Removes those timers.
     fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>>;
-    /// All observed effects of faults that are still present, from any drill. Outside of `scope`, only VMs that do not run.
+    /// Finds all effects of faults that are still present, from any drill. Outside of `scope`, it finds only VMs that do not run.
     fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>>;
     /// Marks the start of a run, from which on `alarming_logs` reads the logs.
     fn begin(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    /// Processes other than etcd that must not restart, except on nodes that the fault affects.
+    /// Identifies the processes other than etcd that must not restart, except on nodes that the fault affects.
     fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, FaultError>> {
         async { Ok(vec![]) }.boxed()
     }
-    /// Bytes available for etcd data on the fullest disk of `nodes`: free space plus current etcd data. `None`: unknown.
+    /// The bytes available for etcd data on the fullest disk of `nodes`, if they are known: free space plus current etcd data.
     fn restore_space<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, FaultError>> {
         async { Ok(None) }.boxed()
     }
-    /// Lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.
+    /// The lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
-    /// Identity of the etcd process on a node, which changes with a restart. On VMs: the boot ID, then the start time of the
-    /// unit.
+    /// The identity of the etcd process on a node, which changes with a restart. On VMs, it is the boot ID and the unit's invocation ID.
     fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>>;
 }
 
 /// Records a fault before it is injected and removes it after the repair.
 pub trait FaultLog: Send + Sync {
-    /// Durable on return. Replaces an earlier record of the same run, because the targets may change before the injection.
+    /// Records a fault durably. Replaces an earlier record of the same run, because the targets may change before the injection.
     ///
     /// # Errors
     /// The record may not be durable, so the caller must not inject the fault.
@@ -151,7 +151,7 @@ pub trait FaultLog: Send + Sync {
     /// # Errors
     /// The log cannot be written, so the fault may stay pending until the next repair.
     fn clear(&self, run: &str) -> Result<(), FaultLogError>;
-    /// Faults that are recorded and not removed, from this process or one that died.
+    /// The faults that are recorded and not removed, from this process or one that died.
     ///
     /// # Errors
     /// The log cannot be read, or has a record that cannot be parsed. Whether a fault is active is then unknown.
@@ -175,11 +175,11 @@ pub struct Pending {
     pub run: String,
     /// The name of the drill, for messages.
     pub drill: String,
-    /// Undoes the fault, even if its injection was interrupted.
+    /// The acts that undo the fault, even if its injection was interrupted.
     pub repair: Vec<Act>,
-    /// Undoes the preparation for the fault.
+    /// The acts that undo the preparation for the fault.
     pub tidy: Vec<Act>,
-    /// Set if `fault inject` has left it active on purpose. `run` is then its ID, and `drill` its description.
+    /// When the fault ends, if `fault inject` has left it active on purpose. `run` is then its ID, and `drill` its description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<jiff::Timestamp>,
 }
@@ -220,7 +220,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// `kvm`, or `tcg, time dilation 8 (durations are cluster time)`.
+    /// Describes the acceleration as `kvm`, or as `tcg, time dilation 8 (durations are cluster time)`.
     pub fn describe_acceleration(&self) -> String {
         match self.time_dilation {
             Dilation::NONE => self.acceleration.clone(),

@@ -6,7 +6,6 @@ use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 /// The nftables table of all drills. If it exists, a fault is active; deleting it repairs the fault.
@@ -36,7 +35,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Such as `its peers except worker-1 (incoming connections only)`.
+    /// Describes what the node is cut off from, such as `its peers except worker-1 (incoming connections only)`.
     pub(super) fn other_side(&self) -> String {
         let names: Vec<String> = self.spared.iter().map(NodeName::to_string).collect();
         let except = if names.is_empty() { String::new() } else { format!(" except {}", names.join(" and ")) };
@@ -55,37 +54,37 @@ impl Barrier {
 /// # Errors
 /// `Cause::Ours` if `address` does not know a peer, or if a rule has [`Ports::All`], which needs MAC addresses.
 pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, FaultError> {
-    let mut chains = [String::new(), String::new()];
+    let mut input = String::new();
+    let mut output = String::new();
     for rule in rules {
-        let port = match rule.ports {
-            Ports::Peer => 2380,
-            Ports::Client => 2379,
-            Ports::All => return Err(FaultError::ours("rules for all ports need the nodes' MAC addresses")),
-        };
-        let (chain, field) = match rule.direction {
-            Direction::In => (&mut chains[0], "saddr"),
-            Direction::Out => (&mut chains[1], "daddr"),
-        };
-        let who = match &rule.peer {
-            Some(peer) => {
-                format!("ip {field} {} ", address(peer).ok_or_else(|| FaultError::ours(format!("{peer} has no address")))?)
-            }
-            None => String::new(),
-        };
-        for end in ["dport", "sport"] {
-            // Do not block this node's own requests to the client ports of other members.
-            let to_this_node = (end == "dport") == (rule.direction == Direction::In);
-            if rule.ports == Ports::Peer || to_this_node {
-                let _ = writeln!(chain, "    {who}tcp {end} {port} counter drop");
-            }
-        }
+        let chain = if rule.direction == Direction::In { &mut input } else { &mut output };
+        *chain += &rule_lines(rule, address)?;
     }
-    let [input, output] = chains;
     Ok(format!(
         "table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n\
          \x20 chain in {{\n    type filter hook input priority -300; policy accept;\n    iif lo accept\n{input}  }}\n\
          \x20 chain out {{\n    type filter hook output priority -300; policy accept;\n    oif lo accept\n{output}  }}\n}}\n"
     ))
+}
+
+/// The lines of nftables that implement one rule.
+fn rule_lines(rule: &Rule, address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, FaultError> {
+    let (port, port_fields): (u16, &[&str]) = match (rule.ports, rule.direction) {
+        (Ports::Peer, _) => (2380, &["dport", "sport"]),
+        // Only this node's own client port is blocked, and not its requests to the client ports of other members.
+        (Ports::Client, Direction::In) => (2379, &["dport"]),
+        (Ports::Client, Direction::Out) => (2379, &["sport"]),
+        (Ports::All, _) => return Err(FaultError::ours("rules for all ports need the nodes' MAC addresses")),
+    };
+    let peer_match = match &rule.peer {
+        Some(peer) => {
+            let address = address(peer).ok_or_else(|| FaultError::ours(format!("{peer} has no address")))?;
+            let address_field = if rule.direction == Direction::In { "saddr" } else { "daddr" };
+            format!("ip {address_field} {address} ")
+        }
+        None => String::new(),
+    };
+    Ok(port_fields.iter().map(|field| format!("    {peer_match}tcp {field} {port} counter drop\n")).collect())
 }
 
 /// A ruleset that drops all IP packets from and to these nodes, including those that are forwarded for pods. Incoming packets are
@@ -107,13 +106,13 @@ pub(crate) fn networks_of(node: &NodePlan) -> impl Iterator<Item = String> {
     std::iter::once(format!("{}/32", node.ip)).chain(node.pod_subnet.map(|subnet| subnet.to_string()))
 }
 
-/// Number of dropped packets, from the output of `nft list table`.
+/// The number of dropped packets, from the output of `nft list table`.
 pub fn dropped(listing: &str) -> u64 {
     let counts = listing.lines().filter(|line| line.trim_end().ends_with("drop")).filter_map(|line| {
         let (_, rest) = line.split_once("counter packets ")?;
         rest.split_whitespace().next()?.parse::<u64>().ok()
     });
-    // Saturate, because the output comes from a node and may contain any number.
+    // The sum saturates, because the output comes from a node and may contain any number.
     counts.fold(0, u64::saturating_add)
 }
 

@@ -5,14 +5,14 @@ use crate::model::fault::Fault;
 /// A fault with the options that sweeps and searches use, and its name in `--faults` and `search.at_most`.
 pub type Preset = (&'static str, Fault);
 
-/// No field has a default, so that the author of a new fault must decide each one.
+/// How sweeps and searches use a fault. No field has a default, so that the author of a new fault must decide each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Profile {
     /// What an active fault on the same node must tolerate for this one to begin.
     pub effect: Effect,
     /// The faults that can begin on its node while it is active, without spoiling its proof or its repair.
     pub tolerates: &'static [Effect],
-    /// Restricts which other steps a random schedule may have with it.
+    /// The position restricts which other steps a random schedule may have with it.
     pub position: Position,
     /// How often random schedules have it, from 1 to 6. Crashes and pauses find the most bugs for their time.
     pub weight: u32,
@@ -20,7 +20,7 @@ pub struct Profile {
     pub holds_s: &'static [u16],
     /// The shortest hold in a sweep, in seconds: long enough for someone to notice the fault.
     pub min_hold_s: u16,
-    /// Its node loses power, or its volumes lose as much. So it counts towards `search.at_most.power-off`.
+    /// Whether its node loses power, or its volumes lose as much. Such a fault counts towards `search.at_most.power-off`.
     pub cuts_power: bool,
 }
 
@@ -55,10 +55,10 @@ impl Effect {
 /// Where a random schedule may have a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
-    /// As any step, also together with an action of the user.
+    /// The fault can be any step, also together with an action of the user.
     Anywhere,
-    /// As its first step, and without an action of the user.
+    /// The fault can only be the first step, and not together with an action of the user.
     First,
-    /// As its only step, and on one replica.
+    /// The fault must be the only step, and hit one replica.
     Alone,
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-/// Space needed in addition to the snapshot and the restored database: two files of etcd's write-ahead log, which are
+/// The space needed in addition to the snapshot and the restored database: two files of etcd's write-ahead log, which are
 /// preallocated with 64 MiB each, and some growth while the revisions are increased.
 const EXTRA_BYTES: u64 = 192 << 20;
-/// Assumed transfer rate to the slowest node, in bytes per second.
+/// The assumed transfer rate to the slowest node, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 const MIB: u64 = 1 << 20;
 
-/// There is not enough disk space to restore the database. All sizes in MiB.
+/// There is not enough disk space to restore the database. All sizes are in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "restoring an etcd database of {database} MiB needs {needed} MiB of disk space, but a member has only {available} MiB; accepted: up to {max_database} MiB"
@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 pub struct InsufficientSpace {
     /// The current size of the database, rounded up.
     pub database: u64,
-    /// For the snapshot, the restored database and a new write-ahead log, rounded up.
+    /// The space for the snapshot, the restored database and a new write-ahead log, rounded up.
     pub needed: u64,
     /// The space that the restore can use, rounded down.
     pub available: u64,
@@ -43,7 +43,7 @@ pub fn restorable(database: u64, available: u64) -> Result<(), InsufficientSpace
     })
 }
 
-/// Timeout for an operation that transfers `bytes`, if it may take `base` for a few bytes.
+/// The timeout for an operation that transfers `bytes`, if it may take `base` for a few bytes.
 pub(crate) fn restore_timeout(base: Duration, bytes: u64) -> Duration {
     base + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }

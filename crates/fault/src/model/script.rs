@@ -32,17 +32,18 @@ impl Script {
         Script { inject, claims, repair, ..Script::default() }
     }
 
+    /// Makes each act of the injection wait for the one before.
     pub(crate) fn in_sequence(self) -> Script {
         Script { is_sequence: true, ..self }
     }
 
-    /// Nodes that any of the acts affects.
+    /// The nodes that any of the acts affects.
     pub fn touches(&self) -> BTreeSet<NodeName> {
         let acts = self.prepare.iter().chain(&self.inject).chain(&self.repair).chain(&self.tidy);
         acts.flat_map(Act::nodes).cloned().collect()
     }
 
-    /// Maximum duration of the injection.
+    /// The maximum duration of the injection.
     pub fn allowance(&self, timing: &Timing) -> Duration {
         self.inject.iter().map(|act| act.allowance(timing)).sum()
     }

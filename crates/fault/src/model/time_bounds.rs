@@ -46,6 +46,7 @@ impl Timing {
     pub fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
     }
+    /// The length of a unit in milliseconds.
     fn unit(&self, unit: Unit) -> f64 {
         let ms = match unit {
             Unit::Millisecond => 1,
@@ -129,7 +130,8 @@ impl FromStr for DurationExpr {
 
 /// Splits `1m30s` into `1m` and `30s`.
 fn split_after_units(text: &str) -> Vec<&str> {
-    let (mut terms, mut start) = (Vec::new(), 0);
+    let mut terms = Vec::new();
+    let mut start = 0;
     for (index, _) in text.match_indices(|c: char| c.is_ascii_digit()) {
         if text[..index].trim_end().ends_with(char::is_alphabetic) {
             terms.push(&text[start..index]);
@@ -140,23 +142,26 @@ fn split_after_units(text: &str) -> Vec<&str> {
     terms
 }
 
+/// Parses one term of a sum, or explains the syntax.
 fn term(text: &str) -> Result<(f64, Unit), FaultError> {
-    let wrong = || {
+    parse_term(text.trim()).ok_or_else(|| {
         let units: Vec<&str> = UNITS.iter().map(|(name, _)| *name).collect();
         FaultError::user(format!(
             "{:?} is not a duration; accepted: a number and a unit, or a sum of these (for example \"1m30s\" or \"3 election + 200ms\"); units: {}",
             text.trim(),
             units.join(", ")
         ))
-    };
-    let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-    let (number, unit) = text.split_at(split);
+    })
+}
+
+/// Parses a number and a unit, such as `200ms` or `3 × election`.
+fn parse_term(text: &str) -> Option<(f64, Unit)> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let unit = unit.trim().trim_start_matches(['*', '×']).trim();
     // "election" means "1 election".
-    let number: f64 = if number.is_empty() { 1.0 } else { number.parse().map_err(|_| wrong())? };
-    let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
-    Ok((number, *unit))
+    let number: f64 = if number.is_empty() { 1.0 } else { number.parse().ok()? };
+    let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
+    Some((number, *unit))
 }
 
 impl fmt::Display for DurationExpr {

@@ -55,7 +55,7 @@ impl ClusterView {
         pod.volumes.iter().any(|volume| self.is_on_volume_disk(&pod.pod, volume))
     }
 
-    /// Largest database size of the members, in bytes.
+    /// The largest database size of the members, in bytes.
     pub fn database_size(&self) -> i64 {
         self.members.iter().map(|member| member.db_bytes).max().unwrap_or(0)
     }
@@ -107,12 +107,12 @@ pub struct WorkerView {
 pub struct PodView {
     /// What a fault needs to find the pod and its containers.
     pub pod: TargetPod,
-    /// Such as `StatefulSet/db`. `None`: it belongs to a Job.
+    /// The pod's controller, such as `StatefulSet/db`. It is `None` if the pod belongs to a Job.
     pub owner: Option<String>,
     /// Whether the label selector of the target matches it. For `each-data-node`, whether it is behind the client's URL, and for
     /// `pod-taking-writes`, whether it is that pod.
     pub is_match: bool,
-    /// Its number in the target `replicas`. `None`: it does not match, or belongs to a Job.
+    /// The pod's number in the target `replicas`. It is `None` if the pod does not match, or belongs to a Job.
     pub replica: Option<usize>,
     /// Where it keeps data, which decides whether a disk fault can affect it.
     pub volumes: Vec<Volume>,
@@ -144,6 +144,7 @@ pub struct HostView {
 }
 
 impl HostView {
+    /// The etcd members on this host.
     pub(crate) fn members(&self) -> impl Iterator<Item = &NodeName> {
         self.nodes.iter().filter(|node| node.role() == Role::Controller)
     }
@@ -168,13 +169,14 @@ pub enum EtcdProblem {
     SeveralLeaders(usize),
 }
 
-/// `None`: etcd is healthy enough for a drill.
+/// Why etcd is not healthy enough for a drill, or `None` if all members answer and exactly one leads.
 pub fn etcd_problem(view: &ClusterView) -> Option<EtcdProblem> {
-    let silent: Vec<NodeName> = view.members.iter().filter(|m| !m.reachable).map(|m| m.node.clone()).collect();
+    let silent: Vec<NodeName> =
+        view.members.iter().filter(|member| !member.reachable).map(|member| member.node.clone()).collect();
     if !silent.is_empty() {
         return Some(EtcdProblem::Silent(silent));
     }
-    match view.members.iter().filter(|m| m.leader).count() {
+    match view.members.iter().filter(|member| member.leader).count() {
         1 => None,
         0 => Some(EtcdProblem::NoLeader),
         n => Some(EtcdProblem::SeveralLeaders(n)),

@@ -6,6 +6,7 @@ use ktcw_model::spec::NodeName;
 use std::fmt;
 
 impl fmt::Display for Act {
+    /// Writes an imperative phrase, such as `kill etcd on controller-0`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Act::Down { node, process, graceful: true } => write!(f, "stop {process} on {node}"),

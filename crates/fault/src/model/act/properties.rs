@@ -6,7 +6,7 @@ use crate::model::packets::Barrier;
 use ktcw_model::spec::NodeName;
 
 impl Act {
-    /// Nodes that the act affects. Empty for requests to the etcd cluster as a whole.
+    /// The nodes that the act affects. The list is empty for requests to the etcd cluster as a whole.
     pub fn nodes(&self) -> Vec<&NodeName> {
         match self {
             Act::Down { node, .. }
