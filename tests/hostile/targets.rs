@@ -167,7 +167,7 @@ fn drill(bytes: &[u8]) {
 /// The placeholders of any accepted lab can be expanded for a cluster.
 fn lab(bytes: &[u8]) {
     match catalogue::parse(&String::from_utf8_lossy(bytes)) {
-        Err(message) => assert!(!message.is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
         Ok(lab) => {
             let hit = [NodeName::controller(0)];
             let placeholders = Placeholders { plan: small_plan(), hit: &hit };

@@ -6,14 +6,14 @@ use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
 
-/// Result of one check on one VM.
+/// The result of one check on one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CheckOutcome {
-    /// `None`: the host.
+    /// The VM on which the check ran, or `None` for the host.
     pub node: Option<NodeName>,
-    /// `Unknown` if the script gave no result. Only `Pass` earns points.
+    /// The verdict is `Unknown` if the script gave no result. Only `Pass` earns points.
     pub verdict: Verdict,
-    /// End of the script's output, on one line.
+    /// The end of the script's output, on one line.
     pub evidence: String,
 }
 
@@ -22,74 +22,76 @@ pub struct CheckOutcome {
 pub struct Graded {
     /// What is true when the check passes, in the words of the lab file.
     pub what: String,
-    /// Points earned: `of` times the share of outcomes that passed, rounded down.
+    /// The points earned: `of` times the share of outcomes that passed, rounded down.
     pub got: u16,
-    /// Points possible, 1 to 100.
+    /// The points possible, 1 to 100.
     pub of: u16,
-    /// It may pass before the user does anything.
+    /// Whether the check may pass before the user does anything.
     pub(crate) stays: bool,
-    /// One for each VM, or one for the host. If there is none, the check has not passed.
+    /// One outcome for each VM, or one for the host.
     pub outcomes: Vec<CheckOutcome>,
+}
+
+impl Graded {
+    fn new(check: &LabCheck, outcomes: Vec<CheckOutcome>) -> Graded {
+        let passed = outcomes.iter().filter(|outcome| outcome.verdict == Verdict::Pass).count();
+        let share = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
+        let got = u16::try_from(share).unwrap_or(check.points);
+        Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes }
+    }
+
+    /// Whether the check has run somewhere, and has passed everywhere.
+    fn has_passed(&self) -> bool {
+        !self.outcomes.is_empty() && self.outcomes.iter().all(|outcome| outcome.verdict == Verdict::Pass)
+    }
 }
 
 /// The result of running all checks of a lab once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Score {
-    /// Points earned by all checks together.
+    /// The points earned by all checks together.
     pub got: u32,
-    /// Points possible for all checks together.
+    /// The points possible for all checks together.
     pub of: u32,
-    /// The lab is solved: every check has run, and has passed everywhere.
+    /// Whether the lab is solved: every check has run, and has passed everywhere.
     pub done: bool,
-    /// In the order of the lab file.
+    /// The graded checks, in the order of the lab file.
     pub checks: Vec<Graded>,
 }
 
-/// Verdict on a check script: it must exit with 0 and print what the check expects, if anything.
+/// Judges a check's script, and returns the verdict with its evidence. The script must exit with 0 and print what the check expects, if
+/// anything.
 pub fn judge(check: &LabCheck, exit_ok: bool, stdout: &str, stderr: &str) -> (Verdict, String) {
     let output = stdout.trim();
-    let wanted = check.prints.as_deref().map(str::trim);
-    match (exit_ok, wanted) {
-        (true, None) => (Verdict::Pass, one_line(output)),
-        (true, Some(wanted)) if wanted == output => (Verdict::Pass, one_line(output)),
-        (true, Some(wanted)) => (Verdict::Fail, one_line(&format!("printed {output:?}, expected {wanted:?}"))),
-        (false, _) => {
-            let output = [output, stderr.trim()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n");
-            (Verdict::Fail, if output.is_empty() { "no output".to_owned() } else { one_line(&output) })
-        }
+    if !exit_ok {
+        let all_output = [output, stderr.trim()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n");
+        return (Verdict::Fail, if all_output.is_empty() { "no output".to_owned() } else { one_line(&all_output) });
+    }
+    match check.prints.as_deref().map(str::trim) {
+        Some(wanted) if wanted != output => (Verdict::Fail, one_line(&format!("printed {output:?}, expected {wanted:?}"))),
+        _ => (Verdict::Pass, one_line(output)),
     }
 }
 
 /// The last three lines joined to one of at most 160 characters. Skips JSON log lines if there are others, because etcdctl prints a long
 /// one before its readable error.
 pub fn one_line(text: &str) -> String {
-    let output = || text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let message: Vec<&str> = output().filter(|line| !line.starts_with("{\"level\":")).collect();
-    let lines = if message.is_empty() { output().collect() } else { message };
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let (log_lines, messages): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.starts_with("{\"level\":"));
+    let lines = if messages.is_empty() { log_lines } else { messages };
     let joined = lines.get(lines.len().saturating_sub(3)..).unwrap_or_default().join(" / ");
     let clean: String = joined.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if clean.chars().count() <= 160 { clean } else { clean.chars().take(159).chain(['…']).collect() }
 }
 
-/// `outcomes`: results of each check, in the lab's order. A check without results has not passed.
+/// Adds up the points of a lab. `outcomes` has the results of each check, in the lab's order. A check without results has not passed.
 pub fn score(lab: &Lab, outcomes: Vec<Vec<CheckOutcome>>) -> Score {
     let mut outcomes = outcomes.into_iter();
-    let checks: Vec<Graded> = lab
-        .checks
-        .iter()
-        .map(|check| {
-            let outcomes = outcomes.next().unwrap_or_default();
-            let passed = outcomes.iter().filter(|outcome| outcome.verdict == Verdict::Pass).count();
-            let got = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
-            let got = u16::try_from(got).unwrap_or(check.points);
-            Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes }
-        })
-        .collect();
-    let passed = |graded: &Graded| !graded.outcomes.is_empty() && graded.outcomes.iter().all(|one| one.verdict == Verdict::Pass);
+    let checks: Vec<Graded> = lab.checks.iter().map(|check| Graded::new(check, outcomes.next().unwrap_or_default())).collect();
     Score {
         got: checks.iter().map(|graded| u32::from(graded.got)).sum(),
         of: checks.iter().map(|graded| u32::from(graded.of)).sum(),
-        done: !checks.is_empty() && checks.iter().all(passed),
+        done: !checks.is_empty() && checks.iter().all(Graded::has_passed),
         checks,
     }
 }

@@ -9,9 +9,9 @@ use ktcw_model::spec::NodeName;
 /// A cluster and the nodes that have the lab's faults.
 #[derive(Clone, Copy)]
 pub struct Placeholders<'a> {
-    /// Provides the names and addresses that are filled in.
+    /// The plan provides the names and addresses that are filled in.
     pub plan: &'a Plan,
-    /// The nodes with faults. Empty if they have not been chosen yet.
+    /// The nodes with faults. The list is empty if they have not been chosen yet.
     pub hit: &'a [NodeName],
 }
 
@@ -31,25 +31,23 @@ impl<'a> Placeholders<'a> {
     }
 
     /// A script as it is sent to bash: variables, then the body in a function. So an interrupted connection runs nothing, and no command
-    /// can read the script from standard input. `now`: time of the host.
+    /// can read the script from standard input. `now` is the time of the host.
     pub fn script(&self, node: Option<&NodePlan>, now: Timestamp, body: &str) -> String {
         format!("{}main() {{\nset -eu -o pipefail\n{}\n}}\nmain </dev/null\n", self.variables(node, now), body.trim_end())
     }
 
-    /// Shell code that sets the variables of every script.
+    /// The shell code that exports the variables of every script. `node` is the VM on which the script runs, or `None` for the host.
     pub(crate) fn variables(&self, node: Option<&NodePlan>, now: Timestamp) -> String {
-        let name = |node: &NodePlan| node.name.to_string();
-        let ip = |node: &NodePlan| node.ip.to_string();
         let mut variables = vec![
             ("LC_ALL", "C".to_owned()),
             ("CLUSTER", self.plan.cluster.to_string()),
-            ("NODE", node.map(name).unwrap_or_default()),
-            ("IP", node.map(ip).unwrap_or_default()),
+            ("NODE", node.map(|node| node.name.to_string()).unwrap_or_default()),
+            ("IP", node.map(|node| node.ip.to_string()).unwrap_or_default()),
             ("VIP", self.plan.network.vip.to_string()),
             ("API_SERVICE", self.plan.network.kubernetes_service.to_string()),
             ("NOW", now.as_second().to_string()),
         ];
-        for (stem, stem_ip, on) in [
+        for (names_variable, addresses_variable, on) in [
             ("HIT", "HIT_IP", RunOn::Hit),
             ("OTHERS", "OTHERS_IP", RunOn::Others),
             ("MEMBERS", "MEMBERS_IP", RunOn::Members),
@@ -57,8 +55,8 @@ impl<'a> Placeholders<'a> {
             ("WORKERS", "WORKERS_IP", RunOn::Workers),
         ] {
             let nodes = self.vms(on);
-            variables.push((stem, nodes.iter().map(|node| name(node)).collect::<Vec<_>>().join(" ")));
-            variables.push((stem_ip, nodes.iter().map(|node| ip(node)).collect::<Vec<_>>().join(" ")));
+            variables.push((names_variable, nodes.iter().map(|node| node.name.to_string()).collect::<Vec<_>>().join(" ")));
+            variables.push((addresses_variable, nodes.iter().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(" ")));
         }
         variables.iter().map(|(name, value)| format!("export {name}={}\n", quote(value))).collect()
     }
@@ -75,13 +73,14 @@ impl<'a> Placeholders<'a> {
 
     /// The commands of a solution step, repeated for each of its VMs.
     pub fn commands(&self, step: &Solved) -> Vec<String> {
-        let all = |node: Option<&NodePlan>| step.run.iter().map(move |line| self.command(line, node)).collect::<Vec<_>>();
-        match step.each {
-            None => all(None),
-            Some(on) => self.vms(on).into_iter().flat_map(|node| all(Some(node))).collect(),
-        }
+        let nodes: Vec<Option<&NodePlan>> = match step.each {
+            None => vec![None],
+            Some(on) => self.vms(on).into_iter().map(Some).collect(),
+        };
+        nodes.into_iter().flat_map(|node| step.run.iter().map(move |line| self.command(line, node))).collect()
     }
 
+    /// Replaces the placeholders whose values are known, and adds the cluster's name to calls of `ktcw-vm` unless it is the default.
     fn command(&self, line: &str, node: Option<&NodePlan>) -> String {
         let members: Vec<String> =
             self.plan.controllers().map(|node| format!("{}=https://{}:2380", node.name, node.ip)).collect();
@@ -89,13 +88,14 @@ impl<'a> Placeholders<'a> {
             .replace("{cluster}", self.plan.cluster.as_str())
             .replace("{vip}", &self.plan.network.vip.to_string())
             .replace("{initial_cluster}", &members.join(","));
-        let first = |on| self.vms(on).into_iter().next();
-        for (word, node) in
-            [("node", node), ("hit", first(RunOn::Hit)), ("first", first(RunOn::First)), ("other", first(RunOn::Others))]
-        {
+        for (name_placeholder, ip_placeholder, node) in [
+            ("{node}", "{ip}", node),
+            ("{hit}", "{hit_ip}", self.vms(RunOn::Hit).first().copied()),
+            ("{first}", "{first_ip}", self.vms(RunOn::First).first().copied()),
+            ("{other}", "{other_ip}", self.vms(RunOn::Others).first().copied()),
+        ] {
             let Some(node) = node else { continue };
-            let ip = if word == "node" { "{ip}".to_owned() } else { format!("{{{word}_ip}}") };
-            text = text.replace(&format!("{{{word}}}"), node.name.to_string().as_str()).replace(&ip, &node.ip.to_string());
+            text = text.replace(name_placeholder, &node.name.to_string()).replace(ip_placeholder, &node.ip.to_string());
         }
         match self.plan.cluster.as_str() {
             "ktcw" => text,

@@ -69,12 +69,12 @@ impl fmt::Display for Level {
 }
 
 impl Lab {
-    /// Name of the lab's snapshot. Always a valid snapshot name.
+    /// The name of the lab's snapshot. It is always a valid snapshot name.
     pub fn snapshot(&self) -> String {
         format!("lab-{}", self.name)
     }
 
-    /// Journal step for the injection of its faults.
+    /// The journal's step for the injection of its faults.
     pub fn step(&self) -> StepId {
         NamedStep::Lab.of(&self.name)
     }
@@ -97,14 +97,14 @@ impl Default for Needs {
 }
 
 impl Needs {
-    /// Message if a cluster is too small; `None`: it is large enough.
+    /// Says what a cluster of this size lacks, or returns `None` if it is large enough.
     pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
-        let short = |what: &str, needs: u8, has: usize| {
-            (has < usize::from(needs))
-                .then(|| format!("{needs} {what}{}, the cluster has {has}", if needs == 1 { "" } else { "s" }))
-        };
-        short("etcd member", self.members, members).or_else(|| short("worker", self.workers, workers))
+        shortage("etcd member", self.members, members).or_else(|| shortage("worker", self.workers, workers))
     }
+}
+
+fn shortage(what: &str, needs: u8, has: usize) -> Option<String> {
+    (has < usize::from(needs)).then(|| format!("{needs} {what}{}, the cluster has {has}", if needs == 1 { "" } else { "s" }))
 }
 
 /// Where a script runs.
@@ -199,7 +199,7 @@ fn half_minute() -> u16 {
     30
 }
 
-/// Built-in labs, in the order of `lab list`.
+/// The built-in labs, in the order of `lab list`.
 const BUILT_IN: [(&str, &str); 13] = [
     ("lost-quorum.toml", include_str!("../../../../../labs/lost-quorum.toml")),
     ("scheduler-kubeconfig.toml", include_str!("../../../../../labs/scheduler-kubeconfig.toml")),
@@ -216,7 +216,7 @@ const BUILT_IN: [(&str, &str); 13] = [
     ("restore-from-backup.toml", include_str!("../../../../../labs/restore-from-backup.toml")),
 ];
 
-/// Maximum size of a lab file in bytes.
+/// The maximum size of a lab file in bytes.
 const FILE_LIMIT: u64 = 256 << 10;
 
 /// All errors in lab files, one per line, each with its file.
@@ -224,35 +224,82 @@ const FILE_LIMIT: u64 = 256 << 10;
 #[error("{}", .0.join("\n       "))]
 pub struct BadLabs(pub Vec<String>);
 
+/// Why a file is not a lab. The message may have several lines.
+#[derive(Debug, thiserror::Error)]
+pub enum LabFileError {
+    /// The file cannot be read, or is too large.
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    /// The first error in its TOML syntax or structure.
+    #[error("{}", describe_toml_error(.0))]
+    Malformed(toml::de::Error),
+    /// All its invalid values.
+    #[error("{}", .0.join("\n"))]
+    Invalid(Vec<String>),
+}
+
+/// The labs that have been read so far, and the problems of the other files.
+#[derive(Default)]
+struct Loader {
+    /// Each lab with the name of its file.
+    labs: Vec<(String, Lab)>,
+    problems: Vec<String>,
+}
+
+impl Loader {
+    fn add(&mut self, file: &str, parsed: Result<Lab, LabFileError>) {
+        match parsed {
+            Ok(lab) => self.labs.push((file.to_owned(), lab)),
+            Err(error) => self.problems.extend(error.to_string().lines().map(|line| format!("{file}: {line}"))),
+        }
+    }
+
+    fn add_directory(&mut self, directory: &Path) {
+        match files(directory) {
+            Ok(files) if files.is_empty() => {
+                self.problems.push(format!("--labs: {} has no file that ends in .toml", directory.display()));
+            }
+            Ok(files) => {
+                for path in files {
+                    self.add(&path.display().to_string(), read(&path));
+                }
+            }
+            Err(error) => self.problems.push(format!("--labs: {}: {error}", directory.display())),
+        }
+    }
+
+    /// Returns the labs, unless a file had a problem or two labs have the same name.
+    fn finish(mut self) -> Result<Vec<Lab>, BadLabs> {
+        let mut names = BTreeSet::new();
+        for (file, lab) in &self.labs {
+            if !names.insert(&lab.name) {
+                self.problems.push(format!("{file}: name: there is another lab {}", lab.name));
+            }
+        }
+        if !self.problems.is_empty() {
+            return Err(BadLabs(self.problems));
+        }
+        Ok(self.labs.into_iter().map(|(_, lab)| lab).collect())
+    }
+}
+
 /// The built-in labs, followed by those of a directory (each `*.toml` in it).
 ///
 /// # Errors
 /// [`BadLabs`] lists every unreadable or invalid file and every duplicate name. It also reports a directory that cannot be read or has no
 /// lab file.
 pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
-    let (mut labs, mut wrong) = (Vec::new(), Vec::new());
-    let mut take = |file: &str, text: Result<String, String>| match text.and_then(|text| parse(&text)) {
-        Ok(lab) => labs.push((file.to_owned(), lab)),
-        Err(problems) => wrong.extend(problems.lines().map(|line| format!("{file}: {line}"))),
-    };
-    BUILT_IN.iter().for_each(|(file, text)| take(file, Ok((*text).to_owned())));
+    let mut loader = Loader::default();
+    for (file, text) in BUILT_IN {
+        loader.add(file, parse(text));
+    }
     if let Some(directory) = directory {
-        let shown = directory.display();
-        match files(directory) {
-            Ok(files) if files.is_empty() => wrong.push(format!("--labs: {shown} has no file that ends in .toml")),
-            Ok(files) => files.iter().for_each(|path| take(&path.display().to_string(), read(path))),
-            Err(error) => wrong.push(format!("--labs: {shown}: {error}")),
-        }
+        loader.add_directory(directory);
     }
-    let mut names = BTreeSet::new();
-    for (file, lab) in &labs {
-        if !names.insert(&lab.name) {
-            wrong.push(format!("{file}: name: there is another lab {}", lab.name));
-        }
-    }
-    if wrong.is_empty() { Ok(labs.into_iter().map(|(_, lab)| lab).collect()) } else { Err(BadLabs(wrong)) }
+    loader.finish()
 }
 
+/// The TOML files in a directory, sorted by name.
 fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -265,18 +312,15 @@ fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     Ok(files)
 }
 
-fn read(path: &Path) -> Result<String, String> {
-    ktcw_model::input_file::read_text(path, FILE_LIMIT).map_err(|error| error.to_string())
+fn read(path: &Path) -> Result<Lab, LabFileError> {
+    parse(&ktcw_model::input_file::read_text(path, FILE_LIMIT)?)
 }
 
 /// Parses and validates the text of a lab file.
-///
-/// # Errors
-/// The first error in the TOML syntax or structure, or else all invalid values, one per line.
-pub fn parse(text: &str) -> Result<Lab, String> {
-    let lab: Lab = toml::from_str(text).map_err(|error| describe_toml_error(&error))?;
+pub fn parse(text: &str) -> Result<Lab, LabFileError> {
+    let lab: Lab = toml::from_str(text).map_err(LabFileError::Malformed)?;
     let problems = problems(&lab);
-    if problems.is_empty() { Ok(lab) } else { Err(problems.join("\n")) }
+    if problems.is_empty() { Ok(lab) } else { Err(LabFileError::Invalid(problems)) }
 }
 
 /// What the choice of targets needs to know about a lab with this fault.
@@ -285,7 +329,7 @@ pub fn request(lab: &Lab, fault: Fault) -> TargetRequest {
     TargetRequest { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
 }
 
-/// JSON schema of a user's lab file.
+/// The JSON schema of a user's lab file.
 pub fn schema() -> schemars::Schema {
     schemars::schema_for!(Lab)
 }

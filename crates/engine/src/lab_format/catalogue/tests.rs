@@ -223,7 +223,7 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
     let mut messages = Vec::new();
     for hit in of_members.into_iter().chain(of_others) {
-        let (members, workers) = min_cluster_size(&hit);
+        let Needs { members, workers } = min_cluster_size(&hit);
         // A script instead of a drill fault, because some faults only work with certain targets.
         let of = |members, workers| Lab {
             hit: hit.clone(),
@@ -308,7 +308,7 @@ fn a_drill_fault_refuses_unknown_options() {
     let (_, text) = BUILT_IN.iter().find(|(file, _)| *file == "partitioned-leader.toml").expect("there");
     let cut = "drill = { type = \"cut\", shape = \"isolate\" }";
     assert!(text.contains(cut) && parse(text).is_ok());
-    let message = |fault: &str| parse(&text.replace(cut, &format!("drill = {fault}"))).expect_err(fault);
+    let message = |fault: &str| parse(&text.replace(cut, &format!("drill = {fault}"))).expect_err(fault).to_string();
     let faults = [
         "{ type = \"cut\", shape = \"isolate\", seconds = 3 }",
         "{ type = \"freeze\", seconds = 3 }",
@@ -317,7 +317,7 @@ fn a_drill_fault_refuses_unknown_options() {
     insta::assert_snapshot!(faults.map(message).join("\n"));
     // A lab generates no load, so the restore fault's requirement on `load.keys` does not apply.
     let restore = text.replace(cut, "drill = { type = \"restore\" }").replace("hit = \"leader\"", "hit = \"all-members\"");
-    assert!(!parse(&restore).err().unwrap_or_default().contains("load.keys"));
+    assert!(!parse(&restore).is_err_and(|error| error.to_string().contains("load.keys")));
 }
 
 #[test]

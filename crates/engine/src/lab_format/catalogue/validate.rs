@@ -5,61 +5,85 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
 use ktcw_model::suggest::nearest;
+use std::ops::RangeInclusive;
 
-/// All errors that parsing does not find.
+const MAX_MEMBERS: u16 = 7;
+const MAX_WORKERS: u16 = 50;
+/// The timeouts that a script may have.
+const SCRIPT_SECONDS: RangeInclusive<u16> = 1..=300;
+
+/// All mistakes that parsing does not find, one line each. Items of lists are numbered from 1.
 pub(crate) fn problems(lab: &Lab) -> Vec<String> {
-    let mut problems = Vec::new();
-    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    let begins = lab.name.starts_with(|c: char| c.is_ascii_lowercase());
-    if !begins || lab.name.len() > 30 || !lab.name.chars().all(fits) {
-        problems.push(format!("name: {:?}; accepted: up to 30 of a-z, 0-9 and '-', beginning with a letter", lab.name));
-    }
-    let mut within = |field: String, value: u16, range: std::ops::RangeInclusive<u16>| {
-        if !range.contains(&value) {
-            problems.push(format!("{field}: {value}; accepted: {} to {}", range.start(), range.end()));
-        }
-    };
-    within("minutes".to_owned(), lab.minutes, 1..=240);
-    within("needs.members".to_owned(), lab.needs.members.into(), 1..=7);
-    within("needs.workers".to_owned(), lab.needs.workers.into(), 0..=50);
-    for (i, step) in lab.faults.iter().enumerate() {
-        within(format!("fault {}: seconds", i + 1), step.seconds, 1..=300);
-    }
-    for (i, check) in lab.checks.iter().enumerate() {
-        within(format!("check {}: points", i + 1), check.points, 1..=100);
-        within(format!("check {}: seconds", i + 1), check.seconds, 1..=300);
-    }
-    let texts = [("title", &lab.title), ("story", &lab.story)].map(|(field, text)| (field.to_owned(), text));
-    let hints = lab.hints.iter().enumerate().map(|(i, hint)| (format!("hint {}", i + 1), hint));
-    let explanations = lab.solution.iter().enumerate().map(|(i, step)| (format!("solution {}: why", i + 1), &step.why));
-    let runs = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: run", i + 1), &check.run));
-    let descriptions = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: what", i + 1), &check.what));
-    for (field, text) in texts.into_iter().chain(hints).chain(explanations).chain(runs).chain(descriptions) {
-        if text.trim().is_empty() {
-            problems.push(format!("{field}: must not be empty"));
-        }
-    }
-    let lists = [("hints", lab.hints.len()), ("fault", lab.faults.len()), ("check", lab.checks.len())];
-    for (list, _) in lists.into_iter().filter(|(_, length)| *length == 0) {
-        problems.push(format!("{list}: missing; accepted: one or more"));
-    }
-    if lab.solution.iter().all(|step| step.run.iter().all(|line| line.trim().is_empty())) {
-        problems.push("solution: has no command".to_owned());
-    }
-    for (i, step) in lab.solution.iter().enumerate() {
-        problems.extend(word_problems(step).into_iter().map(|problem| format!("solution {}: run: {problem}", i + 1)));
+    let mut problems = Vec::from_iter(name_problem(&lab.name));
+    problems.extend(range_problems(lab));
+    problems.extend(empty_text_problems(lab));
+    problems.extend(missing_part_problems(lab));
+    for (number, step) in (1..).zip(&lab.solution) {
+        problems.extend(placeholder_problems(step).into_iter().map(|problem| format!("solution {number}: run: {problem}")));
     }
     problems.extend(hit_problems(lab));
-    for (i, check) in lab.checks.iter().enumerate() {
-        problems.extend(empty_selection_problem(lab, check.on).map(|problem| format!("check {}: {problem}", i + 1)));
+    for (number, check) in (1..).zip(&lab.checks) {
+        problems.extend(empty_selection_problem(lab, check.on).map(|problem| format!("check {number}: {problem}")));
     }
-    for (i, step) in lab.faults.iter().enumerate() {
-        problems.extend(step_problems(lab, step).into_iter().map(|problem| format!("fault {}: {problem}", i + 1)));
+    for (number, fault) in (1..).zip(&lab.faults) {
+        problems.extend(fault_problems(lab, fault).into_iter().map(|problem| format!("fault {number}: {problem}")));
     }
     problems
 }
 
-/// Checks that the smallest allowed cluster has the nodes that get the faults.
+fn name_problem(name: &str) -> Option<String> {
+    let is_valid = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.len() <= 30
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    (!is_valid).then(|| format!("name: {name:?}; accepted: up to 30 of a-z, 0-9 and '-', beginning with a letter"))
+}
+
+/// Finds the numbers that are out of their range.
+fn range_problems(lab: &Lab) -> Vec<String> {
+    let mut problems = Vec::new();
+    problems.extend(out_of_range("minutes", lab.minutes, 1..=240));
+    problems.extend(out_of_range("needs.members", lab.needs.members.into(), 1..=MAX_MEMBERS));
+    problems.extend(out_of_range("needs.workers", lab.needs.workers.into(), 0..=MAX_WORKERS));
+    for (number, fault) in (1..).zip(&lab.faults) {
+        problems.extend(out_of_range(&format!("fault {number}: seconds"), fault.seconds, SCRIPT_SECONDS));
+    }
+    for (number, check) in (1..).zip(&lab.checks) {
+        problems.extend(out_of_range(&format!("check {number}: points"), check.points, 1..=100));
+        problems.extend(out_of_range(&format!("check {number}: seconds"), check.seconds, SCRIPT_SECONDS));
+    }
+    problems
+}
+
+fn out_of_range(field: &str, value: u16, range: RangeInclusive<u16>) -> Option<String> {
+    (!range.contains(&value)).then(|| format!("{field}: {value}; accepted: {} to {}", range.start(), range.end()))
+}
+
+/// Finds the texts that are required, but blank.
+fn empty_text_problems(lab: &Lab) -> Vec<String> {
+    let mut texts = vec![("title".to_owned(), &lab.title), ("story".to_owned(), &lab.story)];
+    texts.extend((1..).zip(&lab.hints).map(|(number, hint)| (format!("hint {number}"), hint)));
+    texts.extend((1..).zip(&lab.solution).map(|(number, step)| (format!("solution {number}: why"), &step.why)));
+    texts.extend((1..).zip(&lab.checks).map(|(number, check)| (format!("check {number}: run"), &check.run)));
+    texts.extend((1..).zip(&lab.checks).map(|(number, check)| (format!("check {number}: what"), &check.what)));
+    let empty = texts.into_iter().filter(|(_, text)| text.trim().is_empty());
+    empty.map(|(field, _)| format!("{field}: must not be empty")).collect()
+}
+
+/// A lab needs at least one hint, one fault, one check, and one command in its solution.
+fn missing_part_problems(lab: &Lab) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (list, length) in [("hints", lab.hints.len()), ("fault", lab.faults.len()), ("check", lab.checks.len())] {
+        if length == 0 {
+            problems.push(format!("{list}: missing; accepted: one or more"));
+        }
+    }
+    if lab.solution.iter().flat_map(|step| &step.run).all(|line| line.trim().is_empty()) {
+        problems.push("solution: has no command".to_owned());
+    }
+    problems
+}
+
+/// Checks that labs support the target, and that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
     if lab.hit == FaultTarget::LoadBalancerHolder
         || lab.hit.needs_pods()
@@ -70,21 +94,25 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
     if lab.hit.is_host() {
         return vec!["hit: only drills can target hosts; use leader, follower or worker".to_owned()];
     }
-    let (members, workers) = min_cluster_size(&lab.hit);
-    let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
-    let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
+    let least = min_cluster_size(&lab.hit);
     let target = lab.hit.as_str();
-    short
-        .map(|(of, has, least, most)| format!("needs.{of}: {has}; accepted with hit = \"{target}\": {least} to {most}"))
-        .collect()
+    let mut problems = Vec::new();
+    for (field, declared, least, most) in
+        [("members", lab.needs.members, least.members, MAX_MEMBERS), ("workers", lab.needs.workers, least.workers, MAX_WORKERS)]
+    {
+        if declared < least {
+            problems.push(format!("needs.{field}: {declared}; accepted with hit = \"{target}\": {least} to {most}"));
+        }
+    }
+    problems
 }
 
-/// Minimum number of etcd members and workers for a target rule.
-pub(super) fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
+/// The smallest cluster on which a rule finds its targets.
+pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
     match hit {
-        FaultTarget::Follower | FaultTarget::LeaderAndFollower => (2, 0),
-        FaultTarget::TwoFollowers | FaultTarget::Minority => (3, 0),
-        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => (1, 1),
+        FaultTarget::Follower | FaultTarget::LeaderAndFollower => Needs { members: 2, workers: 0 },
+        FaultTarget::TwoFollowers | FaultTarget::Minority => Needs { members: 3, workers: 0 },
+        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => Needs { members: 1, workers: 1 },
         FaultTarget::Leader
         | FaultTarget::Majority
         | FaultTarget::AllMembers
@@ -104,11 +132,11 @@ pub(super) fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
-        | FaultTarget::TwoHosts => (1, 0),
+        | FaultTarget::TwoHosts => Needs { members: 1, workers: 0 },
     }
 }
 
-/// Error if `on` selects no VM on the smallest allowed cluster.
+/// Returns a problem if `on` selects no VM on the smallest allowed cluster.
 fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
     let Needs { members, workers } = lab.needs;
     match on {
@@ -121,7 +149,7 @@ fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
     }
 }
 
-/// Maximum number of controllers that get the faults.
+/// How many controllers get the faults at most, in a cluster with this number of `members`.
 pub(super) fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
     match hit {
         FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => 0,
@@ -151,7 +179,8 @@ pub(super) fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
     }
 }
 
-fn step_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
+/// Checks that a fault is exactly one of a script, a drill's fault and an expired certificate, and that it suits the lab's targets.
+fn fault_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
     let kinds = [step.run.is_some(), step.drill.is_some(), step.expire.is_some()];
     if kinds.iter().filter(|exists| **exists).count() != 1 {
         return vec!["accepted: one of run, drill and expire".to_owned()];
@@ -159,8 +188,8 @@ fn step_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
     if step.run.is_none() && step.on != RunOn::Here {
         return vec!["on: not allowed with drill and expire, which always apply to the targets".to_owned()];
     }
-    if let Some(row) = &step.expire {
-        return certificate_problem(lab, row).into_iter().collect();
+    if let Some(certificate) = &step.expire {
+        return certificate_problem(lab, certificate).into_iter().collect();
     }
     match &step.drill {
         Some(fault) if fault.is_for_pods() => {
@@ -175,30 +204,30 @@ fn step_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
     }
 }
 
-/// Error if the targets do not have the certificate.
-fn certificate_problem(lab: &Lab, row: &str) -> Option<String> {
+/// Returns a problem if the targets do not have the certificate with this name.
+fn certificate_problem(lab: &Lab, name: &str) -> Option<String> {
     let known = certs_stored_on(lab.hit.is_worker());
-    let exists = known.iter().any(|known| known == row);
+    let exists = known.iter().any(|known| known == name);
     let target = lab.hit.as_str();
     (!exists).then(|| {
-        format!("expire: the targets have no certificate {row:?}; accepted with hit = \"{target}\": {}", known.join(", "))
+        format!("expire: the targets have no certificate {name:?}; accepted with hit = \"{target}\": {}", known.join(", "))
     })
 }
 
-/// Placeholders in solutions.
-const WORDS: [&str; 11] =
+/// The placeholders that solutions may use.
+const PLACEHOLDERS: [&str; 11] =
     ["cluster", "vip", "initial_cluster", "hit", "hit_ip", "first", "first_ip", "other", "other_ip", "node", "ip"];
 
 /// Finds misspelled placeholders. Only similar words count, because the shell and awk use braces too.
-fn word_problems(step: &Solved) -> Vec<String> {
+fn placeholder_problems(step: &Solved) -> Vec<String> {
     let mut problems = Vec::new();
     for text in &step.run {
         let in_braces = text.split('{').skip(1).filter_map(|rest| rest.split_once('}')).map(|(word, _)| word);
         for word in in_braces {
             if matches!(word, "node" | "ip") && step.each.is_none() {
                 problems.push(format!("{{{word}}} needs a list of VMs; accepted with each = \"hit\", \"members\", …"));
-            } else if !WORDS.contains(&word)
-                && let Some(near) = nearest(word, WORDS)
+            } else if !PLACEHOLDERS.contains(&word)
+                && let Some(near) = nearest(word, PLACEHOLDERS)
             {
                 problems.push(format!("unknown placeholder {{{word}}}; did you mean {{{near}}}?"));
             }
