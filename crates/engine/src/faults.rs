@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// The clients with which faults are injected and repaired. The caller must keep the cluster's lock while it uses them.
 pub struct DrillContext {
-    /// Its front end shows the progress of repairs and waits.
+    /// The environment, whose front end shows the progress of repairs and waits.
     pub env: Env,
     /// The cluster's directory, which has the journal and a drill's copy of etcd's data.
     pub dir: ClusterDir,
@@ -60,10 +60,13 @@ impl DrillContext {
         DrillContext::with(session, lock, host, "snapshot")
     }
 
+    /// Creates the clients from a session's credentials, and opens the journal for the command `verb`. Checks no preconditions.
     fn with(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
         let guest: Arc<dyn Guest> = session.guests()?;
-        let (plan, owner) = (session.plan.clone(), session.owner());
-        let (kept, fresh) = (session.api()?, session.api()?.unpooled());
+        let plan = session.plan.clone();
+        let owner = session.owner();
+        let kept = session.api()?;
+        let fresh = session.api()?.unpooled();
         let (load, cpus) = host_load_and_cpus();
         let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
             OpError::failed("etcd's CA or the host's client certificate is not in the key store")
@@ -114,23 +117,24 @@ impl DrillContext {
     /// `Kind::Failed` if a repair fails or the journal is unusable: the fault may then still be active, and another call tries again. The
     /// same kind if the drill's copy of etcd's data cannot be deleted afterwards.
     pub async fn repair(&self) -> Result<Vec<String>, OpError> {
-        let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
+        let had_open_fault = !self.log.pending().map_err(OpError::failed)?.is_empty();
         let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, &error))?;
         self.forget_snapshot()?;
-        self.forget_probes(open).await;
+        self.forget_probes(had_open_fault).await;
         Ok(done)
     }
 
     /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
     pub async fn forget_probes(&self, after_a_fault: bool) {
-        let mut gone = self.kube.forget().await.map_err(|error| error.message);
-        if gone.is_err() && after_a_fault {
-            let again = || self.kube.forget();
-            let timeout = self.plan.timers.apiserver_deadline() / 3;
-            let waited = wait::retry("the API", timeout, again).await;
-            gone = waited.map_err(|error| error.to_string());
-        }
-        if let Err(why) = gone {
+        let failure = match self.kube.forget().await {
+            Ok(()) => None,
+            Err(_) if after_a_fault => {
+                let timeout = self.plan.timers.apiserver_deadline() / 3;
+                wait::retry("the API", timeout, || self.kube.forget()).await.err().map(|timed_out| timed_out.to_string())
+            }
+            Err(error) => Some(error.message),
+        };
+        if let Some(why) = failure {
             self.env.status(&format!("could not delete the ConfigMaps default/ktcw-drill-probe…: {why}"));
         }
     }
@@ -166,7 +170,9 @@ impl DrillContext {
             });
         }
         if !open.is_empty() {
-            self.repair().await?.iter().for_each(|what| self.env.status(&format!("repaired: {what}")));
+            for what in self.repair().await? {
+                self.env.status(&format!("repaired: {what}"));
+            }
         }
         Ok(())
     }
@@ -185,7 +191,8 @@ impl DrillContext {
         if let Some(outage) = seen.outages().next() {
             return Err(outage.into());
         }
-        let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
+        let power = Power::of(&self.plan, &seen);
+        let cluster = self.plan.cluster.as_str();
         preconditions::check_vms(Command::RepairFault, &power, cluster)?;
         let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
         preconditions::allowed(Command::RepairFault, &stopped, cluster)
@@ -201,26 +208,35 @@ impl DrillContext {
             self.env.status(&format!("waiting for etcd: {problem}"));
         }
         await_healthy(&self.etcd_cluster, timeout).await.map_err(OpError::failed)?;
-        let ask = || async {
-            for node in self.plan.control_planes() {
-                if let Err(error) = self.kube.fresh.ready(node.ip).await {
-                    return Readiness::NotYet(format!("{}: {error}", node.name));
-                }
-            }
-            for node in self.plan.kubelets().filter(|_| self.plan.spec.network.cni.is_built_in()) {
-                if let Err(error) = self.kube.fresh.node_ready(&node.name).await {
-                    return Readiness::NotYet(format!("{}: {error}", node.name));
-                }
-            }
-            Readiness::from(self.kube.fresh.leaders_elected().await)
-        };
-        let say = |problem: &str| self.env.status(&format!("waiting for the cluster: {problem}"));
-        let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_millis(500), say, ask);
-        waited.await.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm verify -c {}", self.plan.cluster)))
+        let ready = wait::until(
+            "all API servers and nodes to be ready",
+            timeout,
+            Duration::from_millis(500),
+            |problem| self.env.status(&format!("waiting for the cluster: {problem}")),
+            || self.kubernetes_readiness(),
+        );
+        ready.await.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm verify -c {}", self.plan.cluster)))
     }
-}
 
-impl DrillContext {
+    /// Whether all API servers and nodes are ready, and the controller manager and the scheduler have leaders.
+    async fn kubernetes_readiness(&self) -> Readiness<()> {
+        let api = &self.kube.fresh;
+        for node in self.plan.control_planes() {
+            if let Err(error) = api.ready(node.ip).await {
+                return Readiness::NotYet(format!("{}: {error}", node.name));
+            }
+        }
+        // Without a built-in CNI, the nodes are not Ready until the user has installed one.
+        if self.plan.spec.network.cni.is_built_in() {
+            for node in self.plan.kubelets() {
+                if let Err(error) = api.node_ready(&node.name).await {
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
+                }
+            }
+        }
+        Readiness::from(api.leaders_elected().await)
+    }
+
     /// The etcd cluster for the next run, with the current load of the host.
     pub fn current_etcd_cluster(&self) -> EtcdCluster {
         let mut etcd_cluster = self.etcd_cluster.clone();
@@ -237,7 +253,7 @@ impl DrillContext {
     }
 }
 
-/// The host's load average over one minute and its number of processors; 0 if unknown.
+/// The host's load average over one minute and its number of processors. Each is 0 if it is unknown.
 fn host_load_and_cpus() -> (f64, usize) {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
