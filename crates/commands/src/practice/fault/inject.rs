@@ -35,12 +35,13 @@ use serde::Serialize;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::sync::watch;
 
-/// Real time.
+/// The longest that a fault may last, in real time.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// How long after a fault's end the timers on its nodes repair it. They only fire if `fault expire` has died.
 const TIMER_MARGIN: Duration = Duration::from_secs(60);
-/// The output of all `fault expire` processes, in the cluster's directory.
+/// The file with the output of all `fault expire` processes, in the cluster's directory.
 const LOG: &str = "fault-expire.log";
 
 /// A fault as the command line describes it. [`inject`] validates it.
@@ -51,26 +52,26 @@ pub struct InjectRequest {
     pub options: Vec<String>,
     /// The rule that chooses what the fault hits, as in a drill.
     pub target: FaultTarget,
-    /// The namespaces of the target's pods. Empty: `default`.
+    /// The namespaces of the target's pods. An empty list means `default`.
     pub namespaces: Vec<String>,
     /// How long the fault lasts after its proof: 1 s to 24 h of real time.
     pub duration: Duration,
-    /// Chooses among several candidates. `None`: random.
+    /// The seed chooses among several candidates. Without one, the choice is random.
     pub seed: Option<u64>,
 }
 
 /// A fault that is proven to have taken effect.
 #[derive(Debug, Serialize)]
 pub struct Injected {
-    /// What `fault repair` accepts: the type and six random hex digits, such as `power-off-3f1c9a`.
+    /// The ID that `fault repair` accepts: the type and six random hex digits, such as `power-off-3f1c9a`.
     pub id: String,
     pub(crate) description: String,
     pub(crate) nodes: Vec<NodeName>,
-    /// Those that the target has selected, also if the fault hits their nodes.
+    /// The pods that the target has selected, also if the fault hits their nodes.
     pub(crate) pods: Vec<String>,
     /// What was observed.
     pub proofs: Vec<String>,
-    /// When its repair is due, by the host's clock. `None`: it needs no repair, like a killed pod.
+    /// When its repair is due, by the host's clock. It is `None` if the fault needs no repair, like a killed pod.
     pub until: Option<Timestamp>,
 }
 
@@ -83,11 +84,13 @@ pub struct Injected {
 pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpError> {
     let fault = validate(request)?;
     let (LockedCluster { lock, stop, .. }, context) = open(env, Command::InjectFault, Command::InjectFault.words()).await?;
-    if context.log.pending().map_err(OpError::failed)?.iter().all(|fault| fault.until.is_none()) {
+    // The fault of an interrupted drill is repaired first, unless that would also end the faults of earlier calls.
+    let has_injected_faults = context.log.pending().map_err(OpError::failed)?.iter().any(|fault| fault.until.is_some());
+    if !has_injected_faults {
         context.repair_active_fault().await?;
     }
     let random = ktcw_state::random_id().as_fields().0;
-    let (chosen, stall, mut script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
+    let FaultPlan { chosen, stall, script } = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
     let active = context.log.pending().map_err(OpError::failed)?;
     if let Some(why) = conflict(&active, &script) {
         let hint = format!("ktcw-vm fault repair ID -c {}", env.cluster);
@@ -97,87 +100,154 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
     // A pod may take half an hour to end, and other faults must expire meanwhile. Without a repair, there is nothing to journal.
     let needs_repair = !script.repair.is_empty();
     let _lock = needs_repair.then_some(lock);
-    let id = format!("{}-{:06x}", request.kind, random >> 8);
-    let description = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
-    // Returns the fault's end, which is `duration` from now.
-    let record = |repair: Vec<Act>| {
-        let until = Some(Timestamp::now() + request.duration).filter(|_| needs_repair);
-        let pending = Pending { run: id.clone(), drill: description.clone(), repair, tidy: Vec::new(), until };
-        until.map_or(Ok(()), |_| context.log.record(&pending)).map(|()| until).map_err(OpError::failed)
+    let injection = Injection {
+        env,
+        context: &context,
+        stop: &stop,
+        id: format!("{}-{:06x}", request.kind, random >> 8),
+        description: script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", "),
+        duration: request.duration,
+        needs_repair,
     };
-    let injecting = async {
-        // Until the power is cut, a stalled disk needs a repair too.
-        let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
-        if record(script.repair.iter().cloned().chain(releases).collect())?.is_some() {
-            start_expiry(&context, &id)
-                .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
-            start_timers(&context, &script).await?;
-        }
-        if let Some(stall) = &stall {
-            stall_disks(&context, stall).await?;
-        }
-        let proving = perform_and_prove(&context, &script);
-        let mut proofs = match script.inject.iter().all(Act::is_cancellable) {
-            true => or_interrupted(&stop, "", proving).await??,
-            false => proving.await?,
-        };
-        if let Some(power_cut) = crash::fallback(proofs.iter().filter(|(_, proof)| !proof.held).map(|(claim, _)| claim)) {
-            env.status(&format!("something still uses the old file system, so the crash must {}", power_cut.inject[0]));
-            record([&power_cut.repair[..], &script.repair].concat())?;
-            script = crash::with_fallback(script.clone(), &power_cut);
-            proofs.retain(|(claim, _)| script.claims.contains(claim));
-            proofs.extend(perform_and_prove(&context, &power_cut).await?);
-        }
-        let describe = |(claim, Proof { held, evidence }): (Claim, Proof)| match held {
-            true => Ok(format!("{claim} ({evidence})")),
-            false => Err(OpError::failed(format!("no proof that {claim} ({evidence})"))),
-        };
-        let proofs = proofs.into_iter().map(describe).collect::<Result<Vec<String>, OpError>>()?;
-        for ended in ended_by(&active, &script.inject) {
-            context.log.clear(&ended.run).map_err(OpError::failed)?;
-            env.status(&format!("the power cut has ended {ended}"));
-        }
-        match *stop.borrow() {
-            true => Err(OpError::new(Kind::Interrupted, "interrupted")),
-            false => Ok((proofs, record(script.repair.clone())?)),
-        }
-    };
-    match injecting.await {
+    match injection.run(script, stall.as_ref(), &active).await {
         Ok((proofs, until)) => {
             let pods = chosen.pods.into_iter().map(|pod| pod.name).collect();
-            Ok(Injected { id, description, nodes: chosen.nodes, pods, proofs, until })
+            Ok(Injected { id: injection.id, description: injection.description, nodes: chosen.nodes, pods, proofs, until })
         }
         Err(error) => {
-            repair_one(&context, &id).await.inspect_err(|_| env.status(&error.message))?;
+            repair_one(&context, &injection.id).await.inspect_err(|_| env.status(&error.message))?;
             Err(error.left(if needs_repair { "The fault was repaired." } else { "Its pods may have ended." }))
         }
     }
 }
 
-/// Needs no cluster.
+/// A fault whose targets are chosen.
+struct FaultPlan {
+    chosen: Chosen,
+    /// The disks that must stall before the script begins.
+    stall: Option<Stall>,
+    script: Script,
+}
+
+/// One fault while it is being injected.
+struct Injection<'a> {
+    env: &'a Env,
+    context: &'a DrillContext,
+    /// This becomes true at Ctrl-C.
+    stop: &'a watch::Receiver<bool>,
+    id: String,
+    description: String,
+    /// How long the fault lasts after its proof, in real time.
+    duration: Duration,
+    /// A fault without a repair, such as a killed pod, is never recorded in the journal.
+    needs_repair: bool,
+}
+
+impl Injection<'_> {
+    /// Journals, injects and proves the fault. Returns the proofs, and when the fault must be repaired. `active` has the other faults,
+    /// which a power cut may end. After an error, the caller must repair the fault.
+    async fn run(
+        &self,
+        mut script: Script,
+        stall: Option<&Stall>,
+        active: &[Pending],
+    ) -> Result<(Vec<String>, Option<Timestamp>), OpError> {
+        self.prepare_repair(&script, stall).await?;
+        if let Some(stall) = stall {
+            stall_disks(self.context, stall).await?;
+        }
+        let proving = perform_and_prove(self.context, &script);
+        let mut proofs = if script.inject.iter().all(Act::is_cancellable) {
+            or_interrupted(self.stop, "", proving).await??
+        } else {
+            proving.await?
+        };
+
+        let unproven = proofs.iter().filter(|(_, proof)| !proof.held).map(|(claim, _)| claim);
+        if let Some(power_cut) = crash::fallback(unproven) {
+            self.env.status(&format!("something still uses the old file system, so the crash must {}", power_cut.inject[0]));
+            self.record([&power_cut.repair[..], &script.repair].concat())?;
+            script = crash::with_fallback(script, &power_cut);
+            proofs.retain(|(claim, _)| script.claims.contains(claim));
+            proofs.extend(perform_and_prove(self.context, &power_cut).await?);
+        }
+        let proofs = describe_if_all_held(&proofs)?;
+
+        for ended in ended_by(active, &script.inject) {
+            self.context.log.clear(&ended.run).map_err(OpError::failed)?;
+            self.env.status(&format!("the power cut has ended {ended}"));
+        }
+        if *self.stop.borrow() {
+            return Err(OpError::new(Kind::Interrupted, "interrupted"));
+        }
+        // The duration counts from the proof, so the end moves.
+        Ok((proofs, self.record(script.repair)?))
+    }
+
+    /// Makes sure that the fault ends even if this process dies: by the journal, a background process, and timers on the nodes.
+    async fn prepare_repair(&self, script: &Script, stall: Option<&Stall>) -> Result<(), OpError> {
+        if !self.needs_repair {
+            return Ok(());
+        }
+        // Until the power is cut, a stalled disk needs a repair too.
+        let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
+        self.record(script.repair.iter().cloned().chain(releases).collect())?;
+        start_expiry(self.context, &self.id)
+            .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
+        start_timers(self.context, script).await
+    }
+
+    /// Records the fault in the journal with these acts as its repair. Returns its new end, which is `duration` from now.
+    fn record(&self, repair: Vec<Act>) -> Result<Option<Timestamp>, OpError> {
+        if !self.needs_repair {
+            return Ok(None);
+        }
+        let until = Some(Timestamp::now() + self.duration);
+        let pending = Pending { run: self.id.clone(), drill: self.description.clone(), repair, tidy: Vec::new(), until };
+        self.context.log.record(&pending).map_err(OpError::failed)?;
+        Ok(until)
+    }
+}
+
+/// Describes each claim with its evidence. Fails at the first claim that has not held.
+fn describe_if_all_held(proofs: &[(Claim, Proof)]) -> Result<Vec<String>, OpError> {
+    if let Some((claim, proof)) = proofs.iter().find(|(_, proof)| !proof.held) {
+        return Err(OpError::failed(format!("no proof that {claim} ({})", proof.evidence)));
+    }
+    Ok(proofs.iter().map(|(claim, proof)| format!("{claim} ({})", proof.evidence)).collect())
+}
+
+/// Parses the fault, and checks all of the request that can be checked without a cluster.
 fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
-    let refuse = |why: String| OpError::usage(why).hint("ktcw-vm fault inject --help");
-    let fault = ktcw_fault::active::parse(&request.kind, &request.options).map_err(|why| refuse(why.message))?;
+    let fault = ktcw_fault::active::parse(&request.kind, &request.options).map_err(|why| invalid_request(why.message))?;
     let mut problems = fault.problems(&request.target);
     if request.target.needs_drill() {
         problems.push(format!("target: {} works only in a drill; use node-of, one-pod or pod", request.target.as_str()));
     }
-    problems
-        .extend(request.namespaces.iter().filter(|name| !is_namespace(name)).map(|name| format!("{name:?} is not a namespace")));
+    for name in request.namespaces.iter().filter(|name| !is_namespace(name)) {
+        problems.push(format!("{name:?} is not a namespace"));
+    }
     if request.duration < Duration::from_secs(1) || request.duration > MAX_DURATION {
         problems.push("--for: accepted: 1s to 24h".to_owned());
     }
-    if problems.is_empty() { Ok(fault) } else { Err(refuse(problems.join("\n"))) }
+    if problems.is_empty() { Ok(fault) } else { Err(invalid_request(problems.join("\n"))) }
 }
 
-/// Chooses the targets by the rules of drills, and compiles the script.
-async fn plan(
-    context: &DrillContext,
-    request: &InjectRequest,
-    fault: &Fault,
-    seed: u64,
-) -> Result<(Chosen, Option<Stall>, Script), OpError> {
-    let (target, api) = (&request.target, &context.kube.fresh);
+fn invalid_request(why: String) -> OpError {
+    OpError::usage(why).hint("ktcw-vm fault inject --help")
+}
+
+/// The error for a fault that does not suit its targets. It is the user's mistake, unless we could not check the targets.
+fn not_injected(why: FaultError) -> OpError {
+    let kind = if why.cause == Cause::Ours { Kind::Failed } else { Kind::Usage };
+    OpError::new(kind, format!("no fault was injected: {why}"))
+}
+
+/// Chooses the targets by the rules of drills, checks that the fault would have an effect there and destroy nothing, and compiles its
+/// script. Changes nothing on the cluster.
+async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, seed: u64) -> Result<FaultPlan, OpError> {
+    let target = &request.target;
+    let api = &context.kube.fresh;
     let mut view = observe(context, target).await?;
     // Without a namespace, a target that names no pods says nothing about an application.
     let knows_application = target.needs_pods() || !request.namespaces.is_empty();
@@ -187,17 +257,20 @@ async fn plan(
         view.pods = scope.views(api, target.selector().unwrap_or_default()).await.map_err(OpError::failed)?;
         view.foreign_claims = foreign_claims(api).await.map_err(OpError::failed)?;
     }
-    let (name, target) = (request.kind.clone(), target.clone());
-    let wanted = TargetRequest { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
-    let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
-    let refuse = |why: FaultError| {
-        OpError::new(if why.cause == Cause::Ours { Kind::Failed } else { Kind::Usage }, format!("no fault was injected: {why}"))
+    let wanted = TargetRequest {
+        name: request.kind.clone(),
+        fault: fault.clone(),
+        target: target.clone(),
+        min_members: 0,
+        min_control_planes: 0,
+        min_workers: 0,
     };
+    let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
     // Only the pods can show whether a partition separates anything.
     if knows_application || !matches!(fault, Fault::Partition { .. }) {
-        fault.kind().applies(&chosen, &view).map_err(refuse)?;
+        fault.kind().applies(&chosen, &view).map_err(not_injected)?;
     }
-    harm::check(api, fault, &chosen, from_host(request.duration), false).await.map_err(refuse)?;
+    harm::check(api, fault, &chosen, from_host(request.duration), false).await.map_err(not_injected)?;
     let mut script = fault.kind().script(&Scene {
         target: &request.target,
         nodes: &chosen.nodes,
@@ -210,16 +283,17 @@ async fn plan(
     // These claims need the samples of a drill.
     script.claims.retain(|claim| !claim.observed());
     let stall = fault.kind().stall(&chosen, &view);
-    Ok((chosen, stall, script))
+    Ok(FaultPlan { chosen, stall, script })
 }
 
-/// Asks only for what the target needs, because an earlier fault may have stopped the API or etcd.
+/// Observes the cluster. It asks only for what the target needs, because an earlier fault may have stopped the API or etcd.
 async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<ClusterView, OpError> {
     use FaultTarget::{BusiestWorker, HostOfVip, VipHolder, Worker};
     let DrillContext { plan, etcd_cluster, vms, kube, .. } = context;
-    let members = match target.is_members() || target.is_host() {
-        true => views(etcd_cluster, &statuses(etcd_cluster).await),
-        false => etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect(),
+    let members = if target.is_members() || target.is_host() {
+        views(etcd_cluster, &statuses(etcd_cluster).await)
+    } else {
+        etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect()
     };
     let view = ClusterView {
         members,
@@ -229,14 +303,15 @@ async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<Cluster
         controller_kubelets: plan.spec.settings.controller_kubelet,
         ..ClusterView::default()
     };
-    match target.lease().is_some() || matches!(target, Worker | BusiestWorker | VipHolder | HostOfVip) {
-        true => Ok(kube.view().await.map_err(OpError::failed)?.complete(view)),
-        false => Ok(view),
+    let needs_kubernetes = target.lease().is_some() || matches!(target, Worker | BusiestWorker | VipHolder | HostOfVip);
+    if !needs_kubernetes {
+        return Ok(view);
     }
+    Ok(kube.view().await.map_err(OpError::failed)?.complete(view))
 }
 
-/// The process gets a session of its own, so that it survives the terminal and the test that has injected the fault. It inherits no open
-/// file, because test tools wait until all their pipes are closed.
+/// Starts `fault expire` in the background. The process gets a session of its own, so that it survives the terminal and the test that
+/// has injected the fault. It inherits no open file, because test tools wait until all their pipes are closed.
 fn start_expiry(DrillContext { env, dir, .. }: &DrillContext, id: &str) -> std::io::Result<()> {
     const CLOSE_FILES: &str = r#"for file in /proc/$$/fd/*; do n=${file##*/}; ((n < 3)) || exec {n}>&-; done; exec "$@""#;
     let log = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(dir.path().join(LOG))?;
@@ -255,26 +330,35 @@ fn start_expiry(DrillContext { env, dir, .. }: &DrillContext, id: &str) -> std::
         .map(drop)
 }
 
-/// New timers replace all earlier ones on their nodes, so they must cover the other faults there too.
+/// Starts the timers that undo the fault on its nodes. They replace all earlier timers there, so they must also undo the other faults on
+/// those nodes, and must not fire before the last of these has ended.
 async fn start_timers(DrillContext { log, vms, etcd_cluster, .. }: &DrillContext, script: &Script) -> Result<(), OpError> {
-    let (nodes, faults) = (script.touches(), log.pending().map_err(OpError::failed)?);
-    let is_there = |act: &&Act| act.nodes().iter().any(|node| nodes.contains(node));
-    let acts: Vec<Act> = faults.iter().flat_map(|fault| &fault.repair).filter(is_there).cloned().collect();
-    let last_end =
-        faults.iter().filter(|fault| fault.repair.iter().any(|act| is_there(&act))).filter_map(|fault| fault.until).max();
+    let nodes = script.touches();
+    let mut acts = Vec::new();
+    let mut last_end = None;
+    for fault in log.pending().map_err(OpError::failed)? {
+        for act in fault.repair {
+            if act.nodes().iter().any(|node| nodes.contains(node)) {
+                acts.push(act);
+                last_end = last_end.max(fault.until);
+            }
+        }
+    }
     let left = last_end.and_then(|end| Timestamp::now().duration_until(end).try_into().ok()).unwrap_or_default();
     let after = from_host(left) + script.allowance(&etcd_cluster.environment.timing) + TIMER_MARGIN;
     vms.arm(&acts, after).await.map_err(OpError::failed)
 }
 
-/// Returns when it is time to cut the power.
+/// Stalls the disks, and returns when it is time to cut the power.
 async fn stall_disks(DrillContext { env, vms, .. }: &DrillContext, stall: &Stall) -> Result<(), OpError> {
-    stall.disks.iter().for_each(|(node, disk)| env.status(&format!("stalling the {disk} of {node} for {} ms", stall.ms)));
+    for (node, disk) in &stall.disks {
+        env.status(&format!("stalling the {disk} of {node} for {} ms", stall.ms));
+    }
     let stalled = join_all(stall.disks.iter().map(|(node, disk)| stall_for(vms, node, *disk, stall.length(), async {}))).await;
     stalled.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)
 }
 
-/// Returns the evidence for or against each claim.
+/// Performs the acts that inject a fault, and returns the evidence for or against each claim.
 async fn perform_and_prove(
     DrillContext { etcd_cluster, vms, .. }: &DrillContext,
     script: &Script,
@@ -284,6 +368,6 @@ async fn perform_and_prove(
         let results = join_all(together.iter().map(|act| perform(etcd_cluster, vms, act))).await;
         results.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)?;
     }
-    let prove = async |claim: &Claim| (claim.clone(), await_proof(vms, claim, PROOF_TIMEOUT).await);
-    Ok(join_all(script.claims.iter().map(prove)).await)
+    let proofs = join_all(script.claims.iter().map(|claim| await_proof(vms, claim, PROOF_TIMEOUT))).await;
+    Ok(script.claims.iter().cloned().zip(proofs).collect())
 }
