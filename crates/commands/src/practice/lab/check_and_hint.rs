@@ -12,7 +12,7 @@ use ktcw_engine::lab_format::grade::{self, Score};
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::{Open, load_lab_records};
 
-/// Runner for the scripts of the open lab.
+/// The runner for the scripts of the open lab.
 pub(crate) fn script_runner<'a>(
     session: &'a Session,
     open: &'a Open,
@@ -38,29 +38,30 @@ pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
     env.status("checking the VMs; this can take a minute if something does not answer");
     let outcomes = script_runner(&session, &open, &*guests)?.run_checks(&open.lab).await;
     let score = grade::score(&open.lab, outcomes);
-    let now = lab_records.running_mut().map_err(refused(&session.dir))?;
-    now.record_score(&score, Timestamp::now());
-    let now = now.clone();
+    let running = lab_records.running_mut().map_err(refused(&session.dir))?;
+    running.record_score(&score, Timestamp::now());
+    let scored = running.clone();
     session.dir.save_labs(&lock, &lab_records)?;
-    Ok((session, now, score))
+    Ok((session, scored, score))
 }
 
-/// The next hint with its number, and the number of all hints. `None`: all were shown. Records that it was shown.
+/// Returns the next hint with its number, or `None` if all were shown, and the number of all hints. Records that the hint was shown.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, `Reason::Unfinished` if its start or reset was interrupted. See also the
 /// [common errors](crate#errors).
 pub fn hint(env: &Env) -> Result<(Option<(usize, String)>, usize), OpError> {
-    let open = |session: &Session| load_lab_records(&session.dir)?.running().map(drop).map_err(refused(&session.dir));
-    let (session, lock) = Session::open(env)?.lock("lab hint", open)?;
+    let (session, lock) = Session::open(env)?
+        .lock("lab hint", |session| load_lab_records(&session.dir)?.running().map(drop).map_err(refused(&session.dir)))?;
     let mut lab_records = load_lab_records(&session.dir)?;
     let open = lab_records.running_mut().map_err(refused(&session.dir))?;
-    let (of, hit) = (open.lab.hints.len(), open.hit.clone());
+    let total = open.lab.hints.len();
+    let hit = open.hit.clone();
     let placeholders = Placeholders { plan: &session.plan, hit: &hit };
     let next = open.next_hint().map(|(number, hint)| (number, placeholders.fill_in(hint)));
     if next.is_some() {
         // Save first: a hint that is not recorded must not be shown.
         session.dir.save_labs(&lock, &lab_records)?;
     }
-    Ok((next, of))
+    Ok((next, total))
 }

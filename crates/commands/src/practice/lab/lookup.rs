@@ -36,7 +36,7 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
 /// The lab of that name, also if it was started from a file that is not in `labs` now: the cluster's records have a copy.
 ///
 /// # Errors
-/// Those of [`found`], unless the open lab has that name. `Kind::Failed` if the cluster's records are needed and cannot be read.
+/// As for [`found`], unless the open lab has that name. `Kind::Failed` if the cluster's records are needed and cannot be read.
 pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
     found(labs, name).or_else(|error| {
         if !ClusterDir::exists(&env.state_dir, &env.cluster) {
@@ -47,7 +47,7 @@ pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, 
     })
 }
 
-/// For `map_err`: turns a refusal into an error with a hint for this cluster. It is `Kind::Usage` only if no lab is open.
+/// Returns a function for `map_err` that turns a refusal into an error with a hint. The error is `Kind::Usage` only if no lab is open.
 pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
     let cluster = dir.name().to_string();
     move |refused| {
@@ -62,7 +62,8 @@ pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
     Name::parse(&lab.snapshot()).map_err(OpError::failed)
 }
 
-/// The lab records, and how many etcd members and workers the cluster has. `None` without a cluster, so that labs can be listed anyway.
+/// The lab records, and how many etcd members and workers the cluster has. Without a cluster, the records are empty and the size is
+/// `None`, so that labs can be listed anyway.
 ///
 /// # Errors
 /// `Kind::Failed` if the cluster exists, but its directory or lab records cannot be read.

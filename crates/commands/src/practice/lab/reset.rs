@@ -26,63 +26,52 @@ pub struct Closed {
     pub lab: String,
     /// Whether the cluster was restored, kept as it was, or needed no restore.
     pub rewind: ResetAction,
-    /// Result of the restore, if there was one.
+    /// The result of the restore, if there was one.
     pub restored: Option<Restored>,
 }
 
-/// Closes the open lab. `keep`: does not restore the cluster.
+/// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is. With `verify`, the
+/// restored cluster must pass the health checks. Each phase is recorded before it begins, so that another reset can continue.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.
 /// Otherwise those of [`restore`](crate::state::snapshot::restore::restore). The lab is not closed then, and the reset can be repeated.
 pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpError> {
-    // Set below if a restore of the lab's snapshot was interrupted.
-    let mut mixed = false;
-    let ours = |session: &Session| {
-        mixed = false;
-        let lab_records = load_lab_records(&session.dir)?;
-        let open = lab_records
-            .running()
-            .map(|open| open.lab.clone())
-            .or_else(|error| lab_records.open.clone().map(|open| open.lab).ok_or(error));
-        let own = snapshot_of(&open.map_err(refused(&session.dir))?)?;
-        mixed = open_restore(&session.dir.history()?).is_some_and(|open| open.etcd_only || open.snapshot == own.as_str());
+    // After an interrupted restore, the VMs are a mix of two states, so the cluster cannot be kept as it is.
+    let mut is_half_restored = false;
+    let opened = LockedCluster::new(env, "lab reset", |session: &Session| {
+        is_half_restored = has_interrupted_restore(&session.dir)?;
         preconditions::check(Command::ResetLab, &session.dir)
-    };
-    let opened = LockedCluster::new(env, "lab reset", ours)?;
+    })?;
     let dir = &opened.session.dir;
     let mut lab_records: LabRecords = load_lab_records(dir)?;
     let Some(lab) = lab_records.open.as_ref().map(|open| open.lab.clone()) else {
         return Err(refused(dir)(Refused::None));
     };
     let mut has_snapshot = has_snapshot(&opened, &lab)?;
-    let rewind = lab_records.may_reset(has_snapshot, keep, mixed).map_err(refused(dir))?;
+    let rewind = lab_records.may_reset(has_snapshot, keep, is_half_restored).map_err(refused(dir))?;
     let name = snapshot_of(&lab)?;
-    let mut back = None;
-    let enter = |lab_records: &mut LabRecords, change: &dyn Fn(&mut Open)| {
-        lab_records.open.as_mut().map(change);
-        dir.save_labs(&opened.lock, lab_records)
-    };
+    let mut restored = None;
     match rewind {
         ResetAction::Nothing { may_be_paused: true } => has_snapshot = resume_after_save(&opened, &lab).await?,
         ResetAction::Nothing { may_be_paused: false } | ResetAction::Keep => {}
         ResetAction::Restore => {
-            // Check first: if the restore is refused, the lab stays open.
-            let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, mixed))?;
-            enter(&mut lab_records, &|open| open.phase = Phase::Rewinding)?;
-            let restored = restore_record(&opened, record, verify).await.map_err(|error| {
+            // This check comes first, so that the lab stays open if the restore is refused.
+            let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, is_half_restored))?;
+            update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Rewinding)?;
+            let outcome = restore_record(&opened, record, verify).await.map_err(|error| {
                 error.hint(format!("retry: ktcw-vm lab reset -c {}; or delete the cluster: ktcw-vm down -c {0}", dir.name()))
             })?;
-            let healthy = restored.is_healthy();
-            enter(&mut lab_records, &|open| open.rewound(healthy))?;
-            if !healthy {
-                restored.lines().iter().for_each(|line| env.status(line));
+            let is_healthy = outcome.is_healthy();
+            update_open_lab(&opened, &mut lab_records, |open| open.rewound(is_healthy))?;
+            if !is_healthy {
+                outcome.lines().iter().for_each(|line| env.status(line));
                 return Err(unhealthy_after_restore(&lab.name, &name, dir));
             }
-            back = Some(restored);
+            restored = Some(outcome);
         }
     }
-    enter(&mut lab_records, &|open| open.phase = Phase::Closing)?;
+    update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Closing)?;
     let (journal, history) = opened.journal("lab")?;
     if has_snapshot {
         let removed = snapshot::remove(&context(&opened, &journal, &|text| env.status(text)), &name).await;
@@ -95,21 +84,38 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
     close_fault_step(&journal, &history, &lab)?;
     lab_records.close(Timestamp::now());
     dir.save_labs(&opened.lock, &lab_records)?;
-    Ok(Closed { cluster: dir.name().clone(), lab: lab.name, rewind, restored: back })
+    Ok(Closed { cluster: dir.name().clone(), lab: lab.name, rewind, restored })
+}
+
+/// Whether a restore of the lab's snapshot, or of etcd's data, was interrupted. Fails if no lab is open in any phase.
+fn has_interrupted_restore(dir: &ClusterDir) -> Result<bool, OpError> {
+    let lab_records = load_lab_records(dir)?;
+    let open = lab_records.running().or_else(|error| lab_records.open.as_ref().ok_or(error)).map_err(refused(dir))?;
+    let snapshot = snapshot_of(&open.lab)?;
+    Ok(open_restore(&dir.history()?).is_some_and(|restore| restore.etcd_only || restore.snapshot == snapshot.as_str()))
+}
+
+/// Changes the record of the open lab, and saves it.
+fn update_open_lab(opened: &LockedCluster, lab_records: &mut LabRecords, change: impl FnOnce(&mut Open)) -> Result<(), OpError> {
+    if let Some(open) = &mut lab_records.open {
+        change(open);
+    }
+    Ok(opened.session.dir.save_labs(&opened.lock, lab_records)?)
 }
 
 /// Adds to a refused restore how to close the lab without it.
-fn suggest_keep(error: OpError, dir: &ClusterDir, mixed: bool) -> OpError {
+fn suggest_keep(error: OpError, dir: &ClusterDir, is_half_restored: bool) -> OpError {
     let cluster = dir.name();
-    let solution = match mixed {
-        true => format!("ktcw-vm down -c {cluster} deletes the cluster"),
-        false => format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster"),
+    let solution = if is_half_restored {
+        format!("ktcw-vm down -c {cluster} deletes the cluster")
+    } else {
+        format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster")
     };
     let hint = error.hint.as_ref().map_or_else(String::new, |hint| format!("{hint}; "));
     error.hint(format!("{hint}{solution}"))
 }
 
-/// The snapshot is restored, but a check failed.
+/// The error for a cluster that fails a health check after its snapshot was restored.
 fn unhealthy_after_restore(lab: &str, name: &Name, dir: &ClusterDir) -> OpError {
     let cluster = dir.name();
     OpError::new(Kind::CheckFailed, format!("snapshot {name} is restored, but the cluster is not healthy: lab {lab} stays open"))

@@ -3,7 +3,7 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_adapters::ssh::{Cmd, Guest};
+use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError};
 use ktcw_engine::lab_format::catalogue::{Lab, LabCheck, RunOn};
 use ktcw_engine::lab_format::grade::{CheckOutcome, judge, one_line};
 use ktcw_engine::lab_format::templates::Placeholders;
@@ -16,12 +16,28 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Maximum output of a script that is kept.
+/// How much of a script's output is kept.
 const MAX_BYTES: usize = 256 << 10;
-/// Additional time before the host stops waiting for a script that should have timed out.
+/// The exit code with which `timeout` reports that the time was up.
+const TIMED_OUT: u8 = 124;
+/// The additional time before the host stops waiting for a script that should have timed out.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Result of a script.
+/// Why a script gave no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScriptError {
+    #[error("timed out after {seconds} s")]
+    TimedOut { seconds: u16 },
+    #[error("{}", one_line(&.0.to_string()))]
+    Ssh(#[from] GuestError),
+    #[error("bash: {0}")]
+    Bash(#[from] std::io::Error),
+}
+
+/// One run of a script: its VM, or `None` for the host, and its result.
+pub(crate) type ScriptRun = (Option<NodeName>, Result<ScriptOutput, ScriptError>);
+
+/// The result of a script that has ended by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScriptOutput {
     pub ok: bool,
@@ -29,44 +45,40 @@ pub(crate) struct ScriptOutput {
     pub stderr: String,
 }
 
-/// Runs scripts.
+/// Runs the scripts of one lab on one cluster.
 pub(crate) struct ScriptRunner<'a> {
     pub placeholders: Placeholders<'a>,
     pub guest: &'a dyn Guest,
-    /// Environment variables of scripts on the host: paths of the tools and their keys.
+    /// The environment variables of scripts on the host: paths of the tools and their keys.
     pub tools: Vec<(OsString, OsString)>,
     pub clock: fn() -> Timestamp,
 }
 
 impl ScriptRunner<'_> {
-    /// Runs a script on all VMs that `on` selects, in parallel. `Err`: it could not be run, or timed out.
-    pub(crate) async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
-        match on {
-            RunOn::Here => vec![(None, self.run_on_host(body, seconds).await)],
-            on => {
-                join_all(
-                    self.placeholders
-                        .vms(on)
-                        .into_iter()
-                        .map(|node| async move { (Some(node.name.clone()), self.run_on_node(node, body, seconds).await) }),
-                )
-                .await
-            }
+    /// Runs a script on the host, or in parallel on all VMs that `on` selects.
+    pub(crate) async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<ScriptRun> {
+        if on == RunOn::Here {
+            return vec![(None, self.run_on_host(body, seconds).await)];
         }
+        let nodes = self.placeholders.vms(on);
+        let results = join_all(nodes.iter().map(|node| self.run_on_node(node, body, seconds))).await;
+        nodes.iter().map(|node| Some(node.name.clone())).zip(results).collect()
     }
 
-    async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+    async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, ScriptError> {
         let script = self.placeholders.script(Some(node), (self.clock)(), body);
         let deadline = Duration::from_secs(seconds.into()) + GRACE;
         let cmd = Cmd { line: bounded(seconds.into()), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
-        let output = self.guest.run(&node.name, cmd).await.map_err(|error| one_line(&error.to_string()))?;
-        let message = ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() };
-        unless_timed_out(message, output.exit == ktcw_adapters::ssh::Exit::Code(124), seconds)
+        let output = self.guest.run(&node.name, cmd).await?;
+        if output.exit == Exit::Code(TIMED_OUT.into()) {
+            return Err(ScriptError::TimedOut { seconds });
+        }
+        Ok(ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() })
     }
 
-    async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+    /// Runs a script in a local bash. `seconds` is cluster time, so the `timeout` around bash gets it converted to the host's time.
+    async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, ScriptError> {
         let script = self.placeholders.script(None, (self.clock)(), body);
-        let failed = |error: std::io::Error| format!("bash: {error}");
         let mut child = tokio::process::Command::new("bash")
             .args(["-c", &bounded(cluster_time::to_host(Duration::from_secs(seconds.into())).as_secs())])
             .envs(self.tools.iter().map(|(name, value)| (name, value)))
@@ -74,19 +86,21 @@ impl ScriptRunner<'_> {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
-            .spawn()
-            .map_err(failed)?;
+            .spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
-            // Ignored: if bash ends early, its exit code shows it.
+            // An error is ignored, because the exit code shows if bash has ended early.
             let _ = stdin.write_all(script.as_bytes()).await;
         }
-        let (out, error) = (child.stdout.take(), child.stderr.take());
-        let completion = async { tokio::try_join!(read_limited(out), read_limited(error), child.wait()) };
-        let (stdout, stderr, status) = cluster_time::timeout(Duration::from_secs(seconds.into()) + GRACE, completion)
-            .await
-            .map_err(|_| format!("timed out after {seconds} s"))?
-            .map_err(failed)?;
-        unless_timed_out(ScriptOutput { ok: status.success(), stdout, stderr }, status.code() == Some(124), seconds)
+        let stdout = read_limited(child.stdout.take());
+        let stderr = read_limited(child.stderr.take());
+        let completion = async { tokio::try_join!(stdout, stderr, child.wait()) };
+        let deadline = Duration::from_secs(seconds.into()) + GRACE;
+        let (stdout, stderr, status) =
+            cluster_time::timeout(deadline, completion).await.map_err(|_| ScriptError::TimedOut { seconds })??;
+        if status.code() == Some(TIMED_OUT.into()) {
+            return Err(ScriptError::TimedOut { seconds });
+        }
+        Ok(ScriptOutput { ok: status.success(), stdout, stderr })
     }
 
     /// Runs all checks, one after the other to spare VMs with a single CPU.
@@ -100,7 +114,7 @@ impl ScriptRunner<'_> {
     }
 }
 
-/// bash under `timeout`, which also kills child processes.
+/// The command that runs bash under `timeout`, which also kills child processes.
 fn bounded(seconds: u64) -> String {
     format!("timeout -k 2 {seconds} bash -s")
 }
@@ -114,14 +128,11 @@ async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<S
     Ok(String::from_utf8_lossy(&kept).into_owned())
 }
 
-fn unless_timed_out(message: ScriptOutput, timed_out: bool, seconds: u16) -> Result<ScriptOutput, String> {
-    if timed_out { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
-}
-
-fn outcome(check: &LabCheck, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> CheckOutcome {
+/// Judges one run of a check. A script that gave no result has neither passed nor failed.
+fn outcome(check: &LabCheck, node: Option<NodeName>, answer: Result<ScriptOutput, ScriptError>) -> CheckOutcome {
     let (verdict, evidence) = match answer {
-        Ok(message) => judge(check, message.ok, &message.stdout, &message.stderr),
-        Err(why) => (Verdict::Unknown, why),
+        Ok(output) => judge(check, output.ok, &output.stdout, &output.stderr),
+        Err(error) => (Verdict::Unknown, error.to_string()),
     };
     CheckOutcome { node, verdict, evidence }
 }
@@ -143,8 +154,8 @@ mod tests {
         let guest = FakeGuests::new();
         let runner = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest);
         let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 60).await;
-        assert_eq!(ran[0].1.as_ref().map(|message| (message.ok, message.stdout.as_str())), Ok((true, "yes ktcw\n")));
-        assert_eq!(runner.run(RunOn::Here, "false; echo on", 60).await[0].1.as_ref().map(|message| message.ok), Ok(false));
+        assert_eq!(ran[0].1.as_ref().ok().map(|message| (message.ok, message.stdout.as_str())), Some((true, "yes ktcw\n")));
+        assert_eq!(runner.run(RunOn::Here, "false; echo on", 60).await[0].1.as_ref().ok().map(|message| message.ok), Some(false));
         let begin = std::time::Instant::now();
         let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;
         insta::assert_snapshot!(timed_out[0].1.as_ref().expect_err("it takes too long"));

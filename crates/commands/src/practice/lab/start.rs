@@ -2,7 +2,7 @@
 //! An interrupted start can be repeated: it restores the snapshot first if faults may exist.
 
 use crate::practice::lab::lookup::{refused, snapshot_of};
-use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
+use crate::practice::lab::scripts::{ScriptRun, ScriptRunner};
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Guest, keep_edits, put};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
@@ -28,6 +28,7 @@ use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::script;
 use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::NoTarget;
 use ktcw_fault::model::view::ClusterView;
@@ -50,17 +51,7 @@ use std::time::Duration;
 pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
     let name = &lab.name;
     let snapshot = snapshot_of(lab)?;
-    let precheck = |session: &Session| {
-        preconditions::check(Command::StartLab, &session.dir)?;
-        let plan = &session.plan;
-        match lab.needs.missing(plan.controllers().count(), plan.workers().count()) {
-            Some(missing) => {
-                Err(OpError::usage(format!("lab {name} needs {missing}")).hint(format!("ktcw-vm lab list -c {}", plan.cluster)))
-            }
-            None => load_lab_records(&session.dir)?.may_start(name).map(|_| ()).map_err(refused(&session.dir)),
-        }
-    };
-    let opened = LockedCluster::new(env, &format!("lab start {name}"), precheck)?;
+    let opened = LockedCluster::new(env, &format!("lab start {name}"), |session: &Session| check_may_start(session, lab))?;
     let dir = &opened.session.dir;
     let cluster = dir.name().clone();
     let mut lab_records: LabRecords = load_lab_records(dir)?;
@@ -71,38 +62,52 @@ pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
         return Err(OpError::usage(format!("snapshot {snapshot} already exists, but lab {name} is not open"))
             .hint(format!("ktcw-vm snapshot delete {snapshot} -c {cluster}")));
     }
-    let hint = || {
-        format!("ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab start {name} -c {cluster} starts the lab again")
-    };
+    let hint = format!(
+        "ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab start {name} -c {cluster} starts the lab again"
+    );
     let snapshot_complete = match start_from {
         StartFrom::Fresh => false,
         StartFrom::Saving => resume_after_save(&opened, lab).await?,
         StartFrom::Breaking => {
             env.status("an earlier start was interrupted; restoring the snapshot first");
             let record = may_restore(&opened, &snapshot).await?;
-            let restored = restore_record(&opened, record, false).await.map_err(|error| error.hint(hint()))?;
+            let restored = restore_record(&opened, record, false).await.map_err(|error| error.hint(hint.clone()))?;
             env.status(&restored.line());
             true
         }
     };
     if !snapshot_complete {
-        let saved = saved(env, &opened, &mut lab_records, lab).await;
+        let saved = save_snapshot(env, &opened, &mut lab_records, lab).await;
         let saved = saved.map_err(|error| after_failed_save(dir, &opened.lock, &mut lab_records, error))?;
         env.status(&saved.line());
     }
-    let broken = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut lab_records)).await;
-    let phase = lab_records.open.as_ref().map_or(Phase::Saving, |open| open.phase);
-    let left = || failed_start_leftovers(phase, lab);
-    broken.map_err(|error| error.left(left()).hint(hint()))?.map_err(|error| match error.left {
-        None => error.left(left()).hint(hint()),
-        Some(_) => error,
-    })?;
+    let outcome = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut lab_records)).await;
+    match outcome {
+        Ok(Ok(())) => {}
+        // This error already says what it has left behind.
+        Ok(Err(error)) if error.left.is_some() => return Err(error),
+        Ok(Err(error)) | Err(error) => {
+            let phase = lab_records.open.as_ref().map_or(Phase::Saving, |open| open.phase);
+            return Err(error.left(failed_start_leftovers(phase, lab)).hint(hint));
+        }
+    }
     let open = lab_records.running().map_err(refused(dir))?.clone();
     Ok((opened.session, open))
 }
 
+/// Refuses a cluster that is in the wrong state, is too small for the lab, or has another lab open.
+fn check_may_start(session: &Session, lab: &Lab) -> Result<(), OpError> {
+    preconditions::check(Command::StartLab, &session.dir)?;
+    let plan = &session.plan;
+    if let Some(missing) = lab.needs.missing(plan.controllers().count(), plan.workers().count()) {
+        let hint = format!("ktcw-vm lab list -c {}", plan.cluster);
+        return Err(OpError::usage(format!("lab {} needs {missing}", lab.name)).hint(hint));
+    }
+    load_lab_records(&session.dir)?.may_start(&lab.name).map(drop).map_err(refused(&session.dir))
+}
+
 /// Saves the snapshot, after checking that the lab's faults are possible. Records the lab as open.
-async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, lab: &Lab) -> Result<Saved, OpError> {
+async fn save_snapshot(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, lab: &Lab) -> Result<Saved, OpError> {
     const LEFT: &str = "No changes were made.";
     let now = Timestamp::now();
     let seed = lab_records.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
@@ -113,9 +118,17 @@ async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, 
     };
     or_interrupted(&opened.stop, LEFT, check_targets).await?.map_err(|error| error.left(LEFT))?;
     if lab_records.open.is_none() {
-        let lab = lab.clone();
-        let (begun, phase, hit) = (now, Phase::Saving, vec![]);
-        lab_records.open = Some(Open { lab, phase, seed, hit, begun, hints: 0, looks: 0, best: 0, solved: None });
+        lab_records.open = Some(Open {
+            lab: lab.clone(),
+            phase: Phase::Saving,
+            seed,
+            hit: Vec::new(),
+            begun: now,
+            hints: 0,
+            looks: 0,
+            best: 0,
+            solved: None,
+        });
         opened.session.dir.save_labs(&opened.lock, lab_records)?;
     }
     let note = Some(format!("before lab {}", lab.name));
@@ -127,7 +140,9 @@ async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, 
 /// continue: the snapshot may be complete if only resuming the VMs failed.
 fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords, error: OpError) -> OpError {
     let Some(Open { lab, .. }) = &lab_records.open else { return error };
-    let (name, snapshot, cluster) = (&lab.name, lab.snapshot(), dir.name());
+    let name = &lab.name;
+    let snapshot = lab.snapshot();
+    let cluster = dir.name();
     // If the snapshots cannot be listed, assume that it exists.
     if dir.load_snapshots::<SnapshotRecord>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
         let left = error.left.as_ref().map_or_else(String::new, |left| format!("{left} "));
@@ -153,19 +168,20 @@ fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
     }
 }
 
-/// After an interrupted save: resumes paused VMs, syncs their clocks, and returns whether the lab's snapshot is complete.
+/// Cleans up after an interrupted save: resumes paused VMs, syncs their clocks, and removes incomplete snapshots. Returns whether the
+/// lab's snapshot is complete.
 pub(crate) async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
     let (journal, history) = opened.journal("lab")?;
-    let late = !power::pending_clock_sync(&history).is_empty();
+    let is_clock_sync_pending = !power::pending_clock_sync(&history).is_empty();
     let power = opened.vms.power().await?;
-    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let sleeping: Vec<_> = opened.vms.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
-    if !sleeping.is_empty() || late {
+    let mut paused = opened.vms.nodes(None);
+    paused.retain(|node| matches!(power.get(&node.name), Some(DomainState::Paused | DomainState::PausedIoError)));
+    if !paused.is_empty() || is_clock_sync_pending {
         let env = &opened.session.env;
         env.status("a save was interrupted; resuming the VMs");
         journal.begin(ClusterStep::Clocks, None)?;
-        let (resumed, _) = opened.vms.resume(sleeping).await?;
-        let names = power::nodes_to_sync(late, &resumed, &opened.vms.power().await?);
+        let (resumed, _) = opened.vms.resume(paused).await?;
+        let names = power::nodes_to_sync(is_clock_sync_pending, &resumed, &opened.vms.power().await?);
         let guests = opened.session.guests()?;
         let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names, Memory::Restored).await;
         if clocks.iter().all(|(_, shift)| shift.is_ok()) {
@@ -197,7 +213,7 @@ async fn drill_context(env: &Env, opened: &LockedCluster) -> Result<DrillContext
 
 /// Chooses the targets from the cluster's present state.
 async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<(Vec<NodeName>, ClusterView), OpError> {
-    let view = view(context).await?;
+    let view = observe(context).await?;
     Ok((draw(lab, &view, seed, context.etcd_cluster.quota_mib)?, view))
 }
 
@@ -205,15 +221,13 @@ async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<
 fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<NodeName>, OpError> {
     let refused = |error: NoTarget| OpError::usage(format!("lab {error}"));
     let drawn = choose(&request(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
-    let faults = lab.faults.iter().filter_map(|step| step.drill.as_ref());
-    faults
-        .into_iter()
-        .try_for_each(|fault| ensure_fill_fits(&lab.name, fault, view.database_size(), quota_mib))
-        .map_err(refused)?;
+    for fault in lab.faults.iter().filter_map(|step| step.drill.as_ref()) {
+        ensure_fill_fits(&lab.name, fault, view.database_size(), quota_mib).map_err(refused)?;
+    }
     Ok(drawn.nodes)
 }
 
-/// Chooses the targets, records them and injects every fault.
+/// Chooses the targets, records them, and injects every fault. The lab is in the phase `Breaking` meanwhile, and `Open` afterwards.
 async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords) -> Result<(), OpError> {
     let dir = &opened.session.dir;
     let Some(open) = lab_records.open.clone() else { return Err(OpError::failed("no lab is being started")) };
@@ -223,7 +237,7 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
     let lab = open.lab.clone();
     let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..lab_records.clone() };
     dir.save_labs(&opened.lock, &breaking)?;
-    // Only after it is saved, because error messages depend on the phase.
+    // The records in memory change only after the save, because error messages depend on the phase.
     *lab_records = breaking;
     let guest: &dyn Guest = &*context.vms.guest;
     let journal = &context.log.journal;
@@ -237,10 +251,9 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
     };
     for (i, fault) in lab.faults.iter().enumerate() {
         env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
-        let failed = |why: String| OpError::failed(format!("lab {}: fault {} ({}): {why}", lab.name, i + 1, fault.does));
-        if let Err(why) = make(&context, &runner, fault, &view).await {
-            journal.failed(&step, None, &why)?;
-            return Err(failed(why));
+        if let Err(why) = inject_fault(&context, &runner, fault, &view).await {
+            journal.failed(&step, None, &why.message)?;
+            return Err(OpError::failed(format!("lab {}: fault {} ({}): {why}", lab.name, i + 1, fault.does)));
         }
     }
     journal.done(&step, None)?;
@@ -250,7 +263,8 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
     Ok(dir.save_labs(&opened.lock, lab_records)?)
 }
 
-async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
+/// Asks etcd and Kubernetes for the state from which targets are chosen.
+async fn observe(context: &DrillContext) -> Result<ClusterView, OpError> {
     let members = views(&context.etcd_cluster, &statuses(&context.etcd_cluster).await);
     let seen = context.kube.view().await.map_err(|why| {
         OpError::failed(format!("the API server did not return nodes and leases: {why}"))
@@ -259,76 +273,100 @@ async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
     Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
 }
 
-async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &LabFault, view: &ClusterView) -> Result<(), String> {
+/// Injects one fault of a lab, which is a script, a fault of a drill, or an expired certificate.
+async fn inject_fault(
+    context: &DrillContext,
+    runner: &ScriptRunner<'_>,
+    fault: &LabFault,
+    view: &ClusterView,
+) -> Result<(), FaultError> {
     if let Some(run) = &fault.run {
         return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
     }
-    if let Some(drill) = &fault.drill {
-        let (fault, members) = (drill.for_database_size(view.database_size()), context.etcd_cluster.nodes());
-        let kept = context.dir.path().join(ktcw_fault::kinds::restore::SNAPSHOT).display().to_string();
-        let script = script(&fault, runner.placeholders.hit, &members, &context.etcd_cluster.environment.timing, &kept);
-        for act in script.prepare.iter().chain(&script.inject) {
-            ktcw_fault::inject::perform(&context.etcd_cluster, &context.vms, act).await.map_err(|error| error.to_string())?;
-        }
-        return Ok(());
+    if let Some(drill_fault) = &fault.drill {
+        return inject_drill_fault(context, &drill_fault.for_database_size(view.database_size()), runner.placeholders.hit).await;
     }
-    let row = fault.expire.as_deref().unwrap_or_default();
+    let certificate = fault.expire.as_deref().unwrap_or_default();
     for node in runner.placeholders.vms(RunOn::Hit) {
-        let id = format!("{row}@{}", node.name);
-        let plan =
-            context.plan.certs.iter().find(|cert| cert.id == id).ok_or_else(|| format!("certificate {id} does not exist"))?;
+        let id = format!("{certificate}@{}", node.name);
+        let plan = context.plan.certs.iter().find(|cert| cert.id == id);
+        let plan = plan.ok_or_else(|| FaultError::user(format!("certificate {id} does not exist")))?;
         expire(context, &node.name, plan).await?;
     }
     Ok(())
 }
 
-fn ensure_all_succeeded(answers: Vec<(Option<NodeName>, Result<ScriptOutput, String>)>) -> Result<(), String> {
-    let mut wrong = Vec::new();
-    for (node, answer) in answers {
-        let node = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
-        match answer {
-            Ok(message) if message.ok => {}
-            Ok(message) => wrong.push(format!("{node}: {}", grade::one_line(&format!("{}\n{}", message.stdout, message.stderr)))),
-            Err(why) => wrong.push(format!("{node}: {why}")),
-        }
+/// Performs the acts that cause a drill's fault. No repair is recorded, because the repair is the user's task.
+async fn inject_drill_fault(context: &DrillContext, fault: &Fault, targets: &[NodeName]) -> Result<(), FaultError> {
+    let etcd_cluster = &context.etcd_cluster;
+    let etcd_snapshot = context.dir.path().join(ktcw_fault::kinds::restore::SNAPSHOT).display().to_string();
+    let script = script(fault, targets, &etcd_cluster.nodes(), &etcd_cluster.environment.timing, &etcd_snapshot);
+    for act in script.prepare.iter().chain(&script.inject) {
+        ktcw_fault::inject::perform(etcd_cluster, &context.vms, act).await?;
     }
-    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
+    Ok(())
+}
+
+/// Fails with the output of every run that has not succeeded.
+fn ensure_all_succeeded(runs: Vec<ScriptRun>) -> Result<(), FaultError> {
+    let mut failures = Vec::new();
+    for (node, result) in runs {
+        let why = match result {
+            Ok(output) if output.ok => continue,
+            Ok(output) => grade::one_line(&format!("{}\n{}", output.stdout, output.stderr)),
+            Err(error) => error.to_string(),
+        };
+        let place = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
+        failures.push(format!("{place}: {why}"));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(FaultError::ours(failures.join("; "))) }
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Replaces a certificate on a node with one that expired yesterday.
-async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Result<(), String> {
-    let keyring = &context.vms.keyring;
-    let text = |error: &dyn std::fmt::Display| error.to_string();
-    let then = Timestamp::now() - 2 * DAY;
-    let pair = keyring.issue(cert, then, DAY).map_err(|error| text(&error))?;
-    let mut files = Vec::new();
-    if let Some(at) = &cert.at {
-        files.push((format!("{at}-key.pem"), pair.key.expose().to_owned(), 0o600));
-        files.push((format!("{at}.pem"), pair.cert.clone(), 0o644));
-    }
-    let ca = keyring.ca_pem(Ca::Kubernetes).ok_or("the CA is not in the key store")?;
-    for plan in context.plan.kubeconfigs.iter().filter(|plan| plan.cert == cert.id) {
-        let Some(at) = &plan.at else { continue };
-        let credentials = Credentials { ca, cert: &pair.cert, key: &pair.key };
-        let written = kubeconfig::render(plan, credentials).map_err(|error| text(&error))?;
-        files.push((at.clone(), written.expose().to_owned(), 0o600));
-    }
-    if files.is_empty() {
-        return Err(format!("certificate {} is not stored on any node", cert.id));
-    }
+/// A file to write on a node.
+struct NodeFile {
+    path: String,
+    content: String,
+    mode: u32,
+}
+
+/// Replaces a certificate on a node with one that expired yesterday. Keeps a copy of each file that the user has edited.
+async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Result<(), FaultError> {
+    let files = files_with_expired_cert(context, cert)?;
+    let guest = &*context.vms.guest;
     let deadline = context.plan.timers.probe_deadline();
-    let contents: Vec<(&str, &str)> = files.iter().map(|(path, content, _)| (path.as_str(), content.as_str())).collect();
-    for (file, copy) in keep_edits(&*context.vms.guest, node, &contents, deadline).await.map_err(|error| text(&error))? {
-        context.env.status(&ktcw_model::sanitize::one_line(&format!(
-            "{node}: replacing the edited {file}; your version is kept as {copy}"
-        )));
+    let contents: Vec<(&str, &str)> = files.iter().map(|file| (file.path.as_str(), file.content.as_str())).collect();
+    for (file, copy) in keep_edits(guest, node, &contents, deadline).await.map_err(FaultError::ours)? {
+        let notice = format!("{node}: replacing the edited {file}; your version is kept as {copy}");
+        context.env.status(&ktcw_model::sanitize::one_line(&notice));
     }
-    for (path, content, mode) in files {
-        put(&*context.vms.guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(|error| text(&error))?;
+    for NodeFile { path, content, mode } in files {
+        put(guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(FaultError::ours)?;
     }
     Ok(())
+}
+
+/// Issues a certificate that expired yesterday, and returns all files that contain it: its own two, and any kubeconfigs.
+fn files_with_expired_cert(context: &DrillContext, cert: &CertPlan) -> Result<Vec<NodeFile>, FaultError> {
+    let keyring = &context.vms.keyring;
+    let pair = keyring.issue(cert, Timestamp::now() - 2 * DAY, DAY).map_err(FaultError::ours)?;
+    let mut files = Vec::new();
+    if let Some(stem) = &cert.at {
+        files.push(NodeFile { path: format!("{stem}-key.pem"), content: pair.key.expose().to_owned(), mode: 0o600 });
+        files.push(NodeFile { path: format!("{stem}.pem"), content: pair.cert.clone(), mode: 0o644 });
+    }
+    let ca = keyring.ca_pem(Ca::Kubernetes).ok_or_else(|| FaultError::ours("the CA is not in the key store"))?;
+    for plan in context.plan.kubeconfigs.iter().filter(|plan| plan.cert == cert.id) {
+        let Some(path) = &plan.at else { continue };
+        let credentials = Credentials { ca, cert: &pair.cert, key: &pair.key };
+        let rendered = kubeconfig::render(plan, credentials).map_err(FaultError::ours)?;
+        files.push(NodeFile { path: path.clone(), content: rendered.expose().to_owned(), mode: 0o600 });
+    }
+    if files.is_empty() {
+        return Err(FaultError::user(format!("certificate {} is not stored on any node", cert.id)));
+    }
+    Ok(files)
 }
 
 #[cfg(test)]
