@@ -13,19 +13,19 @@ use std::ffi::OsString;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TourStep {
-    /// Chapter: `etcd`, `the API`, …
+    /// The chapter, such as `etcd` or `the API`.
     pub part: String,
     /// The heading within the chapter, such as `the leader`.
     pub title: String,
     /// The explanation that comes before the command.
     pub say: String,
-    /// Shell command with placeholders in braces.
+    /// A shell command with placeholders in braces.
     pub run: String,
     /// What to notice in the output.
     pub look: String,
-    /// Text that the output of a healthy cluster contains.
+    /// A text that the output of a healthy cluster contains.
     pub shows: String,
-    /// By default, any cluster is large enough.
+    /// The smallest cluster for this step. By default, any cluster is large enough.
     #[serde(default)]
     pub needs: Needs,
     /// The command's timeout in seconds of cluster time. Default: 60.
@@ -51,7 +51,7 @@ struct File {
     step: Vec<TourStep>,
 }
 
-/// Progress of the user: the number of the next step, from 1.
+/// The progress of the user: the number of the next step, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TourProgress {
     pub(crate) next: u16,
@@ -60,18 +60,15 @@ pub struct TourProgress {
 /// All steps, in their order.
 ///
 /// # Errors
-/// The parser's message if the built-in `steps.toml` is invalid, which is a bug.
-pub fn steps() -> Result<Vec<TourStep>, String> {
-    toml::from_str::<File>(include_str!("tour/steps.toml")).map(|file| file.step).map_err(|error| error.to_string())
+/// The built-in `steps.toml` is invalid, which is a bug.
+pub fn steps() -> Result<Vec<TourStep>, toml::de::Error> {
+    toml::from_str::<File>(include_str!("tour/steps.toml")).map(|file| file.step)
 }
 
 impl TourStep {
-    /// Message if the cluster is too small for it; `None`: it is large enough.
+    /// Says what the step needs if a cluster of this size is too small, or returns `None`.
     pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
-        let short = |what: &str, needs: u8, has: usize| {
-            (has < usize::from(needs)).then(|| format!("it needs {needs} {what}{}", if needs == 1 { "" } else { "s" }))
-        };
-        short("etcd member", self.needs.members, members).or_else(|| short("worker", self.needs.workers, workers))
+        shortage("etcd member", self.needs.members, members).or_else(|| shortage("worker", self.needs.workers, workers))
     }
 
     /// The command with all placeholders replaced.
@@ -80,7 +77,11 @@ impl TourStep {
     }
 }
 
-/// The step to start with, from 1: the requested one, else the saved one, else the first. `None`: the tour is finished.
+fn shortage(what: &str, needs: u8, has: usize) -> Option<String> {
+    (has < usize::from(needs)).then(|| format!("it needs {needs} {what}{}", if needs == 1 { "" } else { "s" }))
+}
+
+/// The step to start with, from 1: the requested one, else the saved one, else the first. Returns `None` if the tour is finished.
 ///
 /// # Errors
 /// A message with the accepted range if `asked` is not between 1 and `steps`.
@@ -94,7 +95,7 @@ pub fn begin(asked: Option<u16>, place: Option<TourProgress>, steps: u16) -> Res
     }
 }
 
-/// The progress to save; `None` for a tour that runs without a user.
+/// The progress to save, or `None` for a tour that runs without a user.
 pub fn kept(next: u16, alone: bool) -> Option<TourProgress> {
     (!alone).then_some(TourProgress { next })
 }
@@ -102,9 +103,9 @@ pub fn kept(next: u16, alone: bool) -> Option<TourProgress> {
 /// The tour of a particular cluster.
 pub struct Guide {
     session: Session,
-    /// For the commands of the steps.
+    /// The environment variables for the commands of the steps.
     pub environment: Vec<(OsString, OsString)>,
-    /// Values of the placeholders.
+    /// The values of the placeholders.
     pub words: BTreeMap<&'static str, String>,
 }
 
@@ -122,12 +123,12 @@ impl Guide {
         Ok(Guide { session, environment, words })
     }
 
-    /// Members and workers of the cluster.
+    /// The numbers of etcd members and of workers in the cluster.
     pub fn size(&self) -> (usize, usize) {
         (self.session.plan.controllers().count(), self.session.plan.workers().count())
     }
 
-    /// Where the user has left the tour; `None`: no progress was saved.
+    /// Where the user has left the tour, or `None` if no progress was saved.
     ///
     /// # Errors
     /// `Kind::Failed` if `tour.json` in the cluster's directory cannot be read or parsed.
@@ -144,26 +145,26 @@ impl Guide {
     }
 }
 
-/// Values of the placeholders for this cluster.
+/// The values of the placeholders for this cluster.
 fn words(session: &Session) -> Result<BTreeMap<&'static str, String>, OpError> {
-    let file = |item: PkiItem| {
-        let missing = || {
-            OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
-        };
-        session.keyring.path(&item).map(|path| ktcw_adapters::ssh::quote(&path.display().to_string())).ok_or_else(missing)
-    };
-    let admin = || "admin".to_owned();
-    let (plan, name) =
-        (&session.plan, |node: Option<&ktcw_model::plan::NodePlan>| node.map(|node| node.name.to_string()).unwrap_or_default());
+    let plan = &session.plan;
     Ok(BTreeMap::from([
-        ("ca", file(PkiItem::CaCert { ca: Ca::Kubernetes })?),
-        ("cert", file(PkiItem::Cert { id: admin() })?),
-        ("key", file(PkiItem::Key { id: admin() })?),
+        ("ca", quoted_path(session, &PkiItem::CaCert { ca: Ca::Kubernetes })?),
+        ("cert", quoted_path(session, &PkiItem::Cert { id: "admin".to_owned() })?),
+        ("key", quoted_path(session, &PkiItem::Key { id: "admin".to_owned() })?),
         ("vip", plan.network.vip.to_string()),
-        ("member", name(plan.controllers().next())),
-        ("worker", name(plan.workers().next())),
+        ("member", plan.controllers().next().map(|node| node.name.to_string()).unwrap_or_default()),
+        ("worker", plan.workers().next().map(|node| node.name.to_string()).unwrap_or_default()),
         ("members_ip", plan.controllers().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(" ")),
     ]))
+}
+
+/// The path of a key or a certificate, quoted for the shell.
+fn quoted_path(session: &Session, item: &PkiItem) -> Result<String, OpError> {
+    let path = session.keyring.path(item).ok_or_else(|| {
+        OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
+    })?;
+    Ok(ktcw_adapters::ssh::quote(&path.display().to_string()))
 }
 
 #[cfg(test)]
