@@ -6,7 +6,7 @@ use crate::check::etcd::SLOWEST_WRITE;
 use crate::check::etcd::gaps::percentile;
 use crate::history::etcd::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::options::Stage;
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use crate::workload::etcd_load as load;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time::sleep;
@@ -35,7 +35,7 @@ fn next(baseline: &Baseline, election: Duration, retries_left: u32) -> Next {
     }
 }
 
-impl Phases<'_> {
+impl RunState<'_> {
     pub(super) async fn baseline(&mut self) -> Result<(), String> {
         let election = self.etcd_cluster.environment.timing.election();
         let mut retries_left = MAX_RETRIES;

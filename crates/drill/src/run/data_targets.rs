@@ -2,7 +2,7 @@
 
 use crate::file::drill::Drill;
 use crate::history::write_pod::{UnknownWritePod, WritePod};
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use crate::workload::world::Application;
 use ktcw_fault::choose::data_turns;
 use ktcw_fault::model::error::FaultError;
@@ -33,7 +33,7 @@ pub(super) fn same_turn(fault: &Fault, before: &[PodView], now: &[PodView], seed
     data_turns(fault, now).iter().position(|pods| pods.iter().any(is_wanted)).map_or(seed, |turn| turn as u64)
 }
 
-impl Phases<'_> {
+impl RunState<'_> {
     /// The pod that takes the client's writes now. `None`: the drill has no client.
     pub(super) async fn write_pod(&self) -> Option<WritePod> {
         Some(self.application.as_ref().filter(|_| self.drill.client.is_some())?.write_pod().await)

@@ -3,7 +3,7 @@
 //! Before the repair the load stays constant, because the checks depend on the measured latency. It is never reduced so far that an
 //! outage of a fifth of an election timeout would go unnoticed.
 
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use crate::workload::etcd_load as load;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Election timeouts to wait before each halving of the load.
 const BACKOFF_ELECTIONS: u32 = 20;
 
-impl Phases<'_> {
+impl RunState<'_> {
     /// Awaits `work`, and halves the load each time it takes too long.
     pub(super) async fn with_load_backoff<T>(&self, work: impl Future<Output = T>) -> T {
         let interval = self.etcd_cluster.environment.timing.election() * BACKOFF_ELECTIONS;

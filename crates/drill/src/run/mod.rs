@@ -8,17 +8,17 @@ mod data_targets;
 mod load_backoff;
 pub mod options;
 pub(crate) mod overlap;
-mod phases;
 pub(crate) mod precheck;
 #[cfg(test)]
 mod precheck_tests;
 mod recovery;
+#[cfg(test)]
+mod repair_tests;
 mod retarget;
 #[cfg(test)]
 mod run_tests;
 mod settle;
-#[cfg(test)]
-mod tests;
+mod state;
 pub(crate) mod timeline;
 pub mod upgrade;
 mod workloads;
@@ -27,7 +27,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::history::record::Record;
 use crate::run::options::{Options, RunError, Stage};
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use crate::run::timeline::{Stop, Timeline};
 use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
@@ -53,36 +53,36 @@ pub async fn run(
     // The caller has disabled the default Ctrl-C handling, so react to it from the start.
     let checking = Box::pin(precheck::precheck(drill, etcd_cluster, injector, options));
     let found = options.cancel.run_until_cancelled(checking).await.ok_or(RunError::NotStarted)??;
-    let mut phases = Phases::new(drill, etcd_cluster, injector, log, options, found);
-    if phases.record.aborted.is_some() {
-        return Ok(phases.record);
+    let mut state = RunState::new(drill, etcd_cluster, injector, log, options, found);
+    if state.record.aborted.is_some() {
+        return Ok(state.record);
     }
-    if !phases.record.is_control {
-        if !phases.record.first_step().chosen.nodes.is_empty() {
-            phases.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
+    if !state.record.is_control {
+        if !state.record.first_step().chosen.nodes.is_empty() {
+            state.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
         }
         // Write the repair script to the journal before changing anything.
-        log.record(&phases.pending(&phases.record.first_step().script.repair))?;
+        log.record(&state.pending(&state.record.first_step().script.repair))?;
     }
 
-    let mut ending = guarded(options, phases.prepare()).await;
-    let timeline = Timeline::new(&phases);
+    let mut ending = guarded(options, state.prepare()).await;
+    let timeline = Timeline::new(&state);
     if ending.is_ok() {
         ending = guarded(options, timeline.run()).await;
     }
     // Ignores Ctrl-C: the repair must finish.
     let (repaired, done) = timeline.repair().await;
-    done.write_to(&mut phases.record);
+    done.write_to(&mut state.record);
     match ending {
         Ok(()) | Err(Stop::Unproven) => {}
-        Err(Stop::MissedRecovery(why)) => phases.record.missed_recovery = Some(why),
-        Err(Stop::Failed(failure)) => phases.record.aborted = Some(failure),
+        Err(Stop::MissedRecovery(why)) => state.record.missed_recovery = Some(why),
+        Err(Stop::Failed(failure)) => state.record.aborted = Some(failure),
     }
 
-    phases.settle(options.cancel.is_cancelled() || repaired.is_err()).await;
+    state.settle(options.cancel.is_cancelled() || repaired.is_err()).await;
     let was_interrupted = options.cancel.is_cancelled();
     let discard_record = was_interrupted && repaired.is_ok();
-    let (mut record, tidied) = Box::pin(phases.finish(discard_record)).await;
+    let (mut record, tidied) = Box::pin(state.finish(discard_record)).await;
     // A preparation that could not be undone counts as a fault that is still active.
     let mut repaired = repaired.and(tidied);
     if repaired.is_ok() && !record.is_control {

@@ -6,7 +6,7 @@ use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady, is_worse};
 use crate::history::host::overlap;
 use crate::history::record::Record;
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::cluster_time::{describe, sleep};
@@ -21,7 +21,7 @@ const MAX_WAIT_FACTOR: u32 = 3;
 /// A slow or noisy probe extends the observation, up to this multiple of its length.
 const MAX_OBSERVATION_FACTOR: u32 = 6;
 
-impl Phases<'_> {
+impl RunState<'_> {
     pub(super) async fn recover_and_observe(&self, load: &ApplicationLoad) {
         // A round may have waited in vain already.
         if !self.record.is_control && load.history().probes_wait == Wait::Skipped {

@@ -7,8 +7,8 @@ use crate::check::etcd::targets::{TargetChange, TargetRole, members_between, tar
 use crate::history::step::StepRecord;
 use crate::run::data_targets::same_turn;
 use crate::run::options::Stage;
-use crate::run::phases::{Phases, Running};
 use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
+use crate::run::state::{ClusterLoad, RunState};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::profile::Effect;
@@ -23,7 +23,7 @@ const MAX_CHOICES: u32 = 3;
 /// How long a fault waits to learn where the volumes are now. Without an answer, it uses what it knew before the run.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Phases<'_> {
+impl RunState<'_> {
     /// Measures the baseline until the targets match the drill's rule at its end. The error says why no fault was injected.
     pub(super) async fn confirm_target(&mut self) -> Result<(), String> {
         let not_injected = |why: String| format!("no fault was injected: {why}");
@@ -49,13 +49,13 @@ impl Phases<'_> {
     fn members_now(&self) -> Vec<MemberView> {
         let (before, now) = (&self.record.before.members, self.clock.now());
         let sampled =
-            |running: &Running| members_between(before, &running.telemetry.recorded(), now.minus(silence(&self.record)), now);
+            |running: &ClusterLoad| members_between(before, &running.telemetry.recorded(), now.minus(silence(&self.record)), now);
         self.running.as_ref().map_or_else(|| before.clone(), sampled)
     }
 
     /// Chooses other targets by the same rule and seed.
     fn choose_new_target(&mut self, rule: (&Fault, &FaultTarget), why: &TargetChange) -> Result<(), NoTarget> {
-        let Phases { drill, options, .. } = *self;
+        let RunState { drill, options, .. } = *self;
         self.record.steps = vec![plan(drill, rule, &self.record.before, &self.etcd_cluster, options, options.seed)?];
         self.announce_targets(Stage::TargetsChanged, &format!("{why}; {} now targets", drill.name));
         if let Some(running) = &self.running {

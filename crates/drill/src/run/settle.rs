@@ -3,7 +3,7 @@
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
 use crate::file::drill::PodExpectation;
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use ktcw_fault::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use ktcw_fault::kube::{Lease, ObservedPod};
 use ktcw_model::cluster_time::sleep;
@@ -29,7 +29,7 @@ fn unrenewed(before: &BTreeMap<String, Lease>, now: &BTreeMap<String, Lease>) ->
     ELECTIONS.into_iter().find(|name| now.get(*name).is_none_or(|lease| before.get(*name) == Some(lease)))
 }
 
-impl Phases<'_> {
+impl RunState<'_> {
     /// How long to retry listing the pods at the end. Zero, for a single attempt, if the fault is not undone or the cluster has
     /// not recovered.
     pub(super) fn final_kube_timeout(&self) -> Duration {

@@ -1,6 +1,6 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 
-mod cut;
+mod power_cut;
 mod rounds;
 
 use crate::file::schedule::{Action, Step};
@@ -12,8 +12,8 @@ use crate::history::record::Record;
 use crate::history::step::{ClaimCheck, StepRecord, crashed_containers, injected_acts};
 use crate::run::options::{HOLDING, Stage};
 use crate::run::overlap::can_hit;
-use crate::run::phases::Phases;
 use crate::run::precheck::{check_effect, plan};
+use crate::run::state::RunState;
 use crate::workload::etcd_keys::read_prefix;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -93,7 +93,7 @@ impl Done {
 type Performing<'a> = Shared<LocalBoxFuture<'a, Result<(), FaultError>>>;
 
 pub(super) struct Timeline<'a> {
-    phases: &'a Phases<'a>,
+    state: &'a RunState<'a>,
     /// In the order of their start.
     steps: RefCell<Vec<StepRecord>>,
     snapshot_revision: Cell<Option<i64>>,
@@ -106,32 +106,32 @@ pub(super) struct Timeline<'a> {
 }
 
 impl<'a> Timeline<'a> {
-    pub(crate) fn new(phases: &'a Phases<'a>) -> Timeline<'a> {
-        let steps = RefCell::new(phases.record.steps.clone());
+    pub(crate) fn new(state: &'a RunState<'a>) -> Timeline<'a> {
+        let steps = RefCell::new(state.record.steps.clone());
         let (snapshot_revision, outstanding, arming, acts) = Default::default();
-        Timeline { phases, steps, snapshot_revision, outstanding, arming, acts }
+        Timeline { state, steps, snapshot_revision, outstanding, arming, acts }
     }
 
     /// With the latency that the baseline has measured, like the limits of the checks: a shorter fault would end before those limits.
     fn timing(&self) -> &Timing {
-        &self.phases.record.environment.timing
+        &self.state.record.environment.timing
     }
 
     /// Sets a time of a step to now.
     fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut Option<At>) {
-        *time(&mut self.steps.borrow_mut()[index]) = Some(self.phases.clock.now());
+        *time(&mut self.steps.borrow_mut()[index]) = Some(self.state.clock.now());
     }
 
     /// Ends at the first error. A step that the application may have made impossible is no error: it records its failure, and the active
     /// faults run to their end. In every case, `repair` must follow.
     pub(crate) async fn run(&self) -> Result<(), Stop> {
-        let Phases { drill, record, .. } = self.phases;
+        let RunState { drill, record, .. } = self.state;
         if record.is_control {
             let length = drill.length(self.timing());
-            let wait = self.phases.in_real_time(length + drill.recovery.observe.of(self.timing()));
-            self.phases.report_progress(&format!("control run: the same probes without a fault, for {wait}"));
-            let (write_pod, ()) = tokio::join!(self.phases.await_write_pod(), sleep(length));
-            if let Some(load) = &self.phases.application {
+            let wait = self.state.in_real_time(length + drill.recovery.observe.of(self.timing()));
+            self.state.report_progress(&format!("control run: the same probes without a fault, for {wait}"));
+            let (write_pod, ()) = tokio::join!(self.state.await_write_pod(), sleep(length));
+            if let Some(load) = &self.state.application {
                 load.history().write_pod = write_pod;
             }
             return Ok(());
@@ -139,8 +139,8 @@ impl<'a> Timeline<'a> {
         let later = try_join_all(drill.later_steps().map(|step| self.later(step))).map_ok(drop);
         let Some((fault, target, hold)) = drill.first_fault() else { return later.await };
         // Containers may have restarted during the baseline. Other targets have just been confirmed.
-        if target.needs_pods() || self.phases.depends_on_volumes(fault) && !drill.watches_etcd() {
-            let planned = self.phases.plan_now(fault, target, hold.of(self.timing())).await;
+        if target.needs_pods() || self.state.depends_on_volumes(fault) && !drill.watches_etcd() {
+            let planned = self.state.plan_now(fault, target, hold.of(self.timing())).await;
             // A sweep skips such a fault. For `pod-taking-writes`, the checks before the run could not find that out.
             if let Some(error) = planned.as_ref().err().filter(|error| error.cause == Cause::NotApplicable) {
                 self.steps.borrow_mut()[0].failure = Some(error.clone());
@@ -163,21 +163,21 @@ impl<'a> Timeline<'a> {
     }
 
     async fn later(&self, step: Step) -> Result<(), Stop> {
-        let lead_time = self.phases.drill.lead_time(&step, self.timing());
+        let lead_time = self.state.drill.lead_time(&step, self.timing());
         let Step { at, action } = step;
-        let due = self.phases.clock.now().plus(at.of(self.timing()));
+        let due = self.state.clock.now().plus(at.of(self.timing()));
         sleep(at.of(self.timing()) - lead_time).await;
         match action {
             Action::Fault { fault, target, hold, is_optional } => {
                 let plan = async || match is_optional {
                     _ if self.has_failed_step() => Err(FaultError::unhealthy("an earlier step has failed")),
                     true => self.plan_optional(&fault, target.clone(), hold.of(self.timing())).await,
-                    false => self.phases.plan_now(&fault, &target, hold.of(self.timing())).await.map(Some),
+                    false => self.state.plan_now(&fault, &target, hold.of(self.timing())).await.map(Some),
                 };
                 let mut step = plan().await;
                 // The target may not exist yet, or have no disk to stall.
                 if !lead_time.is_zero() && !matches!(step, Ok(Some(StepRecord { stall: Some(_), .. }))) {
-                    sleep(due.since(self.phases.clock.now())).await;
+                    sleep(due.since(self.state.clock.now())).await;
                     step = plan().await;
                 }
                 match step {
@@ -206,7 +206,7 @@ impl<'a> Timeline<'a> {
             return Err(error.into());
         }
         let failure = error.performing(format!("begin {title}"));
-        self.phases.report_progress(&failure.message);
+        self.state.report_progress(&failure.message);
         self.add(StepRecord { title, fault: Some(fault), failure: Some(failure), ..StepRecord::default() });
         Ok(())
     }
@@ -221,12 +221,12 @@ impl<'a> Timeline<'a> {
         }
         let index = self.add(StepRecord { title: title.to_owned(), ..StepRecord::default() });
         self.mark(index, |step| &mut step.inject);
-        match self.phases.run_command(title, text, timeout).await {
+        match self.state.run_command(title, text, timeout).await {
             Err(failure) if failure.blame != Blame::Application => return Err(failure),
             result => self.steps.borrow_mut()[index].failure = result.err().map(FaultError::unhealthy),
         }
         self.end(index);
-        if let Some(load) = &self.phases.application {
+        if let Some(load) = &self.state.application {
             load.reload_secrets().await;
         }
         Ok(())
@@ -239,8 +239,8 @@ impl<'a> Timeline<'a> {
         mut target: FaultTarget,
         hold: Duration,
     ) -> Result<Option<StepRecord>, FaultError> {
-        let Phases { drill, etcd_cluster, options, application, .. } = self.phases;
-        let view = self.phases.view_for(fault, &target).await?;
+        let RunState { drill, etcd_cluster, options, application, .. } = self.state;
+        let view = self.state.view_for(fault, &target).await?;
         if let (FaultTarget::Replicas { numbers, .. }, Some(load)) = (&mut target, application) {
             let (steps, history) = (self.steps.borrow(), load.history());
             let pods = PodHistory::new(&history.frames, At::ZERO, &injected_acts(&steps), Vec::new())
@@ -265,17 +265,17 @@ impl<'a> Timeline<'a> {
         self.stall(index, &script).await?;
         self.mark(index, |step| &mut step.inject);
         self.interrupt_other_faults(index, &script.inject);
-        let acts = if self.phases.injector.skips_injection() { &[][..] } else { &script.inject };
+        let acts = if self.state.injector.skips_injection() { &[][..] } else { &script.inject };
         for together in acts.chunks(if script.is_sequence { 1 } else { usize::MAX }) {
             if together.iter().any(|act| matches!(act, Act::SaveSnapshot { .. })) {
                 self.note_snapshot_revision().await?;
             }
             let errors = join_all(together.iter().map(|act| self.start(act))).await.into_iter().filter_map(Result::err);
             let Some(error) = errors.min_by_key(|error| error.cause) else { continue };
-            self.phases.report_progress(&error.message);
+            self.state.report_progress(&error.message);
             let step = &mut self.steps.borrow_mut()[index];
             if error.cause != Cause::Ours && step.fault.as_ref().is_some_and(Fault::is_for_pods) {
-                (step.failure, step.injected) = (Some(error), Some(self.phases.clock.now()));
+                (step.failure, step.injected) = (Some(error), Some(self.state.clock.now()));
                 return Ok(());
             }
             return Err(if error.cause == Cause::Defect { Stop::MissedRecovery(error.message) } else { error.into() });
@@ -291,7 +291,7 @@ impl<'a> Timeline<'a> {
     /// Unless the step has chosen its target by that pod, and so knows it already.
     async fn note_write_pod(&self, index: usize) {
         if self.steps.borrow()[index].write_pod.is_none() {
-            let write_pod = self.phases.write_pod().await;
+            let write_pod = self.state.write_pod().await;
             self.steps.borrow_mut()[index].write_pod = write_pod;
         }
     }
@@ -300,14 +300,14 @@ impl<'a> Timeline<'a> {
     fn avoid_disturbed_nodes(&self) {
         let steps = self.steps.borrow();
         let active = steps.iter().filter(|step| step.repaired.is_none());
-        let disturbed = active.flat_map(|step| step.disturbed_nodes(&self.phases.record.before)).collect();
-        self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
+        let disturbed = active.flat_map(|step| step.disturbed_nodes(&self.state.record.before)).collect();
+        self.state.application.iter().for_each(|load| load.avoid(&disturbed));
     }
 
     fn start(&self, act: &Act) -> Performing<'a> {
-        self.phases.report_act(act);
-        let (phases, own) = (self.phases, act.clone());
-        let performing = async move { perform(&phases.etcd_cluster, phases.injector, &own).await }.boxed_local().shared();
+        self.state.report_act(act);
+        let (state, own) = (self.state, act.clone());
+        let performing = async move { perform(&state.etcd_cluster, state.injector, &own).await }.boxed_local().shared();
         self.acts.borrow_mut().extend((!act.is_cancellable()).then(|| performing.clone()));
         performing
     }
@@ -317,13 +317,13 @@ impl<'a> Timeline<'a> {
         let stopped: Vec<&NodeName> = acts.iter().filter(|act| act.stops_vms()).flat_map(Act::nodes).collect();
         for (other, step) in self.steps.borrow_mut().iter_mut().enumerate() {
             if other != index && step.repair.is_none() && step.script.touches().iter().any(|node| stopped.contains(&node)) {
-                step.interrupted.get_or_insert(self.phases.clock.now());
+                step.interrupted.get_or_insert(self.state.clock.now());
             }
         }
     }
 
     async fn note_snapshot_revision(&self) -> Result<(), Failure> {
-        let Phases { etcd_cluster, prefix, .. } = self.phases;
+        let RunState { etcd_cluster, prefix, .. } = self.state;
         let link = etcd_cluster.link(0).ok_or_else(|| Failure::ours("there is no member"))?;
         let (revision, _) = read_prefix(&link, prefix, etcd_cluster.ask_timeout()).await.map_err(Failure::application)?;
         self.snapshot_revision.set(Some(revision));
@@ -332,7 +332,7 @@ impl<'a> Timeline<'a> {
 
     /// Journals the repair and starts timers on the nodes, in case this process is killed.
     pub(super) async fn ensure_repair(&self, script: &Script, after: Duration) -> Result<(), Failure> {
-        let (_alone, now) = (self.arming.lock().await, self.phases.clock.now());
+        let (_alone, now) = (self.arming.lock().await, self.state.clock.now());
         if let Some((act, _)) =
             self.outstanding.borrow().iter().find(|(act, _)| script.repair.iter().any(|own| share_a_repair(own, act)))
         {
@@ -341,12 +341,12 @@ impl<'a> Timeline<'a> {
             )));
         }
         self.outstanding.borrow_mut().extend(script.repair.iter().map(|act| (act.clone(), now.plus(after))));
-        self.phases.log.record(&self.phases.pending(&self.outstanding_acts())).map_err(Failure::ours)?;
+        self.state.log.record(&self.state.pending(&self.outstanding_acts())).map_err(Failure::ours)?;
         // New timers replace all earlier ones on their nodes.
         let nodes = script.touches();
         let is_there = |(act, _): &&(Act, At)| script.repair.contains(act) || act.nodes().iter().any(|node| nodes.contains(node));
         let (acts, due): (Vec<Act>, Vec<At>) = self.outstanding.borrow().iter().filter(is_there).cloned().unzip();
-        self.phases.injector.arm(&acts, due.into_iter().max().map_or(after, |due| due.since(now))).await.map_err(Failure::ours)
+        self.state.injector.arm(&acts, due.into_iter().max().map_or(after, |due| due.since(now))).await.map_err(Failure::ours)
     }
 
     /// In the order of their scripts, but VMs are started first: they must be on before anything can be undone in them.
@@ -361,8 +361,7 @@ impl<'a> Timeline<'a> {
         let step = self.steps.borrow()[index].clone();
         let claims =
             step.script.claims.iter().filter(|claim| !claim.observed() && (!before_repair || step.needs_second_proof(claim)));
-        let proofs =
-            join_all(claims.map(|claim| check_claim(self.phases.injector, claim, before_repair, self.phases.clock))).await;
+        let proofs = join_all(claims.map(|claim| check_claim(self.state.injector, claim, before_repair, self.state.clock))).await;
         let all_hold = proofs.iter().all(|check| check.proof.held);
         let step = &mut self.steps.borrow_mut()[index];
         // A later fault may have stopped the node meanwhile.
@@ -372,11 +371,11 @@ impl<'a> Timeline<'a> {
 
     async fn hold(&self, index: usize, hold: &DurationExpr) -> Result<(), Stop> {
         let hold = hold.of(self.timing());
-        let real = self.phases.record.environment.time_dilation.to_host(hold);
+        let real = self.state.record.environment.time_dilation.to_host(hold);
         let which =
-            if self.phases.drill.then.is_empty() { String::new() } else { format!(": {}", self.steps.borrow()[index].title) };
+            if self.state.drill.then.is_empty() { String::new() } else { format!(": {}", self.steps.borrow()[index].title) };
         if self.steps.borrow()[index].failure.is_none() {
-            self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.phases.in_real_time(hold)));
+            self.state.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.state.in_real_time(hold)));
             sleep(hold).await;
             self.prove(index, true).await;
         }
@@ -397,9 +396,9 @@ impl<'a> Timeline<'a> {
 
     async fn repair_with(&self, index: usize, act: &Act) -> Result<(), FaultError> {
         self.interrupt_other_faults(index, std::slice::from_ref(act));
-        self.phases.with_load_backoff(self.start(act)).await?;
+        self.state.with_load_backoff(self.start(act)).await?;
         if !act.powers_off().is_empty() {
-            self.steps.borrow_mut()[index].power_cycles.push((self.phases.clock.now(), act.clone()));
+            self.steps.borrow_mut()[index].power_cycles.push((self.state.clock.now(), act.clone()));
         }
         Ok(())
     }
@@ -426,27 +425,27 @@ impl<'a> Timeline<'a> {
         let step = &mut self.steps.borrow_mut()[index];
         if step.has_begun() {
             for time in [&mut step.injected, &mut step.repair, &mut step.repaired] {
-                time.get_or_insert(self.phases.clock.now());
+                time.get_or_insert(self.state.clock.now());
             }
         }
     }
 
     /// Undoes whatever is left, waits until the targets have booted, and lists what is still there.
     pub(crate) async fn repair(self) -> (Result<(), String>, Done) {
-        let Phases { etcd_cluster, injector, record, clock, .. } = self.phases;
+        let RunState { etcd_cluster, injector, record, clock, .. } = self.state;
         let (mut repaired, mut left) = (Ok(()), Ok(Vec::new()));
         if !record.is_control {
             let _ = AssertUnwindSafe(join_all(self.acts.take())).catch_unwind().await;
             for step in self.steps.borrow_mut().iter_mut().filter(|step| step.has_begun() && step.repair.is_none()) {
                 step.repair = Some(clock.now());
             }
-            self.phases.report_progress("checking that nothing is left of the fault");
-            let (acts, tidy, phases) = (self.outstanding_acts(), &self.phases.tidy(), self.phases);
-            let (report_act, mut undone) = (|act: &Act| phases.report_act(act), Vec::new());
+            self.state.report_progress("checking that nothing is left of the fault");
+            let (acts, tidy, state) = (self.outstanding_acts(), &self.state.tidy(), self.state);
+            let (report_act, mut undone) = (|act: &Act| state.report_act(act), Vec::new());
             // The run is still measuring, so it checks the other nodes only when it has finished.
             let scope = Scope::of(self.steps.borrow().iter().map(|step| &step.script));
             let undoing = undo(etcd_cluster, *injector, &scope, &acts, tidy, &mut undone, &report_act);
-            let undone = phases.with_load_backoff(undoing).await;
+            let undone = state.with_load_backoff(undoing).await;
             let count = self.steps.borrow().len();
             (0..count).for_each(|index| self.end(index));
             if undone.is_err() {

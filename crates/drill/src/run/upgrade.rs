@@ -5,9 +5,9 @@ use crate::history::failure::Failure;
 use crate::history::record::Record;
 use crate::history::upgrade::{TimedStep, UpgradeRecord};
 use crate::run::options::{Options, RunError};
-use crate::run::phases::Phases;
 use crate::run::precheck::precheck;
-use crate::workload::api::KubeLoad;
+use crate::run::state::RunState;
+use crate::workload::api_load::KubeLoad;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::leftovers;
 use ktcw_fault::kube::Kube;
@@ -35,40 +35,40 @@ pub async fn measure<S: Display>(
 ) -> Result<Record, RunError> {
     let checked = options.cancel.run_until_cancelled(precheck(drill, etcd_cluster, injector, options)).await;
     let no_faults = MemoryLog::default();
-    let mut phases = Phases::new(drill, etcd_cluster, injector, &no_faults, options, checked.ok_or(RunError::NotStarted)??);
+    let mut state = RunState::new(drill, etcd_cluster, injector, &no_faults, options, checked.ok_or(RunError::NotStarted)??);
     let (mut watcher, (events, received)) = (JoinSet::new(), channel());
     if let Some(kube) = &options.kube {
-        watcher.spawn(watch(kube.clone(), phases.clock, events));
+        watcher.spawn(watch(kube.clone(), state.clock, events));
     }
     let mut finished = Vec::new();
     let work = async {
-        phases.prepare().await?;
+        state.prepare().await?;
         // The probes compete with starting servers for the host's CPUs.
-        phases.running.iter().flat_map(|running| &running.kube).for_each(KubeLoad::halve);
-        phases.record.marks.inject = Some(phases.clock.now());
+        state.running.iter().flat_map(|running| &running.kube).for_each(KubeLoad::halve);
+        state.record.marks.inject = Some(state.clock.now());
         for step in steps {
-            let (what, from) = (step.to_string(), phases.clock.now());
-            phases.report_progress(&what);
+            let (what, from) = (step.to_string(), state.clock.now());
+            state.report_progress(&what);
             let evidence = perform(step).await.map_err(Failure::application)?;
-            finished.push(TimedStep { what, time: Gap { from, to: phases.clock.now() }, evidence });
+            finished.push(TimedStep { what, time: Gap { from, to: state.clock.now() }, evidence });
         }
         Ok::<(), Failure>(())
     };
     let ended = options.cancel.run_until_cancelled(work).await;
     if let Some(result) = &ended {
-        let (now, marks) = (Some(phases.clock.now()), &mut phases.record.marks);
+        let (now, marks) = (Some(state.clock.now()), &mut state.record.marks);
         (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
-        let step = &mut phases.record.steps[0];
+        let step = &mut state.record.steps[0];
         (step.title, step.inject) = (drill.name.clone(), marks.inject);
         (step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
-        phases.record.aborted = result.clone().err();
-        phases.settle(result.is_err()).await;
-        phases.record.after.leftovers = leftovers(injector, &Scope::AllNodes, &[]).await.map_err(|error| error.to_string());
+        state.record.aborted = result.clone().err();
+        state.settle(result.is_err()).await;
+        state.record.after.leftovers = leftovers(injector, &Scope::AllNodes, &[]).await.map_err(|error| error.to_string());
     }
     drop(watcher);
-    phases.record.upgrade =
+    state.record.upgrade =
         Some(UpgradeRecord { steps: finished, watch_events: received.try_iter().collect(), suspended_ms: None });
-    let (record, _nothing_to_undo) = phases.finish(ended.is_none()).await;
+    let (record, _nothing_to_undo) = state.finish(ended.is_none()).await;
     ended.map(|_| record).ok_or(RunError::Interrupted)
 }
 

@@ -5,13 +5,13 @@ use crate::history::etcd::LogSource;
 use crate::history::failure::{Blame, Failure};
 use crate::history::record::Record;
 use crate::run::options::Stage;
-use crate::run::phases::{Phases, Running};
 use crate::run::settle::kube_timeout;
-use crate::workload::api::KubeLoad;
+use crate::run::state::{ClusterLoad, RunState};
+use crate::workload::api_load::KubeLoad;
 use crate::workload::application::{ApplicationLoad, await_working};
 use crate::workload::client::trial_writes::trial_writes_limit;
 use crate::workload::etcd_keys::read_prefix;
-use crate::workload::etcd_load::Load;
+use crate::workload::etcd_load::EtcdLoad;
 use crate::workload::telemetry::Telemetry;
 use crate::workload::{etcd_load as load, final_state, telemetry};
 use futures::future::{join_all, try_join_all};
@@ -26,7 +26,7 @@ use ktcw_model::wait::{Readiness, retry};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-impl Phases<'_> {
+impl RunState<'_> {
     /// Prepares the cluster, starts the workloads and measures the baseline.
     pub(super) async fn prepare(&mut self) -> Result<(), Failure> {
         for act in &self.record.first_step().script.prepare {
@@ -121,7 +121,7 @@ impl Phases<'_> {
         let drill = &self.record.drill;
         let interval = load::pace(Duration::from_millis(u64::from(drill.load.interval_ms)), median);
         let election = self.etcd_cluster.environment.timing.election();
-        let plan = load::Plan {
+        let plan = load::LoadPlan {
             prefix: self.prefix.clone(),
             interval,
             keys: drill.load.keys,
@@ -134,9 +134,9 @@ impl Phases<'_> {
         let sampling = if is_upgrade { telemetry::SLOWEST_PACE } else { telemetry::pace(median, election) };
         self.record.baseline.interval = interval;
         self.record.baseline.sampling = sampling;
-        self.running = Some(Running {
+        self.running = Some(ClusterLoad {
             telemetry: Telemetry::start(&self.etcd_cluster, &self.prefix, revision + 1, sampling, self.clock),
-            load: Load::start(&self.etcd_cluster, plan, self.clock),
+            load: EtcdLoad::start(&self.etcd_cluster, plan, self.clock),
             kube: None,
         });
         // `KubeLoad` measures how fast it can probe, so start it when the etcd load is already running.

@@ -1,7 +1,7 @@
 //! Watches the user's application during a run: its probes, its client, its pods, and our own connection to it.
 
 use super::client;
-use super::watch::{Show, Watch};
+use super::context::{LoadContext, Show};
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note, SecretChange};
@@ -35,7 +35,7 @@ const MAX_EVENTS: usize = 2000;
 
 /// Stops when it is dropped.
 pub(crate) struct ApplicationLoad {
-    watch: Arc<Watch>,
+    context: Arc<LoadContext>,
     stop_writing: CancellationToken,
     observers: JoinSet<()>,
     client: JoinSet<()>,
@@ -52,31 +52,31 @@ impl ApplicationLoad {
         history: ApplicationHistory,
     ) -> ApplicationLoad {
         let history = Mutex::new(ApplicationHistory { attempts: vec![Vec::new(); drill.series().len()], ..history });
-        let watch = Arc::new(Watch { application, drill: drill.clone(), timing: timing.clone(), clock, show, history });
+        let context = Arc::new(LoadContext { application, drill: drill.clone(), timing: timing.clone(), clock, show, history });
         let (mut observers, mut client, stop_writing) = (JoinSet::new(), JoinSet::new(), CancellationToken::new());
         for index in 0..drill.probes.len() {
-            observers.spawn(watch.clone().keep_probing(index));
+            observers.spawn(context.clone().keep_probing(index));
         }
-        observers.spawn(watch.clone().follow_pods());
+        observers.spawn(context.clone().follow_pods());
         if drill.logs {
-            observers.spawn(watch.clone().follow_exits());
-            observers.spawn(watch.clone().follow_logs());
+            observers.spawn(context.clone().follow_exits());
+            observers.spawn(context.clone().follow_logs());
         }
-        observers.spawn(watch.clone().follow_events());
-        observers.spawn(watch.clone().follow_secrets());
-        observers.spawn(watch.clone().keep_connected());
-        client.spawn(client::run(watch.clone(), stop_writing.clone()));
-        ApplicationLoad { watch, stop_writing, observers, client }
+        observers.spawn(context.clone().follow_events());
+        observers.spawn(context.clone().follow_secrets());
+        observers.spawn(context.clone().keep_connected());
+        client.spawn(client::run(context.clone(), stop_writing.clone()));
+        ApplicationLoad { context, stop_writing, observers, client }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
-        self.watch.history()
+        self.context.history()
     }
 
     /// Moves our connections away from nodes that a fault is about to disturb.
     pub(crate) fn avoid(&self, nodes: &BTreeSet<NodeName>) {
-        let from = self.watch.clock.now();
-        if self.watch.application.avoid(nodes) {
+        let from = self.context.clock.now();
+        if self.context.application.avoid(nodes) {
             self.history().disconnected.push(Gap { from, to: from.plus(POLL_PAUSE) });
         }
     }
@@ -85,13 +85,13 @@ impl ApplicationLoad {
     pub(crate) async fn write_pod(&self) -> WritePod {
         self.history().alternatives.rule_out_forwarding()?;
         let trace = self.history().write_trace.clone();
-        let reached = self.watch.pods_in(&trace).await.ok_or(UnknownWritePod::NoWrites)?;
-        identify(reached, self.history().pods_at(self.watch.clock.now()))
+        let reached = self.context.pods_in(&trace).await.ok_or(UnknownWritePod::NoWrites)?;
+        identify(reached, self.history().pods_at(self.context.clock.now()))
     }
 
     /// Looks for new values in the Secrets now, instead of at the next regular time.
     pub(crate) async fn reload_secrets(&self) {
-        self.watch.reload_secrets().await;
+        self.context.reload_secrets().await;
     }
 
     /// Lets the client do its final reads, runs the user's check, and takes a last look at the pods.
@@ -99,22 +99,22 @@ impl ApplicationLoad {
         self.reload_secrets().await;
         self.stop_writing.cancel();
         self.client.join_next().await;
-        self.history().contacts = self.watch.application.client_contacts();
-        self.watch.run_final_check().await;
+        self.history().contacts = self.context.application.client_contacts();
+        self.context.run_final_check().await;
         // The checker reports what is missing.
-        let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
+        let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.context.add_frame()).await;
         self.observers.shutdown().await;
-        if self.watch.drill.logs {
-            let followed = self.watch.application.followed_logs().await;
-            self.watch.read_exit_logs().await;
-            let last = self.watch.application.logs().await;
+        if self.context.drill.logs {
+            let followed = self.context.application.followed_logs().await;
+            self.context.read_exit_logs().await;
+            let last = self.context.application.logs().await;
             let history = &mut *self.history();
             (history.followed_logs, history.logs) = (followed, last);
         }
     }
 }
 
-impl Watch {
+impl LoadContext {
     async fn run_final_check(&self) {
         let Some(check) = &self.drill.check else { return };
         let (sent, values) = (self.clock.now(), self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect());

@@ -3,7 +3,7 @@
 pub mod rehearsal;
 pub(crate) mod trial_writes;
 
-use super::watch::Watch;
+use super::context::LoadContext;
 use crate::file::application::Client;
 use crate::file::secrets::Secrets;
 use crate::history::attempts::Attempt;
@@ -82,7 +82,7 @@ enum Request {
 
 /// One copy of the client.
 struct Conversation<'a> {
-    watch: &'a Watch,
+    context: &'a LoadContext,
     client: &'a Client,
     /// The copies that write come first.
     number: u8,
@@ -101,29 +101,29 @@ struct Conversation<'a> {
 }
 
 /// Runs all copies of the client. Notes in the history why they could not finish.
-pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
-    let Some(client) = &watch.drill.client else { return };
-    let start = |number| Conversation::start(&watch, client, number);
+pub(super) async fn run(context: Arc<LoadContext>, stop: CancellationToken) {
+    let Some(client) = &context.drill.client else { return };
+    let start = |number| Conversation::start(&context, client, number);
     let started: Result<Vec<Conversation>, Failure> = (0..client.count + u8::from(client.reads.is_some())).map(start).collect();
     let (failure, printed) = match started {
         Err(failure) => (failure, Vec::new()),
         Ok(mut copies) => match converse(&mut copies, &stop).await {
-            Ok(()) => return watch.history().writes.is_finished = true,
+            Ok(()) => return context.history().writes.is_finished = true,
             Err((number, failure)) => (failure, copies[usize::from(number)].last_words().await),
         },
     };
-    (watch.show)(&format!("the client: {}{}", failure.with_its_output(), Failure::user("").with_output(&printed).output));
-    watch.history().writes.failure = Some(failure);
+    (context.show)(&format!("the client: {}{}", failure.with_its_output(), Failure::user("").with_output(&printed).output));
+    context.history().writes.failure = Some(failure);
 }
 
 /// Reads the existing values, adds and reads values until `stop`, then does the final reads. The error has the number of the copy.
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
-    let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
+    let timeout = copies[0].client.start_timeout(&copies[0].context.timing);
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?.replicas;
     copies[0].check_contacts().map_err(|failure| (0, failure))?;
-    copies[0].watch.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
-    let alternatives = trial_writes::find_alternatives(copies[0].watch, copies[0].client).await;
-    copies[0].watch.history().alternatives = alternatives;
+    copies[0].context.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
+    let alternatives = trial_writes::find_alternatives(copies[0].context, copies[0].client).await;
+    copies[0].context.history().alternatives = alternatives;
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
         working.push(copy.work(stop));
@@ -141,29 +141,29 @@ fn too_many_values(timeout: Duration) -> Failure {
 }
 
 impl<'a> Conversation<'a> {
-    fn start(watch: &'a Watch, client: &'a Client, number: u8) -> Result<Conversation<'a>, Failure> {
+    fn start(context: &'a LoadContext, client: &'a Client, number: u8) -> Result<Conversation<'a>, Failure> {
         // A change between these two lines then causes one more restart, instead of being missed.
-        let url_changes = watch.history().url_changes();
-        let pipes = watch.application.start_client(&client.command_line(), number)?;
-        Ok(Conversation { url_changes, ..Conversation::new(watch, client, number, pipes) })
+        let url_changes = context.history().url_changes();
+        let pipes = context.application.start_client(&client.command_line(), number)?;
+        Ok(Conversation { url_changes, ..Conversation::new(context, client, number, pipes) })
     }
 
     /// Only a new process is sure to have the current URL, no pool of connections, and no cache of names.
     fn restart(&mut self) -> Result<(), Failure> {
         self.process = None;
-        *self = Conversation::start(self.watch, self.client, self.number)?;
+        *self = Conversation::start(self.context, self.client, self.number)?;
         Ok(())
     }
 
     /// An open connection survives a new password, so it would hide that every new pod is locked out.
     fn restart_if_url_has_changed(&mut self) -> Result<(), Failure> {
-        if self.watch.history().url_changes() != self.url_changes {
+        if self.context.history().url_changes() != self.url_changes {
             self.restart()?;
         }
         Ok(())
     }
 
-    fn new(watch: &'a Watch, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
+    fn new(context: &'a LoadContext, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
         let (ClientPipes { input, output, errors: stream, process }, mut errors) = (pipes, JoinSet::new());
         errors.spawn(async move {
             let mut printed = Vec::new();
@@ -171,9 +171,9 @@ impl<'a> Conversation<'a> {
             printed
         });
         let (output, process) = (BufReader::new(output), Some(process));
-        let secrets = Secrets::clone(&watch.application.secrets()).and_words_of(&watch.drill);
+        let secrets = Secrets::clone(&context.application.secrets()).and_words_of(&context.drill);
         Conversation {
-            watch,
+            context,
             client,
             number,
             input,
@@ -189,7 +189,7 @@ impl<'a> Conversation<'a> {
 
     /// Must pass before the first write.
     fn check_contacts(&self) -> Result<(), Failure> {
-        self.watch
+        self.context
             .application
             .client_contacts()
             .check(self.client.through_api)
@@ -203,7 +203,7 @@ impl<'a> Conversation<'a> {
         self.process = None;
         let printed = cluster_time::timeout(Duration::from_secs(1), self.errors.join_next()).await;
         let printed = printed.ok().flatten().and_then(Result::ok).unwrap_or_default();
-        self.watch.application.mask(&String::from_utf8_lossy(&printed)).into_bytes()
+        self.context.application.mask(&String::from_utf8_lossy(&printed)).into_bytes()
     }
 
     async fn work(&mut self, stop: &CancellationToken) -> Result<(), (u8, Failure)> {
@@ -215,7 +215,7 @@ impl<'a> Conversation<'a> {
     }
 
     async fn keep_adding(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
-        let Watch { application, drill, clock, .. } = self.watch;
+        let LoadContext { application, drill, clock, .. } = self.context;
         let series = drill.probes.len() + usize::from(self.number);
         let interval = Duration::from_millis(drill.load.interval_ms.into());
         while !stop.is_cancelled() {
@@ -223,11 +223,11 @@ impl<'a> Conversation<'a> {
             let (sent, began) = (clock.now(), cluster_time::Instant::now());
             let failure = self.add_next_value().await?;
             match failure {
-                None => self.watch.history().write_trace.acknowledged(application.servers_since(began)),
-                Some(_) => self.watch.history().write_trace.failed(),
+                None => self.context.history().write_trace.acknowledged(application.servers_since(began)),
+                Some(_) => self.context.history().write_trace.failed(),
             }
             let pause = if failure.is_some() { interval.max(RETRY_PAUSE * self.client.count.into()) } else { interval };
-            self.watch.history().attempts[series].push(Attempt { sent, ended: clock.now(), failure });
+            self.context.history().attempts[series].push(Attempt { sent, ended: clock.now(), failure });
             cluster_time::sleep_until(began + pause).await;
         }
         Ok(())
@@ -235,16 +235,16 @@ impl<'a> Conversation<'a> {
 
     /// Returns why the write was not acknowledged, which is no error of the conversation.
     async fn add_next_value(&mut self) -> Result<Option<Failure>, Failure> {
-        let timing = &self.watch.timing;
+        let timing = &self.context.timing;
         // A new process must first load its driver and log in.
         let start = if self.requests.is_empty() { self.client.start_timeout(timing) } else { Duration::ZERO };
         let timeout = self.client.timeout.of(timing).max(start);
         let (index, value) = {
-            let writes = &mut self.watch.history().writes;
+            let writes = &mut self.context.history().writes;
             let index = writes.adds.len();
             let value =
                 writes.first_value().checked_add(index as u64).ok_or_else(|| Failure::user("its values are too large"))?;
-            writes.adds.push(Add { sent: self.watch.clock.now(), answered: None, outcome: Outcome::Unknown });
+            writes.adds.push(Add { sent: self.context.clock.now(), answered: None, outcome: Outcome::Unknown });
             (index, value)
         };
         Ok(match self.ask(Request::Add(index), &format!(r#""op": "add", "value": {value}"#), timeout).await? {
@@ -256,7 +256,7 @@ impl<'a> Conversation<'a> {
 
     /// A read may fail while a fault is active, so only those that succeed count.
     async fn keep_reading(&mut self) -> Result<(), Failure> {
-        let Watch { timing, clock, .. } = self.watch;
+        let LoadContext { timing, clock, .. } = self.context;
         loop {
             self.restart_if_url_has_changed()?;
             self.ask_to_read(Request::InterimRead(clock.now()), self.client.settle.of(timing)).await?;
@@ -266,7 +266,7 @@ impl<'a> Conversation<'a> {
 
     async fn conclude(&mut self) -> Result<(), Failure> {
         // Waiting is only needed if something is missing. After it, every read counts, whatever the others show.
-        let settled = cluster_time::Instant::now() + self.client.settle.of(&self.watch.timing);
+        let settled = cluster_time::Instant::now() + self.client.settle.of(&self.context.timing);
         if !self.final_reads(false).await? {
             cluster_time::sleep_until(settled).await;
             self.final_reads(true).await?;
@@ -276,13 +276,13 @@ impl<'a> Conversation<'a> {
 
     /// Returns false at the first incomplete read, unless the replicas have had their time.
     async fn final_reads(&mut self, is_settled: bool) -> Result<bool, Failure> {
-        let Watch { timing, clock, .. } = self.watch;
+        let LoadContext { timing, clock, .. } = self.context;
         let end = clock.now().plus(self.client.settle.of(timing));
         for count in 1..=FINAL_READS {
             let answer = self.read("final", self.client.settle.of(timing)).await?;
             let has_chosen = !answer.replicas.contains_key("");
             let may_continue = self.record_final_read(answer, is_settled);
-            let lacks_a_replica = !self.watch.history().absent_replicas(&self.client.may_leave).is_empty();
+            let lacks_a_replica = !self.context.history().absent_replicas(&self.client.may_leave).is_empty();
             if !may_continue || lacks_a_replica && !is_settled {
                 return Ok(false);
             }
@@ -300,19 +300,19 @@ impl<'a> Conversation<'a> {
 
     /// Describes each endpoint that a sticky or headless Service may have kept from the client.
     fn hidden_endpoints(&self) -> Vec<String> {
-        let count = self.watch.application.hidden_endpoints();
+        let count = self.context.application.hidden_endpoints();
         let describe = |number| format!("endpoint {number} of {count} of a sticky or headless Service");
         if count > 1 { (1..=count).map(describe).collect() } else { Vec::new() }
     }
 
     /// Describes each endpoint behind the URL. A node may have returned as a cluster of its own, which the others know nothing about.
     fn endpoints_of_url(&self) -> Vec<String> {
-        self.watch.application.url_endpoints().iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
+        self.context.application.url_endpoints().iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
     }
 
     /// Like `final_reads`, with one read by a new process for each of these endpoints.
     async fn read_endpoints(&mut self, endpoints: Vec<String>, is_settled: bool) -> Result<bool, Failure> {
-        let Watch { application, timing, .. } = self.watch;
+        let LoadContext { application, timing, .. } = self.context;
         if !self.client.read_each_endpoint {
             return Ok(true);
         }
@@ -332,7 +332,8 @@ impl<'a> Conversation<'a> {
 
     /// Returns false if the read is incomplete, and the replicas may still catch up.
     fn record_final_read(&self, ReadAnswer { replicas, promoted }: ReadAnswer, is_settled: bool) -> bool {
-        let (read, writes) = (Read { answered: self.watch.clock.now(), is_settled, replicas }, &mut self.watch.history().writes);
+        let (read, writes) =
+            (Read { answered: self.context.clock.now(), is_settled, replicas }, &mut self.context.history().writes);
         let must_wait = !is_settled && writes.is_incomplete(&read);
         writes.reads.push(read);
         writes.promoted.extend(promoted);
@@ -341,7 +342,7 @@ impl<'a> Conversation<'a> {
 
     /// Repeats a `read` until it succeeds, for at most `timeout`.
     async fn read(&mut self, which: &str, timeout: Duration) -> Result<ReadAnswer, Failure> {
-        let clock = &self.watch.clock;
+        let clock = &self.context.clock;
         let began = clock.now();
         loop {
             self.restart_if_url_has_changed()?;
@@ -358,8 +359,8 @@ impl<'a> Conversation<'a> {
             };
             let tried = Gap { from: began, to: clock.now() };
             if tried.length() >= timeout {
-                self.watch.history().writes.failed_read = Some(tried);
-                let was_disconnected = !overlap(tried, &self.watch.history().disconnected).is_zero();
+                self.context.history().writes.failed_read = Some(tried);
+                let was_disconnected = !overlap(tried, &self.context.history().disconnected).is_zero();
                 return Err(if was_disconnected {
                     Failure::ours(format!("{failure}, while our own connection was down"))
                 } else {
@@ -373,13 +374,13 @@ impl<'a> Conversation<'a> {
     /// The error in a reply.
     fn reason(&self, reply: &Reply) -> String {
         self.with_refusal(one_line(
-            &self.secrets.mask(&self.watch.application.mask(reply.error.as_deref().unwrap_or("no reason given"))),
+            &self.secrets.mask(&self.context.application.mask(reply.error.as_deref().unwrap_or("no reason given"))),
         ))
     }
 
     /// Adds the connections that we have refused to a driver's error, because they may be its cause.
     fn with_refusal(&self, error: String) -> String {
-        match self.watch.application.client_contacts().refusal() {
+        match self.context.application.client_contacts().refusal() {
             Some(refusal) => format!("{error} ({refusal})"),
             None => error,
         }
@@ -416,23 +417,27 @@ impl<'a> Conversation<'a> {
             return Err(Failure::user("it exited"));
         }
         let mut reply: Reply = serde_json::from_slice(&line).map_err(|error| {
-            let printed = self.watch.application.mask(&format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end()));
+            let printed = self.context.application.mask(&format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end()));
             Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
                 .with_output(printed.as_bytes())
         })?;
         if let Some(meaning) = &reply.acknowledged {
-            self.watch.history().writes.acknowledgement.get_or_insert_with(|| one_line(&self.watch.application.mask(meaning)));
+            self.context
+                .history()
+                .writes
+                .acknowledgement
+                .get_or_insert_with(|| one_line(&self.context.application.mask(meaning)));
         }
         match self.requests.get_mut(reply.id).map(|request| std::mem::replace(request, Request::Answered)) {
             None | Some(Request::Answered) => return Err(Failure::user(format!("no request with the id {} is open", reply.id))),
             Some(Request::InterimRead(sent)) if reply.result == Outcome::Ok => {
-                let read = InterimRead::new(sent, self.watch.clock.now(), reply.take_values()?);
-                self.watch.history().writes.interim_reads.push(read);
+                let read = InterimRead::new(sent, self.context.clock.now(), reply.take_values()?);
+                self.context.history().writes.interim_reads.push(read);
             }
             Some(Request::InterimRead(_) | Request::Read) => {}
             Some(Request::Add(index)) => {
-                let add = &mut self.watch.history().writes.adds[index];
-                (add.answered, add.outcome) = (Some(self.watch.clock.now()), reply.result);
+                let add = &mut self.context.history().writes.adds[index];
+                (add.answered, add.outcome) = (Some(self.context.clock.now()), reply.result);
             }
         }
         Ok(reply)

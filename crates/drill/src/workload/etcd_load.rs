@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 
 /// Settings of the load.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct LoadPlan {
     /// Prefix of all keys, ending with '/'.
     pub prefix: String,
-    /// Time between two writes of one client. `Load::set_interval` changes it.
+    /// Time between two writes of one client. `EtcdLoad::set_interval` changes it.
     pub interval: Duration,
     pub keys: Keys,
     /// Request timeout. It must be longer than etcd's own (5 s and two election timeouts), to receive etcd's final response.
     pub timeout: Duration,
-    /// Without a response after this time, the failover client turns to the next member. `Load::set_failover_baseline` can raise
+    /// Without a response after this time, the failover client turns to the next member. `EtcdLoad::set_failover_baseline` can raise
     /// it.
     pub failover_after: Duration,
     /// The first member that the failover client uses.
@@ -91,7 +91,7 @@ impl Recorder {
 }
 
 /// A running load.
-pub(crate) struct Load {
+pub(crate) struct EtcdLoad {
     pub recorder: Arc<Recorder>,
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
@@ -101,7 +101,7 @@ pub(crate) struct Load {
 
 struct Shared {
     etcd_cluster: EtcdCluster,
-    plan: Plan,
+    plan: LoadPlan,
     clock: Clock,
     recorder: Arc<Recorder>,
     /// The next value to write, from 1. Each is used once.
@@ -116,10 +116,10 @@ struct Shared {
     acked: AtomicU64,
 }
 
-impl Load {
+impl EtcdLoad {
     /// Starts one failover writer, and a pinned writer and two readers per member. Each has its own connections, so that a member
     /// that hangs does not block other clients.
-    pub(crate) fn start(etcd_cluster: &EtcdCluster, plan: Plan, clock: Clock) -> Load {
+    pub(crate) fn start(etcd_cluster: &EtcdCluster, plan: LoadPlan, clock: Clock) -> EtcdLoad {
         let recorder = Arc::new(Recorder::default());
         let (stop, stopped) = watch::channel(false);
         let (interval, pace) = watch::channel(plan.interval);
@@ -145,7 +145,7 @@ impl Load {
             let offset = shared.plan.interval * i as u32 / count;
             tasks.spawn(session_loop(shared.clone(), session, offset, pace.clone(), stopped.clone()));
         }
-        Load { recorder, shared, stop, interval, tasks }
+        EtcdLoad { recorder, shared, stop, interval, tasks }
     }
 
     /// Changes the time between two writes of one client.

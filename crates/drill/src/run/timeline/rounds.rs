@@ -3,7 +3,7 @@
 use super::{Stop, Timeline};
 use crate::history::marks::Marks;
 use crate::history::record::Record;
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use ktcw_fault::inject::repair::undo;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Fault;
@@ -15,13 +15,13 @@ use rand::{Rng as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// For how long the client writes between two rounds. It varies, so that the cuts meet periodic flushes in different phases.
+/// For how long the client writes between two rounds. It varies, so that the cuts meet periodic flushes in different state.
 const WRITING_MS: RangeInclusive<u64> = 1000..=3000;
 
 impl Timeline<'_> {
     /// Ends early if the application does not come back. The judge then finds fewer steps than rounds.
     pub(super) async fn later_rounds(&self, fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Result<(), Stop> {
-        let Phases { record, options, application: Some(load), .. } = self.phases else { return Ok(()) };
+        let RunState { record, options, application: Some(load), .. } = self.phases else { return Ok(()) };
         let mut random = StdRng::seed_from_u64(options.seed);
         for finished in 1..record.rounds() {
             if self.has_failed_step() {
@@ -29,14 +29,14 @@ impl Timeline<'_> {
             }
             self.complete_repair(finished - 1).await?;
             let writing = Duration::from_millis(random.random_range(WRITING_MS));
-            if !self.phases.await_next_round(load, &self.record_so_far(), writing).await {
+            if !self.state.await_next_round(load, &self.record_so_far(), writing).await {
                 break;
             }
             let title = format!("round {} of {}", finished + 1, record.rounds());
-            self.phases.report_progress(&title);
+            self.state.report_progress(&title);
             // Consecutive seeds take the candidates in turn.
             let seed = options.seed.wrapping_add(finished as u64);
-            match self.phases.plan_with_seed(fault, target, hold.of(self.timing()), seed).await {
+            match self.state.plan_with_seed(fault, target, hold.of(self.timing()), seed).await {
                 Ok(step) => {
                     let index = self.add(step);
                     self.inject(index, hold).await?;
@@ -50,12 +50,12 @@ impl Timeline<'_> {
 
     /// Repeats what has failed in the repair of a round, and waits for the nodes that it has started, whose clocks must be set.
     async fn complete_repair(&self, index: usize) -> Result<(), Stop> {
-        let Phases { etcd_cluster, injector, .. } = self.phases;
+        let RunState { etcd_cluster, injector, .. } = self.state;
         let (script, failed) = (self.steps.borrow()[index].script.clone(), self.outstanding_acts());
         if failed.is_empty() && !script.repair.iter().any(|act| act.starts_vms() || act.stops_vms()) {
             return Ok(());
         }
-        let (scope, tidy, report_act) = (Scope::of([&script]), self.phases.tidy(), |act: &Act| self.phases.report_act(act));
+        let (scope, tidy, report_act) = (Scope::of([&script]), self.state.tidy(), |act: &Act| self.state.report_act(act));
         undo(etcd_cluster, *injector, &scope, &failed, &tidy, &mut Vec::new(), &report_act).await?;
         self.outstanding.borrow_mut().clear();
         self.end(index);
@@ -64,7 +64,7 @@ impl Timeline<'_> {
     }
 
     fn record_so_far(&self) -> Record {
-        let (record, steps) = (&self.phases.record, self.steps.borrow().clone());
+        let (record, steps) = (&self.state.record, self.steps.borrow().clone());
         Record { marks: Marks { inject: steps[0].inject, ..record.marks }, steps, ..record.clone() }
     }
 }

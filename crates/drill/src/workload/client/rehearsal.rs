@@ -5,7 +5,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Outcome;
 use crate::history::writes::{Add, ReplicaValues, Writes};
-use crate::workload::watch::Watch;
+use crate::workload::context::LoadContext;
 use crate::workload::world::Application;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::time_bounds::Timing;
@@ -30,8 +30,8 @@ pub async fn rehearse(
 ) -> Vec<u64> {
     let (Some(client), mut values) = (&drill.client, Vec::new()) else { return Vec::new() };
     let (show, history) = (Arc::new(|_: &str| ()), Mutex::default());
-    let watch = Watch { application, drill: drill.clone(), timing: timing.clone(), clock: Clock::start(), show, history };
-    let mut copy = match Conversation::start(&watch, client, 0) {
+    let context = LoadContext { application, drill: drill.clone(), timing: timing.clone(), clock: Clock::start(), show, history };
+    let mut copy = match Conversation::start(&context, client, 0) {
         Ok(copy) => copy,
         Err(failure) => {
             on_answer("client", Err(failure));
@@ -42,7 +42,7 @@ pub async fn rehearse(
     let read = copy.read_once(client.start_timeout(timing)).await;
     on_answer("client: read", read.as_ref().map(describe).map_err(Failure::clone));
     // Until the cluster has a `db`, that name may lead to the user's real database.
-    let has_found_a_server = read.is_ok() || !watch.application.client_contacts().outside.is_empty();
+    let has_found_a_server = read.is_ok() || !context.application.client_contacts().outside.is_empty();
     let value = match read.map(|replicas| Writes::after(&replicas)) {
         Ok(writes) => {
             values.extend(writes.acknowledged());
@@ -56,11 +56,11 @@ pub async fn rehearse(
         return values;
     }
 
-    watch.history().writes.adds.push(Add { sent: watch.clock.now(), answered: None, outcome: Outcome::Unknown });
+    context.history().writes.adds.push(Add { sent: context.clock.now(), answered: None, outcome: Outcome::Unknown });
     let timeout = client.timeout.of(timing);
     let reply = copy.ask(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), timeout).await;
     let added = copy.expect_ok(reply, timeout).await;
-    let meaning = watch.history().writes.acknowledgement.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
+    let meaning = context.history().writes.acknowledgement.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
     on_answer(&format!("client: add {value}"), added.as_ref().map(|_| format!("acknowledged{meaning}")).map_err(Failure::clone));
     if added.is_ok() {
         values.push(value);
@@ -77,7 +77,7 @@ impl Conversation<'_> {
             Ok(Some(Reply { still_arriving: true, .. })) => return Err(too_many_values(timeout)),
             Ok(Some(Reply { result, error, .. })) => {
                 let reason =
-                    self.with_refusal(one_line(&self.watch.application.mask(error.as_deref().unwrap_or("no reason given"))));
+                    self.with_refusal(one_line(&self.context.application.mask(error.as_deref().unwrap_or("no reason given"))));
                 return Err(Failure::application(format!("it answered {}: {reason}", serde_json::json!(result))));
             }
             Ok(None) => Failure::user(format!(
@@ -97,7 +97,7 @@ impl Conversation<'_> {
 
     /// Replicas get their usual time to catch up.
     async fn await_value(&mut self, value: u64, on_wait: &dyn Fn(&str)) -> Result<String, Failure> {
-        let (began, settle) = (Instant::now(), self.client.settle.of(&self.watch.timing));
+        let (began, settle) = (Instant::now(), self.client.settle.of(&self.context.timing));
         let mut notice =
             Some(format!("waiting up to {} (client.settle) until a read has the value {value}", cluster_time::describe(settle)));
         loop {

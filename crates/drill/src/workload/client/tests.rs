@@ -17,7 +17,8 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
     let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s', count = 32 }";
     let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
     let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
-    let watch = Watch { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
+    let context =
+        LoadContext { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
     let (stop, (ours, theirs)) = (CancellationToken::new(), tokio::io::duplex(4096));
     let stop_writing = stop.clone();
     tokio::spawn(async move {
@@ -30,15 +31,15 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
         }
         sleep(Duration::from_secs(if answers.is_empty() { 0 } else { 600 })).await;
     });
-    let ((output, input), client) = (tokio::io::split(ours), watch.drill.client.as_ref().expect("a client"));
+    let ((output, input), client) = (tokio::io::split(ours), context.drill.client.as_ref().expect("a client"));
     let pipes = ClientPipes {
         input: Box::pin(input),
         output: Box::pin(output),
         errors: Box::pin(tokio::io::empty()),
         process: Box::new(()),
     };
-    converse(&mut [Conversation::new(&watch, client, 0, pipes)], &stop).await.map_err(|(_, failure)| failure)?;
-    Ok(watch.history().writes.clone())
+    converse(&mut [Conversation::new(&context, client, 0, pipes)], &stop).await.map_err(|(_, failure)| failure)?;
+    Ok(context.history().writes.clone())
 }
 
 const ADDED: &str = "{\"id\": 1, \"result\": \"ok\"}\n";

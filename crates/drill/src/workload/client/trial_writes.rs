@@ -5,7 +5,7 @@
 use super::Conversation;
 use crate::file::application::Client;
 use crate::history::write_pod::{Alternatives, WriteTrace};
-use crate::workload::watch::Watch;
+use crate::workload::context::LoadContext;
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time::Instant;
 use std::collections::BTreeSet;
@@ -23,19 +23,19 @@ pub(crate) fn trial_writes_limit(endpoints: usize, client: &Client, timing: &Tim
 }
 
 /// No other copy of the client may write meanwhile.
-pub(super) async fn find_alternatives(watch: &Watch, client: &Client) -> Alternatives {
+pub(super) async fn find_alternatives(context: &LoadContext, client: &Client) -> Alternatives {
     if client.url.is_none() {
-        return if watch.application.hidden_endpoints() > 1 { Alternatives::Untested } else { Alternatives::None };
+        return if context.application.hidden_endpoints() > 1 { Alternatives::Untested } else { Alternatives::None };
     }
-    let endpoints = watch.application.url_endpoints();
+    let endpoints = context.application.url_endpoints();
     if endpoints.len() <= 1 {
         return Alternatives::None;
     }
     let mut accepting = BTreeSet::new();
     for (turn, endpoint) in endpoints.into_iter().enumerate() {
-        watch.application.steer(Some(turn));
+        context.application.steer(Some(turn));
         // The driver may have gone on to another pod, as it does after asking a Sentinel.
-        match watch.pods_in(&write_with_new_process(watch, client).await).await {
+        match context.pods_in(&write_with_new_process(context, client).await).await {
             Some(pods) if pods.len() == 1 => accepting.extend(pods),
             Some(_) => accepting.extend([endpoint]),
             None => {}
@@ -44,19 +44,19 @@ pub(super) async fn find_alternatives(watch: &Watch, client: &Client) -> Alterna
             break;
         }
     }
-    watch.application.steer(None);
+    context.application.steer(None);
     Alternatives::Accepting(accepting)
 }
 
 /// If the client itself is broken, its other copies report that.
-async fn write_with_new_process(watch: &Watch, client: &Client) -> WriteTrace {
+async fn write_with_new_process(context: &LoadContext, client: &Client) -> WriteTrace {
     let mut trace = WriteTrace::default();
-    let Ok(mut copy) = Conversation::start(watch, client, 0) else { return trace };
+    let Ok(mut copy) = Conversation::start(context, client, 0) else { return trace };
     let mut failures = 0;
     for _ in 0..WRITES_PER_ENDPOINT {
         let began = Instant::now();
         match copy.add_next_value().await {
-            Ok(None) => trace.acknowledged(watch.application.servers_since(began)),
+            Ok(None) => trace.acknowledged(context.application.servers_since(began)),
             Ok(Some(_)) if failures + 1 < FAILURES_PER_ENDPOINT => failures += 1,
             Ok(Some(_)) | Err(_) => break,
         }

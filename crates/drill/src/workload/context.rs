@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(super) type Show = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// What the tasks of the workload share.
-pub(super) struct Watch {
+pub(super) struct LoadContext {
     pub application: Arc<dyn Application>,
     pub drill: Drill,
     pub timing: Timing,
@@ -23,7 +23,7 @@ pub(super) struct Watch {
     pub history: Mutex<ApplicationHistory>,
 }
 
-impl Watch {
+impl LoadContext {
     pub(super) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
         lock(&self.history)
     }

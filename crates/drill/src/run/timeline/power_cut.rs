@@ -3,7 +3,7 @@
 use super::{Timeline, dead_man_timeout};
 use crate::history::failure::Failure;
 use crate::history::step::{StallSample, injected_acts};
-use crate::run::phases::Phases;
+use crate::run::state::RunState;
 use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};
 use ktcw_fault::kinds::crash;
@@ -18,7 +18,7 @@ use std::time::Duration;
 impl Timeline<'_> {
     /// Stalls the disks before a power cut, all at once. Returns when it is time for the cut.
     pub(super) async fn stall(&self, index: usize, script: &Script) -> Result<(), Failure> {
-        let Phases { injector, clock, .. } = self.phases;
+        let RunState { injector, clock, .. } = self.state;
         let Some(mut stall) = self.steps.borrow()[index].stall.clone().filter(|_| !injector.skips_injection()) else {
             return Ok(());
         };
@@ -27,7 +27,7 @@ impl Timeline<'_> {
         self.interrupt_other_faults(index, &script.inject);
         let length = stall.plan.length();
         let stall_one = async |(node, disk): &(NodeName, DataDisk)| {
-            self.phases.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
+            self.state.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
             let stalling = stall_for(*injector, node, *disk, length, self.sample(index, node, *disk, length));
             if !injected_acts(&self.steps.borrow()).iter().any(|(_, act)| act.stops_vms() && act.nodes().contains(&node)) {
                 return stalling.await.map(|()| true);
@@ -54,16 +54,16 @@ impl Timeline<'_> {
         let planned =
             self.steps.borrow()[index].stall.iter().flat_map(|stall| &stall.samples).find(|it| is_for_disk(it)).cloned();
         let Some(planned) = planned else { return };
-        let Ok(seen) = self.phases.injector.sample_disk(node, &planned.pods, length).await else { return };
+        let Ok(seen) = self.state.injector.sample_disk(node, &planned.pods, length).await else { return };
         let step = &mut self.steps.borrow_mut()[index];
         if let Some(sample) = step.stall.iter_mut().flat_map(|stall| &mut stall.samples).find(|it| is_for_disk(it)) {
-            (sample.at, sample.seen) = (Some(self.phases.clock.now()), seen);
+            (sample.at, sample.seen) = (Some(self.state.clock.now()), seen);
         }
     }
 
     /// Only the node knows which containers had a volume at the moment of a crash.
     pub(super) async fn note_crashed_containers(&self, index: usize) -> Result<(), Failure> {
-        let (step, injector) = (self.steps.borrow()[index].clone(), self.phases.injector);
+        let (step, injector) = (self.steps.borrow()[index].clone(), self.state.injector);
         let Some(mut crash) = step.crash.filter(|_| !injector.skips_injection()) else { return Ok(()) };
         crash.containers = try_join_all(step.chosen.nodes.iter().map(|node| injector.crashed_containers(node))).await?.concat();
         self.steps.borrow_mut()[index].crash = Some(crash);
@@ -74,10 +74,10 @@ impl Timeline<'_> {
     pub(super) async fn fall_back_to_power_cut(&self, index: usize, hold: &DurationExpr) -> Result<bool, Failure> {
         let step = self.steps.borrow()[index].clone();
         let unproven = step.proofs.iter().filter(|check| !check.proof.held).map(|check| &check.claim);
-        let Some(power_cut) = crash::fallback(unproven).filter(|_| !self.phases.injector.skips_injection()) else {
+        let Some(power_cut) = crash::fallback(unproven).filter(|_| !self.state.injector.skips_injection()) else {
             return Ok(false);
         };
-        self.phases.report_progress("something still uses the old file system, so a real power cut must follow");
+        self.state.report_progress("something still uses the old file system, so a real power cut must follow");
         self.ensure_repair(&power_cut, dead_man_timeout(hold, &power_cut, self.timing())).await?;
         let script = crash::with_fallback(step.script.clone(), &power_cut);
         self.outstanding.borrow_mut().retain(|(act, _)| script.repair.contains(act) || !step.script.repair.contains(act));

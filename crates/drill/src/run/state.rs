@@ -1,4 +1,4 @@
-//! The state of a run, shared by all its phases.
+//! The state of a run, shared by all its state.
 
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
@@ -7,9 +7,9 @@ use crate::history::record::Record;
 use crate::history::writes::Writes;
 use crate::run::options::{Options, Stage};
 use crate::run::precheck::Prechecked;
-use crate::workload::api::KubeLoad;
+use crate::workload::api_load::KubeLoad;
 use crate::workload::application::ApplicationLoad;
-use crate::workload::etcd_load::Load;
+use crate::workload::etcd_load::EtcdLoad;
 use crate::workload::host::HostMeter;
 use crate::workload::telemetry::Telemetry;
 use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
@@ -25,13 +25,13 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The load on etcd and on the API.
-pub(crate) struct Running {
-    pub load: Load,
+pub(crate) struct ClusterLoad {
+    pub load: EtcdLoad,
     pub telemetry: Telemetry,
     pub kube: Option<KubeLoad>,
 }
 
-pub(crate) struct Phases<'a> {
+pub(crate) struct RunState<'a> {
     /// With its commands, which the record's copy lacks.
     pub drill: &'a Drill,
     pub etcd_cluster: EtcdCluster,
@@ -43,14 +43,14 @@ pub(crate) struct Phases<'a> {
     pub warm: String,
     pub record: Record,
     pub host: HostMeter,
-    pub running: Option<Running>,
+    pub running: Option<ClusterLoad>,
     pub application: Option<ApplicationLoad>,
     /// Median latency of single writes, measured before the load starts.
     pub median: Duration,
     pub notes: Mutex<Vec<Note>>,
 }
 
-impl<'a> Phases<'a> {
+impl<'a> RunState<'a> {
     pub(crate) fn new(
         drill: &'a Drill,
         etcd_cluster: &EtcdCluster,
@@ -58,7 +58,7 @@ impl<'a> Phases<'a> {
         log: &'a dyn FaultLog,
         options: &'a Options,
         found: Prechecked,
-    ) -> Phases<'a> {
+    ) -> RunState<'a> {
         let Prechecked { view, first, data_turns, back_off_reset } = found;
         let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
         // If the fault cannot have an effect, there is nothing to compare a control run with.
@@ -86,7 +86,7 @@ impl<'a> Phases<'a> {
             ..Record::new(drill, etcd_cluster.environment.clone())
         };
         let clock = Clock::start();
-        Phases {
+        RunState {
             drill,
             etcd_cluster: etcd_cluster.clone(),
             injector,

@@ -3,12 +3,12 @@
 use super::*;
 use crate::file::catalogue::find;
 use crate::history::step::StepRecord;
-use crate::run::phases::Running;
 use crate::run::precheck::Prechecked;
 use crate::run::settle::kube_timeout;
+use crate::run::state::ClusterLoad;
 use crate::run::timeline::dead_man_timeout;
 use crate::workload::etcd_load as load;
-use crate::workload::etcd_load::Load;
+use crate::workload::etcd_load::EtcdLoad;
 use crate::workload::telemetry::Telemetry;
 use futures::future::BoxFuture;
 use ktcw_fault::inject::repair::{RepairError, repair};
@@ -123,15 +123,15 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     };
     log.record(&pending).expect("recorded");
 
-    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script.clone()));
-    let timeline = Timeline::new(&phases);
+    let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script.clone()));
+    let timeline = Timeline::new(&state);
     timeline.ensure_repair(&script, Duration::from_secs(60)).await.expect("armed");
     let (repaired, done) = timeline.repair().await;
-    done.write_to(&mut phases.record);
+    done.write_to(&mut state.record);
     let why = repaired.expect_err("the node is silent");
     assert!(why.contains("30 s"), "{why}");
     assert!(is(&injector.armed), "only the node's own timer can still undo the fault");
-    assert_eq!(phases.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
+    assert_eq!(state.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
 
     let error = repair(&etcd_cluster, &injector, &log).await.expect_err("still silent");
     assert!(matches!(error, RepairError::NotRepaired(_)), "{error}");
@@ -149,8 +149,8 @@ async fn a_successful_repair_disarms_the_timers() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: false.into() };
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     let (drill, chosen, script) = cut();
-    let phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-    Timeline::new(&phases).repair().await.0.expect("repaired");
+    let state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
+    Timeline::new(&state).repair().await.0.expect("repaired");
     assert!(!is(&injector.cut) && !is(&injector.armed));
 }
 
@@ -161,13 +161,14 @@ async fn an_interrupted_run_does_not_read_the_final_state() {
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     for discard_record in [true, false] {
         let (drill, chosen, script) = cut();
-        let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-        let (clock, beat) = (phases.clock, Duration::from_millis(50));
+        let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
+        let (clock, beat) = (state.clock, Duration::from_millis(50));
         let keys = drill.load.keys;
-        let plan = load::Plan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
+        let plan =
+            load::LoadPlan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
         let telemetry = Telemetry::start(&etcd_cluster, "/p/", 1, beat, clock);
-        phases.running = Some(Running { load: Load::start(&etcd_cluster, plan, clock), telemetry, kube: None });
-        let (record, tidied) = phases.finish(discard_record).await;
+        state.running = Some(ClusterLoad { load: EtcdLoad::start(&etcd_cluster, plan, clock), telemetry, kube: None });
+        let (record, tidied) = state.finish(discard_record).await;
         assert_eq!((record.after.alarming_logs.is_err(), tidied), (discard_record, Ok(())));
     }
 }
@@ -178,10 +179,10 @@ async fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
     let (injector, etcd_cluster, options, log) = (Node::default(), etcd_cluster(), options(), MemoryLog::default());
     let timeout = |change: fn(&mut Record)| {
         let (drill, chosen, script) = cut();
-        let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-        (phases.record.marks.settled, phases.record.after.leftovers) = (Some(At(1)), Ok(vec![]));
-        change(&mut phases.record);
-        phases.final_kube_timeout()
+        let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
+        (state.record.marks.settled, state.record.after.leftovers) = (Some(At(1)), Ok(vec![]));
+        change(&mut state.record);
+        state.final_kube_timeout()
     };
     assert_eq!(timeout(|_| ()), kube_timeout(&etcd_cluster));
     assert_eq!(timeout(|record| record.marks.settled = None), Duration::ZERO);
