@@ -5,9 +5,10 @@
 use crate::check::etcd::SLOWEST_WRITE;
 use crate::check::etcd::gaps::percentile;
 use crate::history::etcd::{Baseline, MIN_BASELINE_WRITES};
+use crate::history::failure::Failure;
 use crate::run::options::Stage;
-use crate::run::state::RunState;
-use crate::workload::etcd_load as load;
+use crate::run::state::{ClusterLoad, RunState};
+use crate::workload::etcd_load::{self as load, WriteStats};
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
@@ -20,13 +21,14 @@ const MAX_RETRIES: u32 = 3;
 /// What to do after a measurement.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
-    /// Overloaded: measure again with this longer interval between writes.
+    /// etcd is overloaded: measure again with this longer interval between writes.
     SlowDown(Duration),
-    /// Too slow, but less load would not help: measure again.
+    /// etcd is too slow, but less load would not help: measure again.
     Retry,
     Accept,
 }
 
+/// Decides by the latency of a measurement whether the baseline is complete.
 fn next(baseline: &Baseline, election: Duration, retries_left: u32) -> Next {
     match load::slower_if_overloaded(baseline.interval, baseline.p99, election) {
         Some(slower) => Next::SlowDown(slower),
@@ -36,7 +38,8 @@ fn next(baseline: &Baseline, election: Duration, retries_left: u32) -> Next {
 }
 
 impl RunState<'_> {
-    pub(super) async fn baseline(&mut self) -> Result<(), String> {
+    /// Measures the latency of etcd under the load until it is acceptable, or until neither less load nor more time can help.
+    pub(super) async fn measure_baseline(&mut self) -> Result<(), Failure> {
         let election = self.etcd_cluster.environment.timing.election();
         let mut retries_left = MAX_RETRIES;
         loop {
@@ -44,13 +47,14 @@ impl RunState<'_> {
             sleep((self.record.baseline.interval * 4).max(self.record.baseline.p99 * 2)).await;
             self.take_baseline().await?;
             let baseline = self.record.baseline;
-            let load = &self.running.as_ref().ok_or("there is no load")?.load;
+            let load = &self.running_load()?.etcd;
             match next(&baseline, election, retries_left) {
                 Next::SlowDown(slower) => {
                     load.set_interval(slower);
-                    let (now, before) = (human(slower), human(baseline.interval));
                     self.report_progress(&format!(
-                        "etcd is overloaded; each client now writes every {now} instead of every {before}"
+                        "etcd is overloaded; each client now writes every {} instead of every {}",
+                        human(slower),
+                        human(baseline.interval)
                     ));
                     self.record.baseline.interval = slower;
                 }
@@ -66,35 +70,33 @@ impl RunState<'_> {
         }
     }
 
-    async fn take_baseline(&mut self) -> Result<(), String> {
-        let from = self.clock.now();
-        self.record.marks.baseline = Some(from);
+    /// Lets the load run for the length of the baseline, and records its latency. The limits of the checks then use that latency.
+    async fn take_baseline(&mut self) -> Result<(), Failure> {
+        let start = self.clock.now();
+        self.record.marks.baseline = Some(start);
         let duration = self.record.drill.load.baseline.of(&self.etcd_cluster.environment.timing);
         sleep(duration.max(self.record.baseline.interval * MIN_BASELINE_WRITES)).await;
+
         let now = self.clock.now();
-        let running = self.running.as_ref().ok_or("there is no load")?;
         // Ignore the newest requests, which may still be waiting for a normal response.
-        let recent = (self.median * 20).max(Duration::from_millis(100)).min(duration / 2);
-        let ops = running.load.recorder.recorded(now);
-        let (writes, acked, mut latencies) = load::write_stats(&ops, from, now.minus(recent));
-        let baseline = &mut self.record.baseline;
-        baseline.writes = writes;
-        baseline.acked = acked;
-        baseline.p99 = percentile(&mut latencies, 99.0);
-        baseline.p50 = percentile(&mut latencies, 50.0);
+        let too_recent = (self.median_latency * 20).max(Duration::from_millis(100)).min(duration / 2);
+        let ops = self.running_load()?.etcd.recorder.recorded(now);
+        let WriteStats { writes, acked, mut latencies } = load::write_stats(&ops, start, now.minus(too_recent));
+        let p99 = percentile(&mut latencies, 99.0);
+        let p50 = percentile(&mut latencies, 50.0);
+        self.record.baseline = Baseline { writes, acked, p50, p99, ..self.record.baseline };
+
         let timing = &mut self.record.environment.timing;
-        // Capped, so that a slow cluster does not get unlimited time to recover.
-        let counted = baseline.p99.min(timing.election().mul_f64(MAX_LATENCY));
+        // The latency is capped, so that a slow cluster does not get unlimited time to recover.
+        let counted = p99.min(timing.election().mul_f64(MAX_LATENCY));
         timing.latency_ms = u64::try_from(counted.as_millis()).unwrap_or(u64::MAX).max(1);
-        let line = format!(
-            "baseline: {} of {} writes succeeded, median {}, 99 % within {}",
-            baseline.acked,
-            baseline.writes,
-            human(baseline.p50),
-            human(baseline.p99)
-        );
+        let line = format!("baseline: {acked} of {writes} writes succeeded, median {}, 99 % within {}", human(p50), human(p99));
         self.report_stage(Stage::BaselineMeasured, &line);
         Ok(())
+    }
+
+    fn running_load(&self) -> Result<&ClusterLoad, Failure> {
+        self.cluster_load.as_ref().ok_or_else(|| Failure::application("there is no load"))
     }
 }
 

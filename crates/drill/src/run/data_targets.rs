@@ -16,7 +16,7 @@ use std::time::Duration;
 const WRITE_POD_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_POD_POLL: Duration = Duration::from_millis(250);
 
-/// Lets only the pods behind the client's URL match. Without a URL, all pods of the application do.
+/// Marks only the pods behind the client's URL as matching. Without a URL, all pods of the application match.
 pub(super) fn match_pods_behind_url(application: &dyn Application, drill: &Drill, pods: &mut [PodView]) {
     let endpoints = application.url_endpoints();
     for view in pods {
@@ -28,18 +28,22 @@ pub(super) fn match_pods_behind_url(application: &dyn Application, drill: &Drill
 /// Without this, a pod that is replaced or moves would shift the turns, and another one would never be hit.
 pub(super) fn same_turn(fault: &Fault, before: &[PodView], now: &[PodView], seed: u64) -> u64 {
     let planned = data_turns(fault, before);
-    let Some(wanted) = seed.checked_rem(planned.len() as u64).map(|turn| &planned[turn as usize][0]) else { return seed };
+    let Some(turn) = seed.checked_rem(planned.len() as u64) else { return seed };
+    let wanted = &planned[turn as usize][0];
     let is_wanted = |pod: &TargetPod| if fault.hits_nodes() { pod.node == wanted.node } else { pod.uid == wanted.uid };
     data_turns(fault, now).iter().position(|pods| pods.iter().any(is_wanted)).map_or(seed, |turn| turn as u64)
 }
 
 impl RunState<'_> {
-    /// The pod that takes the client's writes now. `None`: the drill has no client.
+    /// Returns the pod that takes the client's writes now, or `None` if the drill has no client.
     pub(super) async fn write_pod(&self) -> Option<WritePod> {
-        Some(self.application.as_ref().filter(|_| self.drill.client.is_some())?.write_pod().await)
+        match (&self.application, &self.drill.client) {
+            (Some(load), Some(_)) => Some(load.write_pod().await),
+            _ => None,
+        }
     }
 
-    /// Like `write_pod`, but waits a little if the next writes may tell more.
+    /// Returns the same as `write_pod`, but waits a little if the next writes may tell more.
     pub(super) async fn await_write_pod(&self) -> Option<WritePod> {
         let end = self.clock.now().plus(WRITE_POD_TIMEOUT);
         loop {
@@ -51,7 +55,7 @@ impl RunState<'_> {
         }
     }
 
-    /// Lets only the pods match that `target` means. Returns the pod that takes the writes, if that is the target.
+    /// Marks only the pods that `target` means as matching. Returns the pod that takes the writes, if that is the target.
     pub(super) async fn match_data_target(
         &self,
         target: &FaultTarget,
@@ -68,7 +72,9 @@ impl RunState<'_> {
                         "the pod that takes the writes is unknown: {why}; use the target each-data-node, or name a pod"
                     ))
                 })?;
-                pods.iter_mut().for_each(|view| view.is_match = self.drill.name_of(&view.pod) == name);
+                for view in pods {
+                    view.is_match = self.drill.name_of(&view.pod) == name;
+                }
                 Ok(Some(name))
             }
             _ => Ok(None),

@@ -21,11 +21,13 @@ impl RunState<'_> {
     }
 
     fn reduce_load(&self) {
-        let Some(running) = &self.running else { return };
-        let Some(slower) = load::slower(running.load.interval(), self.etcd_cluster.environment.timing.election()) else { return };
+        let Some(cluster_load) = &self.cluster_load else { return };
+        let Some(slower) = load::slower(cluster_load.etcd.interval(), self.etcd_cluster.environment.timing.election()) else {
+            return;
+        };
         self.report_progress(&format!("recovery is slow; reducing the load: each client now writes every {}", human(slower)));
-        running.load.set_interval(slower);
-        if let Some(kube) = &running.kube {
+        cluster_load.etcd.set_interval(slower);
+        if let Some(kube) = &cluster_load.api {
             kube.halve();
         }
     }

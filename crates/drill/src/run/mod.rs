@@ -2,15 +2,21 @@
 //!
 //! The runner only collects evidence, and never asks for a verdict. Once a fault is in the journal, every outcome (error, panic,
 //! Ctrl-C) ends with a repair.
+//!
+//! The phases are, in this order: `precheck`, `prepare` (with `baseline` and `retarget`), `timeline`, `settle` (with `recovery`), and
+//! `finish`. They share a `RunState`.
 
 mod baseline;
 mod data_targets;
+mod finish;
 mod load_backoff;
 pub mod options;
 pub(crate) mod overlap;
+mod planning;
 pub(crate) mod precheck;
 #[cfg(test)]
 mod precheck_tests;
+mod prepare;
 mod recovery;
 #[cfg(test)]
 mod repair_tests;
@@ -21,17 +27,19 @@ mod settle;
 mod state;
 pub(crate) mod timeline;
 pub mod upgrade;
-mod workloads;
 
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::history::record::Record;
+use crate::run::finish::FinalReads;
 use crate::run::options::{Options, RunError, Stage};
+use crate::run::settle::Patience;
 use crate::run::state::RunState;
 use crate::run::timeline::{Stop, Timeline};
 use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::undo_leftovers;
+use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::injector::{FaultLog, Injector, Scope};
 use std::panic::AssertUnwindSafe;
 
@@ -58,51 +66,72 @@ pub async fn run(
         return Ok(state.record);
     }
     if !state.record.is_control {
-        if !state.record.first_step().chosen.nodes.is_empty() {
-            state.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
-        }
-        // Write the repair script to the journal before changing anything.
-        log.record(&state.pending(&state.record.first_step().script.repair))?;
+        announce_and_journal(&state)?;
     }
 
+    let repaired = perform_and_repair(&mut state).await;
+    let is_abandoned = options.cancel.is_cancelled() || repaired.is_err();
+    state.settle(if is_abandoned { Patience::Brief } else { Patience::Full }).await;
+    // After Ctrl-C, the record is only of use if the repair has failed.
+    let final_reads = if options.cancel.is_cancelled() && repaired.is_ok() { FinalReads::Skip } else { FinalReads::Perform };
+    let (record, cleaned) = Box::pin(state.finish(final_reads)).await;
+
+    // A preparation that could not be undone counts as a fault that is still active.
+    let mut repaired = repaired.and(cleaned);
+    if repaired.is_ok() && !record.is_control {
+        // A node that hangs for another reason must not be blamed on the application.
+        repaired = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut Vec::new()).await;
+    }
+    if let Err(error) = repaired {
+        return Err(not_repaired(error, record));
+    }
+    if !record.is_control
+        && let Err(why) = log.clear(&options.run)
+    {
+        return Err(RunError::NotCleared { why, record: (final_reads == FinalReads::Perform).then(|| Box::new(record)) });
+    }
+    if options.cancel.is_cancelled() {
+        return Err(if record.is_control { RunError::NotStarted } else { RunError::Interrupted });
+    }
+    Ok(record)
+}
+
+/// Names the targets of the first fault, and writes its repair to the journal. This must come before anything is changed.
+fn announce_and_journal(state: &RunState) -> Result<(), RunError> {
+    let first = state.record.first_step();
+    if !first.chosen.nodes.is_empty() {
+        state.announce_targets(Stage::TargetsChosen, &format!("{} targets", state.drill.name));
+    }
+    Ok(state.log.record(&state.journal_entry(&first.script.repair))?)
+}
+
+/// Prepares the cluster, performs the schedule, and repairs its faults, however the schedule has ended. That ending goes into the
+/// record. Returns the result of the repair.
+async fn perform_and_repair(state: &mut RunState<'_>) -> Result<(), FaultError> {
+    let options = state.options;
     let mut ending = guarded(options, state.prepare()).await;
-    let timeline = Timeline::new(&state);
+    let timeline = Timeline::new(state);
     if ending.is_ok() {
         ending = guarded(options, timeline.run()).await;
     }
-    // Ignores Ctrl-C: the repair must finish.
-    let (repaired, done) = timeline.repair().await;
-    done.write_to(&mut state.record);
+    // The repair ignores Ctrl-C, because it must finish.
+    let (repaired, timeline_record) = timeline.repair().await;
+    timeline_record.write_to(&mut state.record);
     match ending {
         Ok(()) | Err(Stop::Unproven) => {}
         Err(Stop::MissedRecovery(why)) => state.record.missed_recovery = Some(why),
         Err(Stop::Failed(failure)) => state.record.aborted = Some(failure),
     }
+    repaired
+}
 
-    state.settle(options.cancel.is_cancelled() || repaired.is_err()).await;
-    let was_interrupted = options.cancel.is_cancelled();
-    let discard_record = was_interrupted && repaired.is_ok();
-    let (mut record, tidied) = Box::pin(state.finish(discard_record)).await;
-    // A preparation that could not be undone counts as a fault that is still active.
-    let mut repaired = repaired.and(tidied);
-    if repaired.is_ok() && !record.is_control {
-        // A node that hangs for another reason must not be blamed on the application.
-        let checked = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut Vec::new()).await;
-        repaired = checked.map_err(|error| error.to_string());
+/// Returns the error for a failed repair or cleanup, with a record that does not claim that nothing is left.
+fn not_repaired(error: FaultError, mut record: Record) -> RunError {
+    // The leftovers were listed before the cleanup that failed.
+    if record.after.leftovers.as_ref().is_ok_and(Vec::is_empty) {
+        record.after.leftovers = Err(error.message.clone());
     }
-    if let Err(why) = repaired {
-        // The leftovers were listed before the cleanup that failed.
-        if record.after.leftovers.as_ref().is_ok_and(Vec::is_empty) {
-            record.after.leftovers = Err(why.clone());
-        }
-        return Err(RunError::NotRepaired { why, record: Some(Box::new(record)) });
-    }
-    match if record.is_control { Ok(()) } else { log.clear(&options.run) } {
-        Err(why) => Err(RunError::NotCleared { why, record: (!discard_record).then(|| Box::new(record)) }),
-        Ok(()) if options.cancel.is_cancelled() && record.is_control => Err(RunError::NotStarted),
-        Ok(()) if options.cancel.is_cancelled() => Err(RunError::Interrupted),
-        Ok(()) => Ok(record),
-    }
+    RunError::NotRepaired { why: error.message, record: Some(Box::new(record)) }
 }
 
 /// Turns Ctrl-C and a panic into errors, so that the repair can follow.

@@ -21,19 +21,19 @@ pub struct Options {
     pub run: String,
     /// Chooses among several targets, and shifts the moment of the fault by less than a second.
     pub seed: u64,
-    /// Wall-clock time, for the report.
+    /// The wall-clock time of the start, for the report.
     pub started: jiff::Timestamp,
     /// Directory on the host for the snapshot that some drills save.
     pub directory: std::path::PathBuf,
-    /// Cancelled by Ctrl-C.
+    /// Ctrl-C cancels this token.
     pub cancel: CancellationToken,
-    /// `None`: the cluster consists of etcd only.
+    /// The Kubernetes API. It is `None` if the cluster consists of etcd only.
     pub kube: Option<Arc<dyn Kube>>,
-    /// Needed if the drill has a probe or a client.
+    /// The user's application. A drill with a probe or a client needs it.
     pub application: Option<Arc<dyn Application>>,
-    /// Leave out all faults and commands.
+    /// Whether this is a control run, which leaves out all faults and commands.
     pub is_control: bool,
-    /// This control run also serves other faults, so it runs even if its own would have no effect.
+    /// Whether this control run also serves other faults, so that it runs even if its own would have no effect.
     pub is_shared: bool,
     /// The owners of pods and the resources that worked in the control run. The run begins only when they do.
     pub healthy: BTreeSet<String>,
@@ -43,11 +43,11 @@ pub struct Options {
     pub earlier_writes: Vec<u64>,
     /// What the installation keeps the run from testing, for its report. One sentence each.
     pub warnings: Vec<String>,
-    /// If not, the run saves the time to look for faults of earlier drills.
+    /// Whether earlier drills may have left faults behind. If not, the run saves the time to look for them.
     pub may_have_leftovers: bool,
     /// Measures how overloaded the host is, which can excuse an exceeded limit.
     pub contention: Contention,
-    /// Called from within the run, so it should return quickly.
+    /// Receives the progress lines. It is called from within the run, so it should return quickly.
     pub progress: OnProgress,
 }
 
@@ -85,7 +85,7 @@ pub enum RunError {
     /// The journal has a fault that is not repaired yet.
     #[error("no fault was injected: the earlier drill {drill} (run {run}) is still active or was not repaired")]
     Active {
-        /// The drill that has injected it, or its description if it comes from `fault inject`.
+        /// The drill that has injected the fault, or the fault's description if it comes from `fault inject`.
         drill: String,
         /// Its key in the journal.
         run: String,
@@ -104,7 +104,7 @@ pub enum RunError {
     ApplicationDown {
         /// What was still wrong at the end of the wait.
         failure: Failure,
-        /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+        /// The last log lines of the pods that look worst, by `POD/CONTAINER (STATUS)`.
         logs: BTreeMap<String, Vec<String>>,
     },
     /// The journal could not be read, or the repair could not be recorded in it.
@@ -121,18 +121,18 @@ pub enum RunError {
     NotRepaired {
         /// Which part of the repair or of the cleanup has failed.
         why: String,
-        /// The caller can take it out to judge and save it.
+        /// The record of the run. The caller can take it out to judge and save it.
         record: Option<Box<Record>>,
     },
-    /// The next repair finds nothing to undo and clears it.
+    /// The fault is repaired, but still in the journal. The next repair finds nothing to undo and clears it.
     #[error("the fault was repaired, but could not be cleared from the journal: {why}")]
     NotCleared {
         /// The error from writing the journal.
         why: FaultLogError,
-        /// `None`: the run was also interrupted, or the caller has taken the record.
+        /// The record of the run, unless it was also interrupted, or the caller has taken the record.
         record: Option<Box<Record>>,
     },
 }
 
-/// Begins the progress line of `Stage::Hold`.
+/// The words with which the progress line of [`Stage::Hold`] begins.
 pub const HOLDING: &str = "keeping the fault active for";

@@ -6,32 +6,47 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::TargetPod;
 
-/// Whether `later` can begin on a node on which `earlier` is active. `is_same_pod`: both have chosen the same pod.
-pub(crate) fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
+/// Whether the fault `later` can begin on a pod on which `earlier` is active.
+pub(crate) fn can_overlap_on_pod(earlier: &Fault, later: &Fault) -> bool {
+    can_overlap_on_node(earlier, later) && !(is_within_pod(earlier) && is_within_pod(later))
+}
+
+/// Whether the fault `later` can begin on a node on which `earlier` is active, if they have chosen different pods.
+fn can_overlap_on_node(earlier: &Fault, later: &Fault) -> bool {
     let Some((earlier, later)) = earlier.kind().profile().zip(later.kind().profile()) else { return false };
-    earlier.tolerates.contains(&later.effect) && !(is_same_pod && earlier.effect.is_within_pod() && later.effect.is_within_pod())
+    earlier.tolerates.contains(&later.effect)
+}
+
+fn effect(fault: &Fault) -> Option<Effect> {
+    fault.kind().profile().map(|profile| profile.effect)
+}
+
+fn is_within_pod(fault: &Fault) -> bool {
+    effect(fault).is_some_and(Effect::is_within_pod)
 }
 
 /// Whether a fault can hit a running pod, or its node, after the steps so far.
 pub(crate) fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
-    let effect = |fault: &Fault| fault.kind().profile().map(|profile| profile.effect);
-    let is_pod_fault = |fault: &Fault| effect(fault).is_some_and(Effect::is_within_pod);
-    steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node)).all(|step| match &step.fault {
-        // The kubelet tells the newest container by its start time, so a restart after a step of the clock may never end.
-        Some(earlier)
-            if effect(earlier) == Some(Effect::Clock)
-                && matches!(effect(fault), Some(Effect::Kill | Effect::Eviction | Effect::Crash)) =>
-        {
-            false
-        }
-        Some(earlier) if step.repaired.is_none() => {
-            // Otherwise the new fault could get in the way of the first proof, or of the repair.
-            let is_holding = step.proven.is_some() && step.repair.is_none();
-            let is_same_pod = step.chosen.pods.iter().any(|other| other.uid == pod.uid);
-            can_overlap(earlier, fault, is_same_pod) && (is_holding || is_pod_fault(earlier) && is_pod_fault(fault))
-        }
-        _ => true,
-    })
+    let mut steps_on_its_node = steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node));
+    steps_on_its_node.all(|step| can_follow(step, fault, pod))
+}
+
+/// Whether a fault can hit a pod after an earlier step on the same node.
+fn can_follow(step: &StepRecord, fault: &Fault, pod: &TargetPod) -> bool {
+    let Some(earlier) = &step.fault else { return true };
+    // The kubelet tells the newest container by its start time, so a restart after a step of the clock may never end.
+    let restarts_containers = matches!(effect(fault), Some(Effect::Kill | Effect::Eviction | Effect::Crash));
+    if restarts_containers && effect(earlier) == Some(Effect::Clock) {
+        return false;
+    }
+    if step.repaired.is_some() {
+        return true;
+    }
+    let is_same_pod = step.chosen.pods.iter().any(|other| other.uid == pod.uid);
+    let can_overlap = if is_same_pod { can_overlap_on_pod(earlier, fault) } else { can_overlap_on_node(earlier, fault) };
+    // Outside the hold, the new fault could get in the way of the first proof or of the repair, unless each stays within its pod.
+    let is_holding = step.proven.is_some() && step.repair.is_none();
+    can_overlap && (is_holding || (is_within_pod(earlier) && is_within_pod(fault)))
 }
 
 #[cfg(test)]
@@ -41,25 +56,42 @@ mod tests {
     use ktcw_fault::model::target::Chosen;
     use ktcw_model::spec::NodeName;
 
+    fn pod(uid: &str, worker: u8) -> TargetPod {
+        let node = NodeName::worker(worker);
+        TargetPod { namespace: String::new(), name: String::new(), uid: uid.to_owned(), node, containers: Vec::new() }
+    }
+
+    /// A step that has hit the pod `a` on the first worker.
+    fn step(fault: Fault, proven: Option<u64>, repaired: Option<u64>) -> StepRecord {
+        let chosen = Chosen { nodes: vec![NodeName::worker(0)], pods: vec![pod("a", 0)], why: String::new() };
+        StepRecord { fault: Some(fault), chosen, proven: proven.map(At), repaired: repaired.map(At), ..StepRecord::default() }
+    }
+
+    /// Whether a kill can hit that pod, its neighbour, and a pod on another node.
+    fn can_kill(step: StepRecord) -> [bool; 3] {
+        [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
+    }
+
     #[test]
-    fn a_replica_is_out_of_reach_while_its_node_is_off_and_is_not_restarted_after_a_step_of_the_clock() {
-        let pod = |uid: &str, worker| {
-            let (namespace, name) = Default::default();
-            TargetPod { namespace, name, uid: uid.to_owned(), node: NodeName::worker(worker), containers: Vec::new() }
-        };
-        let step = |fault, proven: Option<u64>, repaired: Option<u64>| {
-            let chosen = Chosen { nodes: vec![NodeName::worker(0)], pods: vec![pod("a", 0)], why: String::new() };
-            StepRecord { fault: Some(fault), chosen, proven: proven.map(At), repaired: repaired.map(At), ..StepRecord::default() }
-        };
-        let can_kill = |step: StepRecord| {
-            [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
-        };
+    fn a_fault_within_a_pod_blocks_only_that_pod() {
         assert_eq!(can_kill(step(Fault::PausePod {}, None, None)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_replica_is_out_of_reach_while_its_node_is_off() {
         assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, Some(1), None)), [false, false, true]);
         assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, Some(1), Some(2))), [true; 3]);
+    }
+
+    #[test]
+    fn a_replica_is_not_restarted_after_a_step_of_the_clock() {
         assert_eq!(can_kill(step(Fault::SkewClock { seconds: -10 }, Some(1), Some(2))), [false, false, true]);
-        let can_cut =
-            |proven| can_hit(&Fault::PowerOff { stall_ms: None }, &pod("a", 0), &[step(Fault::PausePod {}, proven, None)]);
-        assert!(can_cut(Some(1)) && !can_cut(None));
+    }
+
+    #[test]
+    fn a_power_cut_waits_until_an_earlier_fault_is_proven() {
+        let cut = Fault::PowerOff { stall_ms: None };
+        assert!(can_hit(&cut, &pod("a", 0), &[step(Fault::PausePod {}, Some(1), None)]));
+        assert!(!can_hit(&cut, &pod("a", 0), &[step(Fault::PausePod {}, None, None)]));
     }
 }

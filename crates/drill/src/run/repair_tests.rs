@@ -7,15 +7,13 @@ use crate::run::precheck::Prechecked;
 use crate::run::settle::kube_timeout;
 use crate::run::state::ClusterLoad;
 use crate::run::timeline::dead_man_timeout;
-use crate::workload::etcd_load as load;
-use crate::workload::etcd_load::EtcdLoad;
+use crate::workload::etcd_load::{EtcdLoad, LoadPlan};
 use crate::workload::telemetry::Telemetry;
 use futures::future::BoxFuture;
 use ktcw_fault::inject::repair::{RepairError, repair};
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::injector::{Environment, Leftover, MemoryLog, Pending, Proof, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::Chosen;
@@ -128,7 +126,7 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     timeline.ensure_repair(&script, Duration::from_secs(60)).await.expect("armed");
     let (repaired, done) = timeline.repair().await;
     done.write_to(&mut state.record);
-    let why = repaired.expect_err("the node is silent");
+    let why = repaired.expect_err("the node is silent").message;
     assert!(why.contains("30 s"), "{why}");
     assert!(is(&injector.armed), "only the node's own timer can still undo the fault");
     assert_eq!(state.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
@@ -159,17 +157,16 @@ async fn a_successful_repair_disarms_the_timers() {
 async fn an_interrupted_run_does_not_read_the_final_state() {
     let injector = Node::default();
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
-    for discard_record in [true, false] {
+    for final_reads in [FinalReads::Skip, FinalReads::Perform] {
         let (drill, chosen, script) = cut();
         let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
         let (clock, beat) = (state.clock, Duration::from_millis(50));
         let keys = drill.load.keys;
-        let plan =
-            load::LoadPlan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
+        let plan = LoadPlan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
         let telemetry = Telemetry::start(&etcd_cluster, "/p/", 1, beat, clock);
-        state.running = Some(ClusterLoad { load: EtcdLoad::start(&etcd_cluster, plan, clock), telemetry, kube: None });
-        let (record, tidied) = state.finish(discard_record).await;
-        assert_eq!((record.after.alarming_logs.is_err(), tidied), (discard_record, Ok(())));
+        state.cluster_load = Some(ClusterLoad { etcd: EtcdLoad::start(&etcd_cluster, plan, clock), telemetry, api: None });
+        let (record, tidied) = state.finish(final_reads).await;
+        assert_eq!((record.after.alarming_logs.is_err(), tidied), (final_reads == FinalReads::Skip, Ok(())));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state of a run, shared by all its state.
+//! The state of a run, shared by all its phases.
 
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
@@ -11,6 +11,7 @@ use crate::workload::api_load::KubeLoad;
 use crate::workload::application::ApplicationLoad;
 use crate::workload::etcd_load::EtcdLoad;
 use crate::workload::host::HostMeter;
+use crate::workload::lock;
 use crate::workload::telemetry::Telemetry;
 use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
@@ -21,36 +22,43 @@ use ktcw_model::spec::NodeName;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// For a command without a timeout of its own.
+/// The timeout of a command that has none of its own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The load on etcd and on the API.
+/// The load on etcd and on the Kubernetes API, and the observation of etcd.
 pub(crate) struct ClusterLoad {
-    pub load: EtcdLoad,
+    pub etcd: EtcdLoad,
     pub telemetry: Telemetry,
-    pub kube: Option<KubeLoad>,
+    pub api: Option<KubeLoad>,
 }
 
+/// Everything that the phases of a run share. Each phase adds its methods in its own file.
 pub(crate) struct RunState<'a> {
-    /// With its commands, which the record's copy lacks.
+    /// The drill with its commands, which the record's copy lacks.
     pub drill: &'a Drill,
     pub etcd_cluster: EtcdCluster,
     pub injector: &'a dyn Injector,
     pub log: &'a dyn FaultLog,
     pub options: &'a Options,
     pub clock: Clock,
-    pub prefix: String,
-    pub warm: String,
+    /// The prefix of the etcd keys that the load writes.
+    pub key_prefix: String,
+    /// The etcd key with which the latency is measured before the load starts.
+    pub warm_up_key: String,
     pub record: Record,
     pub host: HostMeter,
-    pub running: Option<ClusterLoad>,
+    /// The load on etcd, while it runs. A drill that only watches an application has none.
+    pub cluster_load: Option<ClusterLoad>,
+    /// The probes and the client of the application, while they run.
     pub application: Option<ApplicationLoad>,
-    /// Median latency of single writes, measured before the load starts.
-    pub median: Duration,
+    /// The median latency of single writes to etcd, measured before the load starts.
+    pub median_latency: Duration,
+    /// The progress lines so far, which go into the record at the end.
     pub notes: Mutex<Vec<Note>>,
 }
 
 impl<'a> RunState<'a> {
+    /// Starts the clock of the run, and the measurement of the host.
     pub(crate) fn new(
         drill: &'a Drill,
         etcd_cluster: &EtcdCluster,
@@ -59,32 +67,7 @@ impl<'a> RunState<'a> {
         options: &'a Options,
         found: Prechecked,
     ) -> RunState<'a> {
-        let Prechecked { view, first, data_turns, back_off_reset } = found;
-        let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
-        // If the fault cannot have an effect, there is nothing to compare a control run with.
-        let is_control = options.is_control && no_effect.is_none();
-        let writes = Writes { existing: options.earlier_writes.iter().map(|value| (*value, 1)).collect(), ..Writes::default() };
-        let history = ApplicationHistory {
-            control: options.control.clone(),
-            warnings: options.warnings.clone(),
-            writes,
-            back_off_reset,
-            ..ApplicationHistory::default()
-        };
-        let record = Record {
-            run: options.run.clone(),
-            started: options.started.to_string(),
-            seed: options.seed,
-            is_control,
-            nodes: etcd_cluster.nodes().into_iter().chain(view.workers.iter().map(|worker| worker.node.clone())).collect(),
-            members: etcd_cluster.members.clone(),
-            before: view,
-            steps: Vec::from_iter(first.filter(|_| !is_control)),
-            data_turns,
-            application: options.application.as_ref().map(|_| history),
-            aborted: no_effect,
-            ..Record::new(drill, etcd_cluster.environment.clone())
-        };
+        let record = initial_record(drill, etcd_cluster, options, found);
         let clock = Clock::start();
         RunState {
             drill,
@@ -93,18 +76,18 @@ impl<'a> RunState<'a> {
             log,
             options,
             clock,
-            prefix: format!("{PROBE_KEYS}{}/", options.run),
-            warm: format!("{WARM_KEYS}{}", options.run),
+            key_prefix: format!("{PROBE_KEYS}{}/", options.run),
+            warm_up_key: format!("{WARM_KEYS}{}", options.run),
             record,
             host: HostMeter::start(options.contention.clone(), clock),
-            running: None,
+            cluster_load: None,
             application: None,
-            median: Duration::ZERO,
+            median_latency: Duration::ZERO,
             notes: Mutex::default(),
         }
     }
 
-    /// How long the user waits for this much cluster time. Names both if they differ.
+    /// Describes how long the user waits for this much cluster time. Names both times if they differ.
     pub(crate) fn in_real_time(&self, length: Duration) -> String {
         let real = self.record.environment.time_dilation.to_host(length);
         if real == length { human(real) } else { format!("{} ({} of cluster time)", human(real), human(length)) }
@@ -124,9 +107,10 @@ impl<'a> RunState<'a> {
     pub(crate) fn report_stage(&self, stage: Stage, text: &str) {
         (self.options.progress)(stage, text);
         let note = Note { at: self.clock.now(), text: text.to_owned() };
-        self.notes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).push(note);
+        lock(&self.notes).push(note);
     }
 
+    /// Reports the targets of the first fault after the words `introduction`.
     pub(crate) fn announce_targets(&self, stage: Stage, introduction: &str) {
         let chosen = &self.record.first_step().chosen;
         self.report_stage(stage, &format!("{introduction} {} ({})", chosen.names(), chosen.why));
@@ -137,8 +121,10 @@ impl<'a> RunState<'a> {
         let timeout = timeout.map_or(COMMAND_TIMEOUT, |timeout| timeout.of(&self.record.environment.timing));
         self.report_progress(&format!("run {title}"));
         let application = self.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
-        let result = application.run_command(command, timeout).await.map_err(|failure| failure.during(format!("{title} failed")));
-        result.inspect_err(|failure| (self.options.progress)(Stage::Other, &failure.with_its_output()))
+        let Err(failure) = application.run_command(command, timeout).await else { return Ok(()) };
+        let failure = failure.during(format!("{title} failed"));
+        (self.options.progress)(Stage::Other, &failure.with_its_output());
+        Err(failure)
     }
 
     /// The nodes whose kernels keep written data in memory for about 30 s during this run.
@@ -152,15 +138,45 @@ impl<'a> RunState<'a> {
     }
 
     /// The acts that undo the preparation of the run.
-    pub(crate) fn tidy(&self) -> Vec<Act> {
+    pub(crate) fn cleanup_acts(&self) -> Vec<Act> {
         let resets = self.nodes_with_delayed_writeback().map(|node| Act::ResetWriteback { node });
         let back_offs = self.nodes_with_short_back_off().map(|node| Act::RestoreBackOff { node });
         self.record.first_step().script.tidy.iter().cloned().chain(resets).chain(back_offs).collect()
     }
 
     /// The journal entry that lets another process repair this run.
-    pub(crate) fn pending(&self, repair: &[Act]) -> Pending {
-        let tidy = self.tidy();
+    pub(crate) fn journal_entry(&self, repair: &[Act]) -> Pending {
+        let tidy = self.cleanup_acts();
         Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy, until: None }
+    }
+}
+
+/// Returns the record of a run that has passed the checks before it. It is already aborted if the first fault would have no effect.
+fn initial_record(drill: &Drill, etcd_cluster: &EtcdCluster, options: &Options, found: Prechecked) -> Record {
+    let Prechecked { view, first, data_turns, back_off_reset } = found;
+    let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
+    // If the fault cannot have an effect, there is nothing to compare a control run with.
+    let is_control = options.is_control && no_effect.is_none();
+    let writes = Writes { existing: options.earlier_writes.iter().map(|value| (*value, 1)).collect(), ..Writes::default() };
+    let history = ApplicationHistory {
+        control: options.control.clone(),
+        warnings: options.warnings.clone(),
+        writes,
+        back_off_reset,
+        ..ApplicationHistory::default()
+    };
+    Record {
+        run: options.run.clone(),
+        started: options.started.to_string(),
+        seed: options.seed,
+        is_control,
+        nodes: etcd_cluster.nodes().into_iter().chain(view.workers.iter().map(|worker| worker.node.clone())).collect(),
+        members: etcd_cluster.members.clone(),
+        before: view,
+        steps: Vec::from_iter(first.filter(|_| !is_control)),
+        data_turns,
+        application: options.application.as_ref().map(|_| history),
+        aborted: no_effect,
+        ..Record::new(drill, etcd_cluster.environment.clone())
     }
 }

@@ -2,10 +2,13 @@
 
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
+use crate::history::marks::Marks;
 use crate::history::record::Record;
 use crate::history::upgrade::{TimedStep, UpgradeRecord};
+use crate::run::finish::FinalReads;
 use crate::run::options::{Options, RunError};
 use crate::run::precheck::precheck;
+use crate::run::settle::Patience;
 use crate::run::state::RunState;
 use crate::workload::api_load::KubeLoad;
 use ktcw_fault::etcd::EtcdCluster;
@@ -36,7 +39,8 @@ pub async fn measure<S: Display>(
     let checked = options.cancel.run_until_cancelled(precheck(drill, etcd_cluster, injector, options)).await;
     let no_faults = MemoryLog::default();
     let mut state = RunState::new(drill, etcd_cluster, injector, &no_faults, options, checked.ok_or(RunError::NotStarted)??);
-    let (mut watcher, (events, received)) = (JoinSet::new(), channel());
+    let mut watcher = JoinSet::new();
+    let (events, received) = channel();
     if let Some(kube) = &options.kube {
         watcher.spawn(watch(kube.clone(), state.clock, events));
     }
@@ -44,10 +48,11 @@ pub async fn measure<S: Display>(
     let work = async {
         state.prepare().await?;
         // The probes compete with starting servers for the host's CPUs.
-        state.running.iter().flat_map(|running| &running.kube).for_each(KubeLoad::halve);
+        state.cluster_load.iter().flat_map(|cluster_load| &cluster_load.api).for_each(KubeLoad::halve);
         state.record.marks.inject = Some(state.clock.now());
         for step in steps {
-            let (what, from) = (step.to_string(), state.clock.now());
+            let what = step.to_string();
+            let from = state.clock.now();
             state.report_progress(&what);
             let evidence = perform(step).await.map_err(Failure::application)?;
             finished.push(TimedStep { what, time: Gap { from, to: state.clock.now() }, evidence });
@@ -56,20 +61,30 @@ pub async fn measure<S: Display>(
     };
     let ended = options.cancel.run_until_cancelled(work).await;
     if let Some(result) = &ended {
-        let (now, marks) = (Some(state.clock.now()), &mut state.record.marks);
-        (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
-        let step = &mut state.record.steps[0];
-        (step.title, step.inject) = (drill.name.clone(), marks.inject);
-        (step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
+        mark_as_over(&mut state.record, &drill.name, state.clock.now());
         state.record.aborted = result.clone().err();
-        state.settle(result.is_err()).await;
+        state.settle(if result.is_err() { Patience::Brief } else { Patience::Full }).await;
         state.record.after.leftovers = leftovers(injector, &Scope::AllNodes, &[]).await.map_err(|error| error.to_string());
     }
     drop(watcher);
     state.record.upgrade =
         Some(UpgradeRecord { steps: finished, watch_events: received.try_iter().collect(), suspended_ms: None });
-    let (record, _nothing_to_undo) = state.finish(ended.is_none()).await;
-    ended.map(|_| record).ok_or(RunError::Interrupted)
+    let was_interrupted = ended.is_none();
+    let (record, _nothing_to_undo) = state.finish(if was_interrupted { FinalReads::Skip } else { FinalReads::Perform }).await;
+    if was_interrupted { Err(RunError::Interrupted) } else { Ok(record) }
+}
+
+/// Records the whole upgrade as the single fault of the run, whose injection has lasted until `end` and whose repair took no time.
+fn mark_as_over(record: &mut Record, title: &str, end: At) {
+    let end = Some(end);
+    record.marks = Marks { injected: end, proven: end, repair: end, repaired: end, ..record.marks };
+    let step = &mut record.steps[0];
+    title.clone_into(&mut step.title);
+    step.inject = record.marks.inject;
+    step.injected = end;
+    step.proven = end;
+    step.repair = end;
+    step.repaired = end;
 }
 
 /// Sends the time of each watch event, and reconnects like a client, until the task is dropped.

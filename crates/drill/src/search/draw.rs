@@ -7,7 +7,7 @@
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::file::search::UserAction;
-use crate::run::overlap::can_overlap;
+use crate::run::overlap::can_overlap_on_pod;
 use crate::search::layout::{Layout, Replica, Role};
 use crate::search::patterns::{FIRST_FAULTS, Move, PATTERNS, Pattern};
 use ktcw_fault::kinds::{CRASH, PRESETS};
@@ -79,7 +79,7 @@ fn collides(earlier: &Step, later: &Step) -> bool {
     else {
         return false;
     };
-    let follows = earlier.at.of(&Timing::native()) < later.at.of(&Timing::native()) && can_overlap(first, second, true);
+    let follows = earlier.at.of(&Timing::native()) < later.at.of(&Timing::native()) && can_overlap_on_pod(first, second);
     of == role && numbers.iter().any(|number| others.contains(number)) && !follows
 }
 

@@ -5,7 +5,6 @@ use crate::history::kube::{ApiProbe, KubeRecord};
 use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, ObservedPod};
 use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::{cluster_time, wait};
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,18 +22,52 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of probes of one kind in flight. At this number, new probes are skipped.
 const MAX_IN_FLIGHT: usize = 64;
 
-/// The probe interval: as planned on a fast cluster, longer if responses are slow.
+/// Whether a drill probes the API, or only lists the pods before and after its fault.
+#[derive(Clone, Copy)]
+pub(crate) enum ApiProbing {
+    On,
+    Off,
+}
+
+/// What a probe asks of the API, and on which connection.
+#[derive(Clone, Copy)]
+enum ProbeKind {
+    ReadOnNewConnection,
+    Read,
+    Write,
+}
+
+impl ProbeKind {
+    const ALL: [ProbeKind; 3] = [ProbeKind::ReadOnNewConnection, ProbeKind::Read, ProbeKind::Write];
+
+    fn is_fresh(self) -> bool {
+        matches!(self, ProbeKind::ReadOnNewConnection)
+    }
+
+    fn is_write(self) -> bool {
+        matches!(self, ProbeKind::Write)
+    }
+
+    fn describes(self, probe: &ApiProbe) -> bool {
+        probe.fresh == self.is_fresh() && probe.write == self.is_write()
+    }
+}
+
+/// Returns the probe interval: as planned on a fast cluster, longer if responses are slow.
 pub(crate) fn probe_interval(planned: Duration, median: Duration) -> Duration {
     planned.max(median * MIN_RESPONSE_TIMES)
 }
 
-/// Median response time of a few probes; 500 ms if they fail.
-async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, write: bool) -> Duration {
+/// Returns the median response time of a few reads or writes, each on a new connection.
+async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, kind: ProbeKind) -> Duration {
+    const PROBES: usize = 5;
+    /// A probe that fails counts as this slow.
+    const TIME_OF_FAILURE: Duration = Duration::from_millis(500);
     let mut times = Vec::new();
-    for _ in 0..5 {
+    for _ in 0..PROBES {
         let start = cluster_time::Instant::now();
-        let answered = kube.probe(endpoint, true, write).await.is_ok();
-        times.push(if answered { start.elapsed() } else { Duration::from_millis(500) });
+        let answered = kube.probe(endpoint, true, kind.is_write()).await.is_ok();
+        times.push(if answered { start.elapsed() } else { TIME_OF_FAILURE });
     }
     times.sort_unstable();
     times.get(times.len() / 2).copied().unwrap_or_default()
@@ -45,8 +78,7 @@ async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod
     if timeout.is_zero() {
         return kube.pods().await.map_err(|error| error.message);
     }
-    let attempt = || kube.pods();
-    let listed = wait::until("the list of pods", timeout, RETRY_INTERVAL, |_| (), attempt).await;
+    let listed = wait::until("the list of pods", timeout, RETRY_INTERVAL, |_| (), || kube.pods()).await;
     listed.map_err(|error| error.to_string())
 }
 
@@ -55,67 +87,40 @@ pub(crate) struct KubeLoad {
     record: Arc<Mutex<KubeRecord>>,
     stop: watch::Sender<bool>,
     /// Probes are sent only at every n-th tick of their interval.
-    every: watch::Sender<u32>,
+    ticks_per_probe: watch::Sender<u32>,
     tasks: JoinSet<()>,
     endpoints: Vec<ApiEndpoint>,
 }
 
-/// Kinds of probes: (new connection, write).
-const KINDS: [(bool, bool); 3] = [(true, false), (false, false), (false, true)];
-
 impl KubeLoad {
-    /// Lists the pods, for at most `timeout`. With `probing`, also starts to probe every endpoint. Call it while the etcd load
-    /// is running, because it measures the API's response time.
-    pub(crate) async fn start(kube: Arc<dyn Kube>, clock: Clock, probing: bool, timeout: Duration) -> KubeLoad {
+    /// Lists the pods, for at most `timeout`, and starts to probe every endpoint if `probing` is on. Call it while the etcd load is
+    /// running, because it measures the API's response time.
+    pub(crate) async fn start(kube: Arc<dyn Kube>, clock: Clock, probing: ApiProbing, timeout: Duration) -> KubeLoad {
         let pods = list_pods(kube.as_ref(), timeout).await;
-        let record = KubeRecord { pods_before: Some(pods), ..KubeRecord::default() };
-        let record = Arc::new(Mutex::new(record));
+        let record = Arc::new(Mutex::new(KubeRecord { pods_before: Some(pods), ..KubeRecord::default() }));
         let (stop, stopped) = watch::channel(false);
-        let (beats, of_beats) = watch::channel(1);
-        let mut tasks = JoinSet::new();
-        let endpoints = if probing { kube.endpoints() } else { vec![] };
-        if let Some(first) = endpoints.first() {
-            // Measure both at the same time, as they will run later.
-            let (reads, writes) =
-                tokio::join!(median_response_time(kube.as_ref(), first, false), median_response_time(kube.as_ref(), first, true));
-            let (reads, writes) =
-                (probe_interval(PROBE_INTERVAL, reads), probe_interval(PROBE_INTERVAL * READS_PER_RARE_PROBE, writes));
-            lock(&record).every_us = micros(reads);
-            for endpoint in &endpoints {
-                // Clients use the virtual address. Fewer probes are enough to find out which server failed.
-                let stride = if *endpoint == ApiEndpoint::Vip { 1 } else { READS_PER_RARE_PROBE };
-                for (fresh, write) in KINDS {
-                    let every = if write { writes } else { reads } * stride;
-                    let (kube, endpoint, record) = (kube.clone(), endpoint.clone(), record.clone());
-                    let channels = (of_beats.clone(), stopped.clone());
-                    tasks.spawn(probes(kube, clock, every, endpoint, fresh, write, record, channels));
-                }
-            }
-            tasks.spawn(samples(kube, clock, record.clone(), stopped));
-        }
-        KubeLoad { record, stop, every: beats, tasks, endpoints }
+        let (ticks_per_probe, pace) = watch::channel(1);
+        let endpoints = match probing {
+            ApiProbing::On => kube.endpoints(),
+            ApiProbing::Off => Vec::new(),
+        };
+        let prober = Prober { kube, clock, record: record.clone(), ticks_per_probe: pace, stopped };
+        let tasks = prober.spawn_all(&endpoints).await;
+        KubeLoad { record, stop, ticks_per_probe, tasks, endpoints }
     }
 
     /// Halves the number of probes from now on.
     pub(crate) fn halve(&self) {
-        self.every.send_modify(|every| *every = every.saturating_mul(2));
+        self.ticks_per_probe.send_modify(|ticks| *ticks = ticks.saturating_mul(2));
     }
 
-    /// Endpoints that have not yet answered every kind of probe sent after a moment.
+    /// Returns the endpoints that have not yet answered every kind of probe sent after a moment.
     pub(crate) fn silent(&self, after: At) -> Vec<ApiEndpoint> {
         let record = lock(&self.record);
-        let answered_all = |endpoint: &ApiEndpoint| {
-            let late = record.probes.iter().rev().take_while(|probe| probe.at >= after);
-            let answered: BTreeSet<(bool, bool)> = late
-                .filter(|probe| probe.endpoint == *endpoint && probe.sent >= after && probe.error.is_none())
-                .map(|probe| (probe.fresh, probe.write))
-                .collect();
-            KINDS.iter().all(|kind| answered.contains(kind))
-        };
-        self.endpoints.iter().filter(|endpoint| !answered_all(endpoint)).cloned().collect()
+        self.endpoints.iter().filter(|endpoint| !has_answered_every_kind(&record.probes, endpoint, after)).cloned().collect()
     }
 
-    /// Pods that were healthy before the fault.
+    /// Returns the pods that were healthy before the fault.
     pub(crate) fn pods_before(&self) -> Vec<ObservedPod> {
         let mut all = lock(&self.record).pods_before.clone().and_then(Result::ok).unwrap_or_default();
         all.retain(|pod| !pod.ailing);
@@ -133,50 +138,87 @@ impl KubeLoad {
     }
 }
 
-#[expect(clippy::too_many_arguments, reason = "the parts of one probe, passed once")]
-async fn probes(
-    kube: Arc<dyn Kube>,
-    clock: Clock,
-    every: Duration,
-    endpoint: ApiEndpoint,
-    fresh: bool,
-    write: bool,
-    record: Arc<Mutex<KubeRecord>>,
-    (beats, stopped): (watch::Receiver<u32>, watch::Receiver<bool>),
-) {
-    let mut tick = cluster_time::interval(every);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut requests = JoinSet::new();
-    while !*stopped.borrow() {
-        let mut beat = 0;
-        while beat < *beats.borrow() {
-            tick.tick().await;
-            beat += 1;
-        }
-        while requests.try_join_next().is_some() {}
-        if requests.len() >= MAX_IN_FLIGHT {
-            continue;
-        }
-        let (kube, endpoint, record) = (kube.clone(), endpoint.clone(), record.clone());
-        requests.spawn(async move {
-            let sent = clock.now();
-            let error = kube.probe(&endpoint, fresh, write).await.err().map(|error| error.message);
-            let probe = ApiProbe { endpoint, fresh, write, sent, at: clock.now(), error };
-            lock(&record).probes.push(probe);
-        });
-    }
+/// Whether an endpoint has answered a probe of each kind that was sent after a moment. `probes` are in the order of their end.
+fn has_answered_every_kind(probes: &[ApiProbe], endpoint: &ApiEndpoint, after: At) -> bool {
+    let recent = probes.iter().rev().take_while(|probe| probe.at >= after);
+    let answered: Vec<&ApiProbe> =
+        recent.filter(|probe| probe.endpoint == *endpoint && probe.sent >= after && probe.error.is_none()).collect();
+    ProbeKind::ALL.into_iter().all(|kind| answered.iter().any(|probe| kind.describes(probe)))
 }
 
-async fn samples(kube: Arc<dyn Kube>, clock: Clock, record: Arc<Mutex<KubeRecord>>, stopped: watch::Receiver<bool>) {
-    let mut tick = cluster_time::interval(Duration::from_secs(1));
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while !*stopped.borrow() {
-        tick.tick().await;
-        let sample = match kube.sample().await {
-            Ok(sample) => KubeSample { at: clock.now(), ..sample },
-            Err(error) => KubeSample { at: clock.now(), error: Some(error.message), ..KubeSample::default() },
-        };
-        lock(&record).samples.push(sample);
+/// What each background task of a [`KubeLoad`] needs.
+#[derive(Clone)]
+struct Prober {
+    kube: Arc<dyn Kube>,
+    clock: Clock,
+    record: Arc<Mutex<KubeRecord>>,
+    ticks_per_probe: watch::Receiver<u32>,
+    stopped: watch::Receiver<bool>,
+}
+
+impl Prober {
+    /// Measures how fast the first endpoint responds, and then starts a task for each endpoint and kind of probe, and one that takes
+    /// samples. Starts nothing if there is no endpoint.
+    async fn spawn_all(self, endpoints: &[ApiEndpoint]) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        let Some(first) = endpoints.first() else { return tasks };
+        // Measure both at the same time, as they will run later.
+        let (read_time, write_time) = tokio::join!(
+            median_response_time(self.kube.as_ref(), first, ProbeKind::Read),
+            median_response_time(self.kube.as_ref(), first, ProbeKind::Write),
+        );
+        let read_interval = probe_interval(PROBE_INTERVAL, read_time);
+        let write_interval = probe_interval(PROBE_INTERVAL * READS_PER_RARE_PROBE, write_time);
+        lock(&self.record).every_us = micros(read_interval);
+        for endpoint in endpoints {
+            // Clients use the virtual address. Fewer probes are enough to find out which server failed.
+            let stride = if *endpoint == ApiEndpoint::Vip { 1 } else { READS_PER_RARE_PROBE };
+            for kind in ProbeKind::ALL {
+                let interval = if kind.is_write() { write_interval } else { read_interval };
+                tasks.spawn(self.clone().keep_probing(endpoint.clone(), kind, interval * stride));
+            }
+        }
+        tasks.spawn(self.keep_sampling());
+        tasks
+    }
+
+    /// Sends probes of one kind at a steady pace, without waiting for earlier ones to end.
+    async fn keep_probing(self, endpoint: ApiEndpoint, kind: ProbeKind, interval: Duration) {
+        let mut ticker = cluster_time::interval(interval);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut requests = JoinSet::new();
+        while !*self.stopped.borrow() {
+            let mut ticks = 0;
+            while ticks < *self.ticks_per_probe.borrow() {
+                ticker.tick().await;
+                ticks += 1;
+            }
+            while requests.try_join_next().is_some() {}
+            if requests.len() < MAX_IN_FLIGHT {
+                requests.spawn(self.clone().probe(endpoint.clone(), kind));
+            }
+        }
+    }
+
+    async fn probe(self, endpoint: ApiEndpoint, kind: ProbeKind) {
+        let sent = self.clock.now();
+        let error = self.kube.probe(&endpoint, kind.is_fresh(), kind.is_write()).await.err().map(|error| error.message);
+        let probe = ApiProbe { endpoint, fresh: kind.is_fresh(), write: kind.is_write(), sent, at: self.clock.now(), error };
+        lock(&self.record).probes.push(probe);
+    }
+
+    /// Records the leases and the nodes every second.
+    async fn keep_sampling(self) {
+        let mut ticker = cluster_time::interval(Duration::from_secs(1));
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while !*self.stopped.borrow() {
+            ticker.tick().await;
+            let sample = match self.kube.sample().await {
+                Ok(sample) => KubeSample { at: self.clock.now(), ..sample },
+                Err(error) => KubeSample { at: self.clock.now(), error: Some(error.message), ..KubeSample::default() },
+            };
+            lock(&self.record).samples.push(sample);
+        }
     }
 }
 
@@ -200,16 +242,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn listing_pods_is_retried_until_the_timeout() {
         let timeout = Duration::from_secs(10);
-        let load = KubeLoad::start(Arc::new(refusing(3)), Clock::start(), false, timeout).await;
+        let load = KubeLoad::start(Arc::new(refusing(3)), Clock::start(), ApiProbing::Off, timeout).await;
         assert_eq!(load.pods_before(), vec![]);
         let record = load.finish(&refusing(8), timeout).await;
         assert_eq!((record.pods_before, record.pods_after), (Some(Ok(vec![])), Some(Ok(vec![]))));
-        let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), false, timeout).await;
+        let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), ApiProbing::Off, timeout).await;
         let record = load.finish(&refusing(u32::MAX), timeout).await;
         let why = record.pods_after.expect("asked").expect_err("a dead server");
         assert!(why.contains("connection timed out"), "{why}");
         insta::assert_snapshot!(why);
-        let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), false, timeout).await;
+        let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), ApiProbing::Off, timeout).await;
         let once = load.finish(&refusing(1), Duration::ZERO).await;
         assert_eq!(once.pods_after, Some(Err("connection timed out".to_owned())));
     }

@@ -2,6 +2,7 @@
 //!
 //! Clients never wait for their previous request and never retry, and every written value is unique.
 
+use super::lock;
 use crate::file::drill::Keys;
 use crate::history::ops::{Answer, Code, Member, Op, OpKind, Outcome, Session, classify};
 use etcd_client::GetOptions;
@@ -32,10 +33,13 @@ pub(crate) struct LoadPlan {
     pub first: Member,
 }
 
-/// Open requests per client. At this limit a client skips requests.
+/// A client that has this many open requests skips further ones.
 const MAX_OPEN: usize = 512;
 /// A reader sends one request per this many writes of a writer.
 const READ_EVERY: u32 = 4;
+
+/// The end time of a request that is still open.
+const STILL_OPEN: At = At(u64::MAX);
 
 /// All requests so far. A request is added as unknown when it begins, and updated when it ends.
 #[derive(Default)]
@@ -44,45 +48,45 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Op>> {
-        // Each change is a single assignment, so the list is consistent even after a panic.
-        self.ops.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
+    /// Adds an open request, and returns its index for `end`.
     fn begin(&self, op: Op) -> usize {
-        let mut ops = self.lock();
+        let mut ops = lock(&self.ops);
         ops.push(op);
         ops.len() - 1
     }
-    fn end(&self, index: usize, ret: At, result: Result<(Answer, Option<u64>), EtcdError>) {
-        if let Some(op) = self.lock().get_mut(index) {
-            op.ret = ret;
-            match result {
-                Ok((answer, value)) => {
-                    op.outcome = Outcome::Ok;
-                    op.answer = Some(answer);
-                    if op.kind != OpKind::Write {
-                        op.value = value;
-                    }
+
+    /// Records the result of a request. A response has the value that was read, if any.
+    fn end(&self, index: usize, ended: At, result: Result<(Answer, Option<u64>), EtcdError>) {
+        let mut ops = lock(&self.ops);
+        let Some(op) = ops.get_mut(index) else { return };
+        op.ret = ended;
+        match result {
+            Ok((answer, value)) => {
+                op.outcome = Outcome::Ok;
+                op.answer = Some(answer);
+                if op.kind != OpKind::Write {
+                    op.value = value;
                 }
-                Err(error) => {
-                    op.outcome = classify(error.code().map(Code));
-                    op.error = Some(error.to_string());
-                }
+            }
+            Err(error) => {
+                op.outcome = classify(error.code().map(Code));
+                op.error = Some(error.to_string());
             }
         }
     }
-    /// Members through which no write has succeeded that began after `after`.
-    pub(crate) fn silent(&self, after: At, members: usize) -> Vec<Member> {
-        let ops = self.lock();
-        let heard = |member: &Member| {
-            ops.iter().rev().take_while(|op| op.inv >= after).any(|op| op.session == Session::Pinned(*member) && op.acked())
-        };
-        (0..members).filter(|member| !heard(member)).collect()
+
+    /// Returns the members through which no write has succeeded that began after `after`.
+    pub(crate) fn silent(&self, after: At, member_count: usize) -> Vec<Member> {
+        let ops = lock(&self.ops);
+        let recent = ops.iter().rev().take_while(|op| op.inv >= after);
+        let acked_sessions: Vec<Session> = recent.filter(|op| op.acked()).map(|op| op.session).collect();
+        (0..member_count).filter(|member| !acked_sessions.contains(&Session::Pinned(*member))).collect()
     }
-    /// A copy of all requests so far. Open ones get the result unknown, ending `now`.
+
+    /// Returns a copy of all requests so far. Open ones get the result unknown, ending `now`.
     pub(crate) fn recorded(&self, now: At) -> Vec<Op> {
-        let mut ops = self.lock().clone();
-        for op in ops.iter_mut().filter(|op| op.ret == At(u64::MAX)) {
+        let mut ops = lock(&self.ops).clone();
+        for op in ops.iter_mut().filter(|op| op.ret == STILL_OPEN) {
             op.ret = now;
             op.error = Some("still open when the run ended".to_owned());
         }
@@ -99,6 +103,7 @@ pub(crate) struct EtcdLoad {
     tasks: JoinSet<()>,
 }
 
+/// What all clients of the load share.
 struct Shared {
     etcd_cluster: EtcdCluster,
     plan: LoadPlan,
@@ -110,7 +115,8 @@ struct Shared {
     current: AtomicUsize,
     /// How long the failover client waits for a response, in µs.
     failover_after: AtomicU64,
-    /// Members whose last request failed, from any client, like the balancer of etcd's client tracks broken connections.
+    /// Whether the last request of any client to each member has failed. The balancer of etcd's own client tracks broken
+    /// connections in the same way.
     failing: Vec<AtomicBool>,
     /// The last value written successfully. Readers of single keys read it.
     acked: AtomicU64,
@@ -141,7 +147,7 @@ impl EtcdLoad {
         let mut tasks = JoinSet::new();
         let count = sessions.len() as u32;
         for (i, session) in sessions.into_iter().enumerate() {
-            // Staggered, for a finer time resolution across all clients.
+            // The clients are staggered, for a finer time resolution across all clients.
             let offset = shared.plan.interval * i as u32 / count;
             tasks.spawn(session_loop(shared.clone(), session, offset, pace.clone(), stopped.clone()));
         }
@@ -179,6 +185,19 @@ impl EtcdLoad {
     }
 }
 
+/// Returns the timer for the requests of one client. It ticks first after `delay`, and less often for readers than for writers.
+fn ticker(session: Session, write_interval: Duration, delay: Duration) -> tokio::time::Interval {
+    let interval = match session {
+        Session::Failover | Session::Pinned(_) => write_interval,
+        Session::Reader(_) | Session::Serial(_) => write_interval * READ_EVERY,
+    };
+    let mut ticker = cluster_time::interval_at(cluster_time::Instant::now() + delay, interval);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticker
+}
+
+/// Runs one client: starts a request at each tick, from `offset` on, until the load is stopped. Then waits for its open requests.
+/// `pace` has the current time between two writes.
 async fn session_loop(
     shared: Arc<Shared>,
     session: Session,
@@ -187,16 +206,7 @@ async fn session_loop(
     mut stopped: watch::Receiver<bool>,
 ) {
     let links: Vec<Arc<Link>> = (0..shared.etcd_cluster.members.len()).filter_map(|i| shared.etcd_cluster.link(i)).collect();
-    let beat = |interval: Duration| match session {
-        Session::Failover | Session::Pinned(_) => interval,
-        Session::Reader(_) | Session::Serial(_) => interval * READ_EVERY,
-    };
-    let every = |beat: Duration, first: Duration| {
-        let mut tick = cluster_time::interval_at(cluster_time::Instant::now() + first, beat);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        tick
-    };
-    let mut tick = every(beat(*pace.borrow_and_update()), offset);
+    let mut tick = ticker(session, *pace.borrow_and_update(), offset);
     let mut requests = JoinSet::new();
     loop {
         tokio::select! {
@@ -206,7 +216,7 @@ async fn session_loop(
                 let interval = *pace.borrow_and_update();
                 // Keep the clients staggered.
                 let first = offset.mul_f64(interval.as_secs_f64() / shared.plan.interval.as_secs_f64().max(0.001));
-                tick = every(beat(interval), first);
+                tick = ticker(session, interval, first);
                 continue;
             }
             _ = tick.tick() => (),
@@ -226,6 +236,8 @@ async fn session_loop(
     while requests.join_next().await.is_some() {}
 }
 
+/// Sends one request of a client to a member, and records it. It is recorded before it is sent, so that a write that never gets
+/// an answer is still known to the judge.
 async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Arc<Link>) {
     let kind = match session {
         Session::Failover | Session::Pinned(_) => OpKind::Write,
@@ -241,7 +253,7 @@ async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Ar
         value,
         member,
         inv: shared.clock.now(),
-        ret: At(u64::MAX),
+        ret: STILL_OPEN,
         outcome: Outcome::Unknown,
         answer: None,
         error: None,
@@ -250,27 +262,10 @@ async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Ar
     let asked = async {
         match value {
             Some(value) => put(&link, &path, value, shared.plan.timeout).await,
-            None => get(&link, &path, kind == OpKind::SerialRead, shared.plan.timeout).await,
+            None => get(&link, &path, kind, shared.plan.timeout).await,
         }
     };
-    let result = if session == Session::Failover {
-        tokio::pin!(asked);
-        let failover_after = Duration::from_micros(shared.failover_after.load(Ordering::Relaxed));
-        match cluster_time::timeout(failover_after, &mut asked).await {
-            Ok(result) => {
-                if result.is_err() {
-                    fail_over(&shared, member);
-                }
-                result
-            }
-            Err(_) => {
-                fail_over(&shared, member);
-                asked.await
-            }
-        }
-    } else {
-        asked.await
-    };
+    let result = if session == Session::Failover { with_failover(&shared, member, asked).await } else { asked.await };
     if let Some(failing) = shared.failing.get(member) {
         failing.store(result.is_err(), Ordering::Relaxed);
     }
@@ -280,24 +275,44 @@ async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Ar
     shared.recorder.end(index, shared.clock.now(), result);
 }
 
+/// Awaits a request of the failover client. If it fails or is slow, the client's next requests go to another member.
+async fn with_failover<T>(
+    shared: &Shared,
+    member: Member,
+    request: impl Future<Output = Result<T, EtcdError>>,
+) -> Result<T, EtcdError> {
+    tokio::pin!(request);
+    let failover_after = Duration::from_micros(shared.failover_after.load(Ordering::Relaxed));
+    let Ok(result) = cluster_time::timeout(failover_after, &mut request).await else {
+        fail_over(shared, member);
+        return request.await;
+    };
+    if result.is_err() {
+        fail_over(shared, member);
+    }
+    result
+}
+
 /// Moves the failover client from `member` to the next working one, like etcd's own client, unless another request has already
 /// done so.
 fn fail_over(shared: &Shared, member: Member) {
     let failing: Vec<bool> = shared.failing.iter().map(|failing| failing.load(Ordering::Relaxed)).collect();
-    let now = shared.current.load(Ordering::Relaxed);
-    if now % failing.len().max(1) == member {
-        let next = next_member(&failing, now);
-        let _ = shared.current.compare_exchange(now, next, Ordering::Relaxed, Ordering::Relaxed);
+    let current = shared.current.load(Ordering::Relaxed);
+    if current % failing.len().max(1) == member {
+        let next = next_member(&failing, current);
+        let _ = shared.current.compare_exchange(current, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
-/// The next member after `now` that is not failing, or simply the next if all others are failing.
-fn next_member(failing: &[bool], now: usize) -> usize {
+/// Returns the next member after `current` that is not failing, or simply the next if all others are failing. Both numbers are
+/// counted without wrapping around, so they name a member only modulo the number of members.
+fn next_member(failing: &[bool], current: usize) -> usize {
     let count = failing.len().max(1);
-    let good = (now + 1..now + count).find(|turn| failing.get(turn % count) == Some(&false));
-    good.unwrap_or(now + 1)
+    let working = (current + 1..current + count).find(|turn| failing.get(turn % count) == Some(&false));
+    working.unwrap_or(current + 1)
 }
 
+/// Returns the key of a request, without the prefix. `value` is what it writes, or `None` for a read.
 fn key(shared: &Shared, session: Session, value: Option<u64>) -> String {
     match (shared.plan.keys, session, value) {
         (Keys::Append, _, Some(value)) => format!("log/{value}"),
@@ -314,8 +329,8 @@ async fn put(link: &Link, key: &str, value: u64, timeout: Duration) -> Result<(A
     Ok((Answer { revision, mod_revision: revision, term }, Some(value)))
 }
 
-async fn get(link: &Link, key: &str, serial: bool, timeout: Duration) -> Result<(Answer, Option<u64>), EtcdError> {
-    let options = serial.then(|| GetOptions::new().with_serializable());
+async fn get(link: &Link, key: &str, kind: OpKind, timeout: Duration) -> Result<(Answer, Option<u64>), EtcdError> {
+    let options = (kind == OpKind::SerialRead).then(|| GetOptions::new().with_serializable());
     let response = link.ask(timeout, |mut client| async move { client.get(key, options).await }).await?;
     let (revision, term) = response.header().map_or((0, 0), |header| (header.revision(), header.raft_term()));
     let found = response.kvs().first();
@@ -330,7 +345,7 @@ pub(crate) fn grace_period(election: Duration) -> Duration {
     Duration::from_secs(2).max(election)
 }
 
-/// Median latency of a few consecutive writes.
+/// Returns the median latency of a few consecutive writes.
 pub(crate) async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, EtcdError> {
     let link = etcd_cluster.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
     let mut taken = Vec::new();
@@ -351,12 +366,23 @@ pub(crate) fn pace(wanted: Duration, median: Duration) -> Duration {
     wanted.max(median * 4).min(Duration::from_secs(2)).max(wanted)
 }
 
-/// Number of writes begun in a period, how many of them succeeded, and their latencies. Open writes count with their duration so
-/// far, because leaving them out would hide the slowest. Failed writes have no latency.
-pub(crate) fn write_stats(ops: &[Op], from: At, until: At) -> (usize, usize, Vec<Duration>) {
-    let writes = || ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < until);
-    let taken = writes().filter(|op| op.outcome != Outcome::Failed).map(Op::latency).collect();
-    (writes().count(), writes().filter(|op| op.acked()).count(), taken)
+/// The writes that began in a period.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct WriteStats {
+    pub writes: usize,
+    /// How many of them have succeeded.
+    pub acked: usize,
+    /// Open writes count with their duration so far, because leaving them out would hide the slowest. Failed writes have no latency.
+    pub latencies: Vec<Duration>,
+}
+
+pub(crate) fn write_stats(ops: &[Op], from: At, until: At) -> WriteStats {
+    let writes: Vec<&Op> = ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < until).collect();
+    WriteStats {
+        writes: writes.len(),
+        acked: writes.iter().filter(|op| op.acked()).count(),
+        latencies: writes.iter().filter(|op| op.outcome != Outcome::Failed).map(|op| op.latency()).collect(),
+    }
 }
 
 /// Highest p99 latency of a cluster that is not overloaded, as a fraction of the election timeout.
@@ -365,15 +391,15 @@ const MAX_P99: f64 = 0.25;
 /// outages.
 const MAX_INTERVAL: f64 = 0.2;
 
-/// A longer interval for an overloaded cluster. `None` if it is not overloaded, or if a longer interval could not detect outages.
+/// Returns a longer interval for an overloaded cluster, or `None` if it is not overloaded, or if a longer interval could not detect outages.
 ///
 /// The latency of single writes is no guide: with three VMs on two slow cores, one write takes 20 ms, but at a hundred per
 /// second each takes 200 ms, and elections happen without a fault.
 pub(crate) fn slower_if_overloaded(interval: Duration, p99: Duration, election: Duration) -> Option<Duration> {
-    slower(interval, election).filter(|_| p99 > election.mul_f64(MAX_P99))
+    if p99 > election.mul_f64(MAX_P99) { slower(interval, election) } else { None }
 }
 
-/// Twice the interval, unless that is too long to detect outages.
+/// Returns twice the interval, unless that is too long to detect outages.
 pub(crate) fn slower(interval: Duration, election: Duration) -> Option<Duration> {
     Some(interval * 2).filter(|slower| *slower <= election.mul_f64(MAX_INTERVAL))
 }
@@ -420,7 +446,7 @@ mod tests {
             value: Some(1),
             member: 0,
             inv: At(inv),
-            ret: At(u64::MAX),
+            ret: STILL_OPEN,
             outcome: Outcome::Unknown,
             answer: None,
             error: None,
@@ -438,10 +464,13 @@ mod tests {
         recorder.end(1, At(11), Err(EtcdError::Other("refused".to_owned())));
         let mut ops = recorder.recorded(At(100));
         let us = Duration::from_micros;
-        assert_eq!(write_stats(&ops, At(5), At(90)), (4, 1, vec![us(2), us(1), us(85), us(80)]));
+        assert_eq!(
+            write_stats(&ops, At(5), At(90)),
+            WriteStats { writes: 4, acked: 1, latencies: vec![us(2), us(1), us(85), us(80)] }
+        );
         ops[1].outcome = Outcome::Failed;
-        assert_eq!(write_stats(&ops, At(5), At(90)), (4, 1, vec![us(2), us(85), us(80)]));
-        assert_eq!(write_stats(&ops, At(10), At(20)), (2, 0, vec![us(85)]));
+        assert_eq!(write_stats(&ops, At(5), At(90)), WriteStats { writes: 4, acked: 1, latencies: vec![us(2), us(85), us(80)] });
+        assert_eq!(write_stats(&ops, At(10), At(20)), WriteStats { writes: 2, acked: 0, latencies: vec![us(85)] });
     }
 
     /// A baseline with writes of half an election timeout is accepted, and 2 % of the writes may take longer.
