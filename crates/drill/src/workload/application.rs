@@ -2,12 +2,11 @@
 
 use super::client;
 use super::context::{LoadContext, Show};
-use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
-use crate::history::pods::{Frame, PodHistory, new_exits};
+use crate::history::pods::{Exit, Frame, PodHistory, new_exits};
 use crate::history::write_pod::{UnknownWritePod, WritePod, identify};
 use crate::workload::world::Application;
 use futures::future::try_join_all;
@@ -24,16 +23,18 @@ use tokio_util::sync::CancellationToken;
 
 /// The pause between two attempts of a probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// The same for probes that start a process, which costs the host far more. The observation needs many attempts even of these.
+/// The pause for probes that start a process, which costs the host far more. The observation needs many attempts even of these.
 const PROCESS_PAUSE: Duration = Duration::from_millis(500);
+/// The pause between two looks at the pods, or at our own connection.
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// How long the API may take to show the pods at the end of a run.
 const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
-/// Shorter than `STEADY`, so that a run notices a new password before it takes the application for recovered.
+/// The pause between two reads of the Secrets. It is shorter than `STEADY`, so that a run notices a new password before it takes
+/// the application for recovered.
 const SECRET_PAUSE: Duration = Duration::from_secs(1);
 const MAX_EVENTS: usize = 2000;
 
-/// Stops when it is dropped.
+/// The background tasks that use and observe the application. They stop when this is dropped.
 pub(crate) struct ApplicationLoad {
     context: Arc<LoadContext>,
     stop_writing: CancellationToken,
@@ -42,7 +43,7 @@ pub(crate) struct ApplicationLoad {
 }
 
 impl ApplicationLoad {
-    /// `history`: what is known before the run.
+    /// Starts the probes, the client and the observers. They add to `history`, which has what is known before the run.
     pub(crate) fn start(
         application: Arc<dyn Application>,
         drill: &Drill,
@@ -53,7 +54,7 @@ impl ApplicationLoad {
     ) -> ApplicationLoad {
         let history = Mutex::new(ApplicationHistory { attempts: vec![Vec::new(); drill.series().len()], ..history });
         let context = Arc::new(LoadContext { application, drill: drill.clone(), timing: timing.clone(), clock, show, history });
-        let (mut observers, mut client, stop_writing) = (JoinSet::new(), JoinSet::new(), CancellationToken::new());
+        let mut observers = JoinSet::new();
         for index in 0..drill.probes.len() {
             observers.spawn(context.clone().keep_probing(index));
         }
@@ -65,6 +66,8 @@ impl ApplicationLoad {
         observers.spawn(context.clone().follow_events());
         observers.spawn(context.clone().follow_secrets());
         observers.spawn(context.clone().keep_connected());
+        let stop_writing = CancellationToken::new();
+        let mut client = JoinSet::new();
         client.spawn(client::run(context.clone(), stop_writing.clone()));
         ApplicationLoad { context, stop_writing, observers, client }
     }
@@ -108,27 +111,37 @@ impl ApplicationLoad {
             let followed = self.context.application.followed_logs().await;
             self.context.read_exit_logs().await;
             let last = self.context.application.logs().await;
-            let history = &mut *self.history();
-            (history.followed_logs, history.logs) = (followed, last);
+            let mut history = self.history();
+            history.followed_logs = followed;
+            history.logs = last;
         }
     }
 }
 
 impl LoadContext {
+    /// Runs the user's own check, which gets the acknowledged values on its standard input.
     async fn run_final_check(&self) {
         let Some(check) = &self.drill.check else { return };
-        let (sent, values) = (self.clock.now(), self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect());
+        let sent = self.clock.now();
+        let values = self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect();
         let failure = self.application.run_check(&check.command, values, check.timeout.of(&self.timing)).await.err();
-        failure.iter().for_each(|failure| (self.show)(&format!("the check: {}", failure.with_its_output())));
+        if let Some(failure) = &failure {
+            (self.show)(&format!("the check: {}", failure.with_its_output()));
+        }
         self.history().final_check = Some(Attempt { sent, ended: self.clock.now(), failure });
     }
 
+    /// Repeats one probe until the observation after the recovery has ended. Shows the output of its first failure that has any.
     async fn keep_probing(self: Arc<Self>, index: usize) {
-        let (probe, mut has_shown_output) = (&self.drill.probes[index], false);
+        let probe = &self.drill.probes[index];
+        let mut has_shown_output = false;
         loop {
             let sent = self.clock.now();
             let failure = self.application.probe(probe, probe.timeout.of(&self.timing)).await.err();
-            if let Some(failure) = failure.as_ref().filter(|failure| !has_shown_output && !failure.output.is_empty()) {
+            if !has_shown_output
+                && let Some(failure) = &failure
+                && !failure.output.is_empty()
+            {
                 (self.show)(&format!("{}: {}", probe.label(index), failure.with_its_output()));
                 has_shown_output = true;
             }
@@ -137,29 +150,33 @@ impl LoadContext {
                 history.attempts[index].push(Attempt { sent, ended: self.clock.now(), failure });
                 history.observation
             };
-            match observation {
-                Some(observation) if observation.to <= self.clock.now() => return,
-                Some(_) if probe.command.is_some() => sleep(PROBE_PAUSE).await,
-                _ => sleep(if probe.address().is_some() { PROBE_PAUSE } else { PROCESS_PAUSE }).await,
+            if observation.is_some_and(|observation| observation.to <= self.clock.now()) {
+                return;
             }
+            // A probe without an address starts a process. A command hurries all the same during the observation, to make enough attempts.
+            let is_frequent = probe.address().is_some() || (observation.is_some() && probe.command.is_some());
+            sleep(if is_frequent { PROBE_PAUSE } else { PROCESS_PAUSE }).await;
         }
     }
 
+    /// Asks the API for the pods, and adds them to the history if they have changed.
     async fn add_frame(&self) -> Result<(), Failure> {
         let sent = self.clock.now();
         let frame = self.application.frame().await?;
         let mut history = self.history();
         // A slow answer must not follow a newer one.
-        if history.last_frame_at.is_none_or(|last| sent >= last) {
-            history.last_frame_at = Some(sent);
-            if history.frames.last().is_none_or(|last| *last != Frame { at: last.at, ..frame.clone() }) {
-                history.frames.push(Frame { at: self.clock.now(), ..frame });
-            }
+        if history.last_frame_at.is_some_and(|last| sent < last) {
+            return Ok(());
+        }
+        history.last_frame_at = Some(sent);
+        let has_changed = history.frames.last().is_none_or(|last| *last != Frame { at: last.at, ..frame.clone() });
+        if has_changed {
+            history.frames.push(Frame { at: self.clock.now(), ..frame });
         }
         Ok(())
     }
 
-    /// While the API does not answer, the last frame stays.
+    /// Keeps the frames up to date. While the API does not answer, the last frame stays.
     async fn follow_pods(self: Arc<Self>) {
         loop {
             let _ = self.add_frame().await;
@@ -167,7 +184,7 @@ impl LoadContext {
         }
     }
 
-    /// A kubelet keeps the log of a container only until its next restart.
+    /// Saves the logs of ended containers soon, because a kubelet keeps them only until the next restart.
     async fn follow_exits(self: Arc<Self>) {
         loop {
             sleep(POLL_PAUSE * 2).await;
@@ -176,14 +193,7 @@ impl LoadContext {
     }
 
     async fn read_exit_logs(&self) {
-        let missing: Vec<_> = {
-            let ApplicationHistory { frames, exit_logs, .. } = &*self.history();
-            let is_latest = |exit| frames.last().iter().flat_map(|frame| &frame.pods).any(|pod| pod.exits.contains(exit));
-            let exits = new_exits(frames)
-                .into_iter()
-                .filter(|(.., exit)| !exit.ended_with_its_node() && !exit_logs.contains_key(&exit.id));
-            exits.filter(|(.., exit)| is_latest(*exit)).map(|(_, pod, exit)| (pod.name.clone(), exit.clone())).collect()
-        };
+        let missing = exits_without_log(&self.history());
         for (pod, exit) in missing {
             if let Some(lines) = self.application.exit_log(&pod, &exit).await {
                 self.history().exit_logs.insert(exit.id, lines);
@@ -214,11 +224,14 @@ impl LoadContext {
     async fn follow_events(self: Arc<Self>) {
         let on_event = |text| {
             let events = &mut self.history().events;
-            events.extend((events.len() < MAX_EVENTS).then(|| Note { at: self.clock.now(), text }));
+            if events.len() < MAX_EVENTS {
+                events.push(Note { at: self.clock.now(), text });
+            }
         };
         self.application.watch_events(&on_event).await;
     }
 
+    /// Moves our connections to another node when theirs stops answering, and records that time, in which attempts do not count.
     /// A node that has crashed looks like a silent application. Only a request to the node itself tells them apart.
     async fn keep_connected(self: Arc<Self>) {
         let mut last_answer = self.clock.now();
@@ -226,7 +239,7 @@ impl LoadContext {
             let sent = self.clock.now();
             if !self.application.is_connected().await {
                 let index = self.history().disconnected.len();
-                self.history().disconnected.push(Gap { from: last_answer, to: At(u64::MAX) });
+                self.history().disconnected.push(Gap::since(last_answer));
                 (self.show)("reconnecting to the cluster; attempts do not count meanwhile");
                 self.application.fail_over().await;
                 while !self.application.is_connected().await {
@@ -240,6 +253,20 @@ impl LoadContext {
             sleep(POLL_PAUSE).await;
         }
     }
+}
+
+/// Returns the ended containers whose logs are not saved yet and can still be read, each with the name of its pod.
+fn exits_without_log(history: &ApplicationHistory) -> Vec<(String, Exit)> {
+    let current_pods = history.frames.last().map_or(&[][..], |frame| &frame.pods);
+    let mut missing = Vec::new();
+    for (_, pod, exit) in new_exits(&history.frames) {
+        // A kubelet has only the log of a container's latest exit.
+        let is_latest = current_pods.iter().any(|pod| pod.exits.contains(exit));
+        if is_latest && !exit.ended_with_its_node() && !history.exit_logs.contains_key(&exit.id) {
+            missing.push((pod.name.clone(), exit.clone()));
+        }
+    }
+    missing
 }
 
 /// Waits until all probes pass and no owner lacks replicas. Calls `on_problem` as soon as there is one, and when it changes.
@@ -257,27 +284,44 @@ pub async fn await_working(
     deadline: Duration,
     on_problem: impl Fn(&Failure),
 ) -> Result<Frame, Failure> {
-    let look = async || {
-        let probe = async |(index, probe): (usize, &Probe)| {
-            application.probe(probe, probe.timeout.of(timing)).await.map_err(|failure| failure.during(probe.label(index)))
-        };
-        try_join_all(drill.probes.iter().enumerate().map(probe)).await?;
-        let frames = [application.frame().await?];
-        let lacking = PodHistory::new(&frames, At::ZERO, &[], Vec::new()).lacking(Gap { from: At::ZERO, to: At::ZERO });
-        let [frame] = frames;
-        let broken = frame.broken().into_iter().find(|(name, _)| drill.setup.is_some() || healthy.contains(name));
-        lacking.first().map(Failure::application).or(broken.map(|(_, why)| Failure::application(why))).map_or(Ok(frame), Err)
-    };
-    let (clock, mut last) = (Clock::start(), String::new());
+    let clock = Clock::start();
+    let mut last_message = String::new();
     loop {
-        match look().await {
-            Err(problem) if problem.blame != Blame::User && clock.now() < At::after(deadline) => {
-                if std::mem::replace(&mut last, problem.message.clone()) != problem.message {
-                    on_problem(&problem);
-                }
-                sleep(POLL_PAUSE).await;
-            }
-            result => return result,
+        let problem = match check_working(application, drill, timing, healthy).await {
+            Ok(frame) => return Ok(frame),
+            Err(problem) => problem,
+        };
+        if problem.blame == Blame::User || clock.now() >= At::after(deadline) {
+            return Err(problem);
         }
+        if problem.message != last_message {
+            on_problem(&problem);
+            last_message = problem.message;
+        }
+        sleep(POLL_PAUSE).await;
+    }
+}
+
+/// Takes one look for [`await_working`]. Returns the pods, or the first problem.
+async fn check_working(
+    application: &dyn Application,
+    drill: &Drill,
+    timing: &Timing,
+    healthy: &BTreeSet<String>,
+) -> Result<Frame, Failure> {
+    let attempts = drill.probes.iter().enumerate().map(async |(index, probe)| {
+        application.probe(probe, probe.timeout.of(timing)).await.map_err(|failure| failure.during(probe.label(index)))
+    });
+    try_join_all(attempts).await?;
+
+    let frame = application.frame().await?;
+    let pods = PodHistory::new(std::slice::from_ref(&frame), At::ZERO, &[], Vec::new());
+    if let Some(lacking) = pods.lacking(Gap { from: At::ZERO, to: At::ZERO }).first() {
+        return Err(Failure::application(lacking));
+    }
+    let broken = frame.broken().into_iter().find(|(name, _)| drill.setup.is_some() || healthy.contains(name));
+    match broken {
+        Some((_, why)) => Err(Failure::application(why)),
+        None => Ok(frame),
     }
 }

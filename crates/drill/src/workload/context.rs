@@ -28,7 +28,7 @@ impl LoadContext {
         lock(&self.history)
     }
 
-    /// The pods that took part in all writes of a trace. `None`: it has no write.
+    /// Returns the pods that took part in all writes of a trace, or `None` if it has no write.
     pub(super) async fn pods_in(&self, trace: &WriteTrace) -> Option<BTreeSet<String>> {
         let mut pods = BTreeSet::new();
         for server in trace.common_servers()? {

@@ -32,8 +32,8 @@ pub(crate) enum Replay {
 
 /// Replays all changes below a prefix from one member's history, from revision `from` until at least `to`.
 pub(crate) async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadline: Duration) -> Result<Replay, EtcdError> {
-    let mut changes = Vec::new();
     let work = async {
+        let mut changes = Vec::new();
         let mut client = link.client().await?;
         let options = WatchOptions::new().with_prefix().with_start_revision(from);
         let mut stream = client.watch(prefix, Some(options)).await?;
@@ -43,21 +43,19 @@ pub(crate) async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadli
             };
             if message.canceled() {
                 if message.compact_revision() > 0 {
-                    return Ok(false);
+                    return Ok(Replay::Compacted);
                 }
                 return Err(EtcdError::Other(format!("the watch was cancelled: {}", message.cancel_reason())));
             }
             changes.extend(puts(prefix, message.events()));
         }
-        Ok(true)
+        Ok(Replay::Complete(changes))
     };
-    let complete = cluster_time::timeout(deadline, work).await.unwrap_or(Err(EtcdError::Silent(deadline)))?;
-    Ok(if complete { Replay::Complete(changes) } else { Replay::Compacted })
+    cluster_time::timeout(deadline, work).await.unwrap_or(Err(EtcdError::Silent(deadline)))
 }
 
-/// The puts in a watch response.
+/// Returns the changes that the puts among the events of a watch have made.
 pub(crate) fn puts(prefix: &str, events: &[etcd_client::Event]) -> Vec<Change> {
-    let put = |event: &&etcd_client::Event| event.event_type() == EventType::Put;
-    let read = |event: &etcd_client::Event| event.kv().and_then(|kv| change(prefix, kv.key(), kv.value(), kv.mod_revision()));
-    events.iter().filter(put).filter_map(read).collect()
+    let written = events.iter().filter(|event| event.event_type() == EventType::Put).filter_map(|event| event.kv());
+    written.filter_map(|kv| change(prefix, kv.key(), kv.value(), kv.mod_revision())).collect()
 }

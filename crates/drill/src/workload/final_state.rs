@@ -3,9 +3,9 @@
 use crate::check::id::CheckId;
 use crate::file::drill::Keys;
 use crate::history::etcd::{FinalState, Hashed, LogSource, WatchLog};
-use crate::history::ops::Change;
+use crate::history::ops::{Change, Member};
 use crate::history::record::Record;
-use crate::workload::etcd_keys::{Replay, read_prefix};
+use crate::workload::etcd_keys::{Replay, read_prefix, replay};
 use crate::workload::telemetry::Telemetry;
 use futures::future::join_all;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
@@ -36,6 +36,8 @@ pub(crate) async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &
     }
 }
 
+/// Reads the log from the best source that there is: the keys themselves if each was written once, or else a replay of etcd's history,
+/// or else, if that was compacted, the watches of the run. The error says why there is none.
 async fn try_read_log(
     etcd_cluster: &EtcdCluster,
     prefix: &str,
@@ -43,41 +45,52 @@ async fn try_read_log(
     telemetry: &Telemetry,
 ) -> Result<FinalLog, String> {
     let deadline = etcd_cluster.ask_timeout() * 5;
-    let (revision, held) = first_answer(etcd_cluster, |link| async move { read_prefix(&link, prefix, deadline).await }).await?;
-    let last = held.iter().map(|change| change.revision).max().unwrap_or(0);
-    // Give the watches time to catch up. Changes that they miss after this count as failures.
-    let caught_up = || async {
-        let behind = telemetry.watched_revisions().into_iter().filter(|to| *to < last).count();
-        if behind == 0 { Readiness::Ready(()) } else { Readiness::NotYet(format!("{behind} watches are behind")) }
-    };
+    let (revision, stored) = first_answer(etcd_cluster, |link| async move { read_prefix(&link, prefix, deadline).await }).await?;
+    let last_change = stored.iter().map(|change| change.revision).max().unwrap_or(0);
+    // I10 is the invariant that watches deliver every change.
     if !record.drill.expect.waive.iter().any(|id| id == CheckId::I10.as_str()) {
-        let _ = wait::until("the watches", etcd_cluster.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
+        await_watches(telemetry, last_change, etcd_cluster.ask_timeout() * 2).await;
     }
     if record.drill.load.keys == Keys::Append {
-        return Ok(FinalLog { log: held, source: LogSource::Keys, revision });
+        return Ok(FinalLog { log: stored, source: LogSource::Keys, revision });
     }
-    let shown = record.ops.iter().filter_map(|op| op.answer).map(|answer| answer.revision).min();
-    let Some(from) = replay_start(shown, last) else {
+
+    let lowest_answered = record.ops.iter().filter_map(|op| op.answer).map(|answer| answer.revision).min();
+    let Some(from) = replay_start(lowest_answered, last_change) else {
         return Ok(FinalLog { log: vec![], source: LogSource::Replay, revision });
     };
-    let replay = |link: Arc<Link>| async move { super::etcd_keys::replay(&link, prefix, from, last, deadline).await };
-    match first_answer(etcd_cluster, replay).await? {
-        Replay::Complete(log) => {
-            let log = log.into_iter().filter(|change| change.revision <= last).collect();
+    match first_answer(etcd_cluster, |link| async move { replay(&link, prefix, from, last_change, deadline).await }).await? {
+        Replay::Complete(mut log) => {
+            log.retain(|change| change.revision <= last_change);
             Ok(FinalLog { log, source: LogSource::Replay, revision })
         }
         // A watch that delivered the last change has seen the complete history.
-        Replay::Compacted if telemetry.watched_revisions().into_iter().any(|to| to >= last) => {
-            Ok(FinalLog { log: held, source: LogSource::Watches, revision })
+        Replay::Compacted if telemetry.watched_revisions().into_iter().any(|delivered| delivered >= last_change) => {
+            Ok(FinalLog { log: stored, source: LogSource::Watches, revision })
         }
         Replay::Compacted => Err("history was compacted, and no watch delivered the last change".to_owned()),
     }
 }
 
-/// Revision at which to start the replay: the lowest one in any response, but at most `last`, in case the store was reset to an
-/// older state. `None` if the store has no keys of the run, as the replay would wait forever.
-fn replay_start(shown: Option<i64>, last: i64) -> Option<i64> {
-    (last > 0).then(|| shown.unwrap_or(1).clamp(1, last))
+/// Gives the watches time to catch up with a revision. Changes that they miss after this count as failures.
+async fn await_watches(telemetry: &Telemetry, revision: i64, timeout: Duration) {
+    let caught_up = wait::until(
+        "the watches",
+        timeout,
+        Duration::from_millis(50),
+        |_| (),
+        || async {
+            let behind = telemetry.watched_revisions().into_iter().filter(|delivered| *delivered < revision).count();
+            if behind == 0 { Readiness::Ready(()) } else { Readiness::NotYet(format!("{behind} watches are behind")) }
+        },
+    );
+    let _ = caught_up.await;
+}
+
+/// Returns the revision at which to start the replay: the lowest one in any response, but at most `last`, in case the store was
+/// reset to an older state. Returns `None` if the store has no keys of the run, as the replay would wait forever.
+fn replay_start(lowest_answered: Option<i64>, last: i64) -> Option<i64> {
+    (last > 0).then(|| lowest_answered.unwrap_or(1).clamp(1, last))
 }
 
 /// Asks the members one after the other and returns the first successful response. The error lists all failures.
@@ -113,36 +126,10 @@ pub(crate) fn surviving_changes(delivered: Vec<Change>, held: &[Change], revisio
 
 /// Reads hashes, IDs, member lists, alarms, logs and process identities of all members.
 pub(crate) async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, after: &mut FinalState) {
-    let deadline = etcd_cluster.ask_timeout();
-    for round in 0..HASH_ROUNDS {
-        if round > 0 {
-            sleep(Duration::from_secs(1)).await;
-        }
-        let statuses = statuses(etcd_cluster).await;
-        let revision = statuses.iter().filter_map(|s| s.as_ref().ok()).map(|s| s.revision).min().unwrap_or(0);
-        let hashes = (0..etcd_cluster.members.len()).map(|member| async move {
-            let hash = match etcd_cluster.link(member) {
-                Some(link) => {
-                    let hash = link.hash(revision, deadline * 2).await.map_err(|error| error.to_string());
-                    hash.map(|hash| (hash.hash, hash.compact_revision))
-                }
-                None => Err("no such member".to_owned()),
-            };
-            Hashed { member, hash }
-        });
-        let hashes = join_all(hashes).await;
-        let first = hashes.first().map(|hashed| hashed.hash.clone());
-        let equal = hashes.iter().all(|hashed| hashed.hash.is_ok() && Some(&hashed.hash) == first.as_ref());
-        after.hash_revision = revision;
-        after.hashes = hashes;
-        after.ids = statuses.iter().map(|s| s.as_ref().ok().map(|s| s.id)).collect();
-        if equal {
-            break;
-        }
-    }
+    read_hashes(etcd_cluster, after).await;
     let lists = (0..etcd_cluster.members.len()).map(|member| async move {
         let link = etcd_cluster.link(member).ok_or("no such member")?;
-        link.members(deadline).await.map_err(|error| error.to_string())
+        link.members(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())
     });
     after.lists = join_all(lists).await;
     after.alarms = list_alarms(etcd_cluster).await.map_err(|error| error.message);
@@ -151,6 +138,36 @@ pub(crate) async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Inje
     after.processes = injector.processes().await.map_err(|error| error.to_string());
 }
 
+/// Reads the ID of each member, and its hash of the history up to a revision that all of them have. Tries again for a few seconds if
+/// the hashes differ or one is missing, and keeps the last result.
+async fn read_hashes(etcd_cluster: &EtcdCluster, after: &mut FinalState) {
+    for round in 0..HASH_ROUNDS {
+        if round > 0 {
+            sleep(Duration::from_secs(1)).await;
+        }
+        let statuses = statuses(etcd_cluster).await;
+        let revision = statuses.iter().flatten().map(|status| status.revision).min().unwrap_or(0);
+        after.hashes = join_all((0..etcd_cluster.members.len()).map(|member| read_hash(etcd_cluster, member, revision))).await;
+        after.hash_revision = revision;
+        after.ids = statuses.iter().map(|status| status.as_ref().ok().map(|status| status.id)).collect();
+        if after.hashes.iter().all(|hashed| hashed.hash.is_ok() && hashed.hash == after.hashes[0].hash) {
+            break;
+        }
+    }
+}
+
+async fn read_hash(etcd_cluster: &EtcdCluster, member: Member, revision: i64) -> Hashed {
+    let hash = match etcd_cluster.link(member) {
+        Some(link) => {
+            let answer = link.hash(revision, etcd_cluster.ask_timeout() * 2).await;
+            answer.map(|answer| (answer.hash, answer.compact_revision)).map_err(|error| error.to_string())
+        }
+        None => Err("no such member".to_owned()),
+    };
+    Hashed { member, hash }
+}
+
+/// Returns the identity of each member's etcd process, which changes with a restart. It is `None` where it cannot be read.
 pub(crate) async fn incarnations(etcd_cluster: &EtcdCluster, injector: &dyn Injector) -> Vec<Option<String>> {
     join_all(etcd_cluster.members.iter().map(|member| async { injector.incarnation(&member.node).await.ok() })).await
 }

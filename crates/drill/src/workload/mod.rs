@@ -15,7 +15,7 @@ pub use client::rehearsal;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// For values that no change leaves half done, such as a history that only grows. They are consistent even after a panic.
+/// Locks a mutex, even if it is poisoned. Use it for values that no change leaves half done, such as a history that only grows.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -19,16 +19,19 @@ use tokio::task::JoinSet;
 
 /// Shortest time between two status requests to one member.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// Longest time between them. Upgrades always use it: they do not time elections, and need the CPU for starting servers.
+/// The longest time between two status requests. Upgrades always use it: they do not time elections, and need the CPU for
+/// starting servers.
 pub(crate) const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// A watch that is silent for this long, even after a progress request, is reopened, as its connection may be dead.
 const WATCH_SILENCE: Duration = Duration::from_secs(2);
 
-/// Time between two status requests to one member. Longer on slow clusters: every request costs an emulated member CPU time.
+/// Returns the time between two status requests to one member. It is longer on slow clusters, because every request costs an
+/// emulated member CPU time.
 pub(crate) fn pace(median: Duration, election: Duration) -> Duration {
     SAMPLE_EVERY.max(median / 4).max(election / 20).min(SLOWEST_PACE)
 }
 
+/// The background tasks that sample and watch each etcd member.
 pub(crate) struct Telemetry {
     samples: Arc<Mutex<Vec<Sample>>>,
     logs: Vec<Arc<Mutex<WatchLog>>>,
@@ -37,17 +40,21 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    /// `from`: first revision that the watches deliver. `every`: time between two status requests to one member.
+    /// Starts to ask each member for its status at the interval `every`, and to watch the keys below `prefix` from the revision
+    /// `from` on.
     pub(crate) fn start(etcd_cluster: &EtcdCluster, prefix: &str, from: i64, every: Duration, clock: Clock) -> Telemetry {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let mut logs = Vec::new();
         for member in 0..etcd_cluster.members.len() {
-            let (Some(asked), Some(watched)) = (etcd_cluster.link(member), etcd_cluster.link(member)) else { continue };
-            tasks.spawn(sample_loop(asked, member, every, etcd_cluster.ask_timeout(), clock, samples.clone(), stopped.clone()));
+            let Some(status_link) = etcd_cluster.link(member) else { continue };
+            let Some(watch_link) = etcd_cluster.link(member) else { continue };
+            let sampler =
+                Sampler { link: status_link, member, timeout: etcd_cluster.ask_timeout(), clock, samples: samples.clone() };
+            tasks.spawn(sampler.keep_sampling(every, stopped.clone()));
             let log = Arc::new(Mutex::new(WatchLog { member, from, ..WatchLog::default() }));
-            tasks.spawn(watch_loop(watched, prefix.to_owned(), from, log.clone(), stopped.clone()));
+            tasks.spawn(watch_loop(watch_link, prefix.to_owned(), from, log.clone(), stopped.clone()));
             logs.push(log);
         }
         Telemetry { samples, logs, stop, tasks }
@@ -73,30 +80,36 @@ impl Telemetry {
     }
 }
 
-async fn sample_loop(
+/// Asks one member for its status.
+#[derive(Clone)]
+struct Sampler {
     link: Arc<Link>,
     member: Member,
-    every: Duration,
-    deadline: Duration,
+    timeout: Duration,
     clock: Clock,
     samples: Arc<Mutex<Vec<Sample>>>,
-    stopped: watch::Receiver<bool>,
-) {
-    let mut tick = cluster_time::interval(every);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut questions = JoinSet::new();
-    while !*stopped.borrow() {
-        tick.tick().await;
-        while questions.try_join_next().is_some() {}
-        let (link, samples) = (link.clone(), samples.clone());
-        questions.spawn(async move {
-            let sent = clock.now();
-            let (status, error) = match link.status(deadline).await {
-                Ok(status) => (Some(status), None),
-                Err(error) => (None, Some(error.to_string())),
-            };
-            lock(&samples).push(Sample { member, sent, at: clock.now(), status, error });
-        });
+}
+
+impl Sampler {
+    /// Starts a request at each tick, without waiting for earlier ones to end.
+    async fn keep_sampling(self, interval: Duration, stopped: watch::Receiver<bool>) {
+        let mut ticker = cluster_time::interval(interval);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut requests = JoinSet::new();
+        while !*stopped.borrow() {
+            ticker.tick().await;
+            while requests.try_join_next().is_some() {}
+            requests.spawn(self.clone().take_sample());
+        }
+    }
+
+    async fn take_sample(self) {
+        let sent = self.clock.now();
+        let (status, error) = match self.link.status(self.timeout).await {
+            Ok(status) => (Some(status), None),
+            Err(error) => (None, Some(error.to_string())),
+        };
+        lock(&self.samples).push(Sample { member: self.member, sent, at: self.clock.now(), status, error });
     }
 }
 
@@ -115,6 +128,8 @@ async fn watch_loop(link: Arc<Link>, prefix: String, from: i64, log: Arc<Mutex<W
     }
 }
 
+/// Opens one watch at the revision `next`, and adds its changes to `log` until it ends or falls silent. Advances `next`, so that
+/// the following watch continues without a gap. Marks the log as broken if that revision has been compacted.
 async fn follow(link: &Link, prefix: &str, next: &mut i64, log: &Mutex<WatchLog>) -> Result<(), EtcdError> {
     let options = WatchOptions::new().with_prefix().with_start_revision(*next);
     let opening = async { Ok::<_, EtcdError>(link.client().await?.watch(prefix, Some(options)).await?) };

@@ -30,9 +30,9 @@ pub struct ClientPipes {
     pub(crate) process: Box<dyn Send>,
 }
 
-/// Every method limits its own duration.
+/// The user's application, as a run sees it. Every method limits its own duration.
 pub trait Application: Send + Sync {
-    /// One attempt of a probe.
+    /// Makes one attempt of a probe.
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
     /// Starts one copy of the user's client. `number` counts the copies from 0.
     ///
@@ -44,9 +44,9 @@ pub trait Application: Send + Sync {
     fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {
         Box::pin(async { Vec::new() })
     }
-    /// Only exit code 1 is the application's failure.
+    /// Runs the user's final check with `input` on its standard input. Only exit code 1 is the application's failure.
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
-    /// Any failure may be the application's, unless the shell could not start a program.
+    /// Runs a command of the drill file. Any failure may be the application's, unless the shell could not start a program.
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// The servers that the copies of the client have reached so far.
@@ -66,21 +66,22 @@ pub trait Application: Send + Sync {
     fn pods_at(&self, _server: SocketAddr) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async { Vec::new() })
     }
-    /// Leads the client's new connections through such Services, and through that of its URL, to this endpoint, counted from 0.
-    /// `None`: as for a pod.
+    /// Leads the client's new connections through sticky or headless Services, and through that of its URL, to this endpoint,
+    /// counted from 0. With `None`, they are routed like those of a pod again.
     fn steer(&self, endpoint: Option<usize>);
 
     /// The application's pods, their owners and the nodes. The caller sets its time.
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>>;
-    /// Its running pods, and whether each matches the label selector.
+    /// Lists the application's running pods, and whether each matches the label selector.
     fn pods<'a>(&'a self, selector: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>>;
     /// Fails if the fault would destroy the user's work.
     fn check_harm<'a>(&'a self, fault: &'a Fault, chosen: &'a Chosen, hold: Duration) -> BoxFuture<'a, Result<(), FaultError>>;
-    /// The last lines of a container's previous run. `pod`: as in a frame. `None`: its kubelet does not answer.
+    /// Returns the last lines of a container's previous run, or `None` if its kubelet does not answer. `pod` is its name in a
+    /// frame.
     fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>>;
     /// Calls `on_event` for each new event of Kubernetes. Never returns.
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()>;
-    /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+    /// Returns the last log lines of the pods that look worst, by `POD/CONTAINER (STATUS)`.
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
     /// What must not be shown: the drill's logins, and the values of the application's Secrets.
     fn secrets(&self) -> Arc<Secrets>;
@@ -92,16 +93,16 @@ pub trait Application: Send + Sync {
     fn follow_logs(&self, _clock: Clock) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
-    /// The newest of those lines, in the order of time.
+    /// Returns the newest lines that `follow_logs` has collected, in the order of time.
     fn followed_logs(&self) -> BoxFuture<'_, Vec<LogLine>> {
         Box::pin(async { Vec::new() })
     }
 
     /// Whether the node that carries the connections of probes and the client answers, and should keep them.
     fn is_connected(&self) -> BoxFuture<'_, bool>;
-    /// Lets the best node that answers carry them.
+    /// Moves the connections of the probes and the client to the best node that answers.
     fn fail_over(&self) -> BoxFuture<'_, ()>;
-    /// Keeps them away from these nodes until the next call. Returns whether that has closed open connections.
+    /// Keeps those connections away from these nodes until the next call. Returns whether that has closed open connections.
     fn avoid(&self, nodes: &BTreeSet<NodeName>) -> bool;
 }
 

@@ -1,6 +1,7 @@
 //! Asks the client for one read, one write and another read, so that mistakes show without a run.
 
-use super::{Conversation, Reply, Request, too_many_values};
+use super::protocol::{Reply, Request, too_many_values};
+use super::{Conversation, last_lines};
 use crate::file::drill::Drill;
 use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Outcome;
@@ -18,8 +19,11 @@ use std::time::Duration;
 /// Receives what was tried, and its answer. Both are for the terminal only.
 pub type OnAnswer<'a> = &'a mut dyn FnMut(&str, Result<String, Failure>);
 
-/// Returns the values that the application should have now. `fallback_value` is written if the existing values cannot be read.
-/// Nothing is written if the first read has been answered by something other than the application.
+/// Starts the client, and asks it to read, to write one value, and to read again. Reports each answer to `on_answer`, and returns
+/// the values that the application should have now.
+///
+/// `fallback_value` is written if the existing values cannot be read. Nothing is written if the first read has been answered by
+/// something other than the application.
 pub async fn rehearse(
     application: Arc<dyn Application>,
     drill: &Drill,
@@ -28,17 +32,19 @@ pub async fn rehearse(
     on_wait: &dyn Fn(&str),
     on_answer: OnAnswer<'_>,
 ) -> Vec<u64> {
-    let (Some(client), mut values) = (&drill.client, Vec::new()) else { return Vec::new() };
-    let (show, history) = (Arc::new(|_: &str| ()), Mutex::default());
+    let Some(client) = &drill.client else { return Vec::new() };
+    let show = Arc::new(|_: &str| ());
+    let history = Mutex::default();
     let context = LoadContext { application, drill: drill.clone(), timing: timing.clone(), clock: Clock::start(), show, history };
     let mut copy = match Conversation::start(&context, client, 0) {
         Ok(copy) => copy,
         Err(failure) => {
             on_answer("client", Err(failure));
-            return values;
+            return Vec::new();
         }
     };
 
+    let mut values = Vec::new();
     let read = copy.read_once(client.start_timeout(timing)).await;
     on_answer("client: read", read.as_ref().map(describe).map_err(Failure::clone));
     // Until the cluster has a `db`, that name may lead to the user's real database.
@@ -56,13 +62,10 @@ pub async fn rehearse(
         return values;
     }
 
-    context.history().writes.adds.push(Add { sent: context.clock.now(), answered: None, outcome: Outcome::Unknown });
-    let timeout = client.timeout.of(timing);
-    let reply = copy.ask(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), timeout).await;
-    let added = copy.expect_ok(reply, timeout).await;
-    let meaning = context.history().writes.acknowledgement.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
-    on_answer(&format!("client: add {value}"), added.as_ref().map(|_| format!("acknowledged{meaning}")).map_err(Failure::clone));
-    if added.is_ok() {
+    let added = copy.add_once(value).await;
+    let is_acknowledged = added.is_ok();
+    on_answer(&format!("client: add {value}"), added);
+    if is_acknowledged {
         values.push(value);
         on_answer("client: read", copy.await_value(value, on_wait).await);
     }
@@ -70,7 +73,7 @@ pub async fn rehearse(
 }
 
 impl Conversation<'_> {
-    /// Any answer except `ok` is an error.
+    /// Turns any reply except `ok` into an error. If there was no proper reply, ends the client, and adds its standard error.
     async fn expect_ok(&mut self, reply: Result<Option<Reply>, Failure>, timeout: Duration) -> Result<Reply, Failure> {
         let mut failure = match reply {
             Ok(Some(reply @ Reply { result: Outcome::Ok, .. })) => return Ok(reply),
@@ -86,8 +89,21 @@ impl Conversation<'_> {
             )),
             Err(failure) => failure,
         };
-        failure.output += &Failure::user("").with_output(&self.last_words().await).output;
+        failure.output += &last_lines(&self.last_words().await);
         Err(failure)
+    }
+
+    /// Writes the only value of the rehearsal, and describes its acknowledgement.
+    async fn add_once(&mut self, value: u64) -> Result<String, Failure> {
+        let context = self.context;
+        context.history().writes.adds.push(Add { sent: context.clock.now(), answered: None, outcome: Outcome::Unknown });
+        let timeout = self.client.timeout.of(&context.timing);
+        let reply = self.ask_to_add(0, value, timeout).await;
+        self.expect_ok(reply, timeout).await?;
+        Ok(match &context.history().writes.acknowledgement {
+            Some(meaning) => format!("acknowledged ({meaning})"),
+            None => "acknowledged".to_owned(),
+        })
     }
 
     async fn read_once(&mut self, timeout: Duration) -> Result<ReplicaValues, Failure> {
@@ -95,14 +111,15 @@ impl Conversation<'_> {
         self.expect_ok(reply, timeout).await?.take_values()
     }
 
-    /// Replicas get their usual time to catch up.
+    /// Reads until every replica has the value exactly once, and describes that read. Replicas get their usual time to catch up.
     async fn await_value(&mut self, value: u64, on_wait: &dyn Fn(&str)) -> Result<String, Failure> {
-        let (began, settle) = (Instant::now(), self.client.settle.of(&self.context.timing));
+        let began = Instant::now();
+        let settle = self.client.settle.of(&self.context.timing);
         let mut notice =
             Some(format!("waiting up to {} (client.settle) until a read has the value {value}", cluster_time::describe(settle)));
         loop {
             let replicas = self.read_once(settle).await?;
-            if replicas.values().all(|values| values.iter().filter(|it| **it == value).count() == 1) {
+            if replicas.values().all(|values| values.iter().filter(|found| **found == value).count() == 1) {
                 return Ok(describe(&replicas));
             } else if began.elapsed() >= settle {
                 return Err(Failure::application(format!(
@@ -118,11 +135,12 @@ impl Conversation<'_> {
     }
 }
 
+/// Describes a read, as in "3 values (highest: 7) from db-0, 0 values from db-1".
 fn describe(replicas: &ReplicaValues) -> String {
-    let one = |(replica, values): (&String, &Vec<u64>)| {
+    let descriptions = replicas.iter().map(|(replica, values)| {
         let highest = values.iter().max().map(|value| format!(" (highest: {value})")).unwrap_or_default();
         let source = if replica.is_empty() { String::new() } else { format!(" from {}", one_line(replica)) };
         format!("{}{highest}{source}", counted(values.len(), "value"))
-    };
-    replicas.iter().map(one).collect::<Vec<_>>().join(", ")
+    });
+    descriptions.collect::<Vec<_>>().join(", ")
 }

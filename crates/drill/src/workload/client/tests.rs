@@ -10,6 +10,7 @@ use crate::simulation::world::World;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
 use std::sync::Mutex;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 
 /// Takes longer than `settle` to start, answers the first read, and then prints one entry of `answers` for each further request. It gets
 /// one `add`, then the final read.
@@ -38,7 +39,7 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
         errors: Box::pin(tokio::io::empty()),
         process: Box::new(()),
     };
-    converse(&mut [Conversation::new(&context, client, 0, pipes)], &stop).await.map_err(|(_, failure)| failure)?;
+    converse(&mut [Conversation::new(&context, client, 0, pipes)], &stop).await.map_err(|error| error.failure)?;
     Ok(context.history().writes.clone())
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn trial_writes_limit(endpoints: usize, client: &Client, timing: &Tim
     if endpoints > 1 { for_each.mul_f64(endpoints as f64) } else { Duration::ZERO }
 }
 
-/// No other copy of the client may write meanwhile.
+/// Writes through each endpoint behind the client's URL, until two pods have accepted a write. No other copy of the client may
+/// write meanwhile.
 pub(super) async fn find_alternatives(context: &LoadContext, client: &Client) -> Alternatives {
     if client.url.is_none() {
         return if context.application.hidden_endpoints() > 1 { Alternatives::Untested } else { Alternatives::None };
@@ -48,7 +49,8 @@ pub(super) async fn find_alternatives(context: &LoadContext, client: &Client) ->
     Alternatives::Accepting(accepting)
 }
 
-/// If the client itself is broken, its other copies report that.
+/// Writes a few values with a new copy of the client, and returns where they have gone. If the client itself is broken, its other
+/// copies report that.
 async fn write_with_new_process(context: &LoadContext, client: &Client) -> WriteTrace {
     let mut trace = WriteTrace::default();
     let Ok(mut copy) = Conversation::start(context, client, 0) else { return trace };
