@@ -1,5 +1,5 @@
 //! A sweep is a search whose schedules are single faults: every applicable one on every role. This plans them, and arranges the
-//! search's results as a matrix. No I/O.
+//! search's results as a matrix. It does no I/O.
 
 mod aim;
 
@@ -10,7 +10,7 @@ use crate::report::table::table;
 use crate::search::draw::Schedule;
 use crate::search::result::RunResult;
 use crate::search::{Run, Search};
-use crate::sweep::aim::{Aim, Planner};
+use crate::sweep::aim::{Aim, AimPlanner};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::kinds::PRESETS;
@@ -27,20 +27,21 @@ use std::collections::BTreeMap;
 pub struct Cell {
     /// The label selector of its pods, the name of one pod, or a phrase such as "the pod that takes the writes".
     pub role: String,
-    /// One of [`PRESETS`].
+    /// The name of its fault in [`PRESETS`].
     pub fault: String,
-    /// The schedule of its first run.
+    /// The schedule of the cell's first run.
     pub schedule: Schedule,
-    /// The targets that its runs take in turn. Empty if they all have that of `schedule`.
+    /// The targets that its runs take in turn. It is empty if they all have the target of `schedule`.
     #[serde(default)]
     turns: Vec<FaultTarget>,
     /// Why the fault cannot affect this role. Such a cell is listed, but never run.
     not_applicable: Option<String>,
 }
 
-/// All cells of a drill. `pods`: those of its namespaces. `write_pod`: the one that takes the writes, if that is known.
+/// Plans all cells of a drill. `pods` are those of its namespaces, and `write_pod` is the one that takes the writes, if that is
+/// known.
 pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView, write_pod: Option<&str>) -> Vec<Cell> {
-    let planner = Planner::new(drill, pods, cluster, write_pod);
+    let planner = AimPlanner::new(drill, pods, cluster, write_pod);
     let mut cells = Vec::new();
     for (name, fault) in PRESETS {
         let fault = fault.or_stall(drill.derived_stall_ms());
@@ -56,7 +57,7 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView, write_pod: Opti
     cells
 }
 
-/// The drill's own time, but at least long enough for someone to notice the fault.
+/// Returns how long a fault lasts: the drill's own time, but at least long enough for someone to notice the fault.
 fn hold(fault: &Fault, drill: &Drill) -> DurationExpr {
     let least = fault.kind().profile().map_or(0.0, |profile| profile.min_hold_s.into());
     let own = drill.hold.clone().unwrap_or_else(|| DurationExpr::seconds(1.0));
@@ -66,11 +67,11 @@ fn hold(fault: &Fault, drill: &Drill) -> DurationExpr {
 /// A cell of one drill, with its runs so far.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
-    /// Its column in the matrix.
+    /// The drill, which is its column in the matrix.
     pub drill: &'a Drill,
-    /// Its row in the matrix.
+    /// The cell, which is its row in the matrix.
     pub cell: &'a Cell,
-    /// Has the runs of all cells of this drill.
+    /// The search that has the runs of all cells of this drill.
     pub search: &'a Search,
 }
 
@@ -79,7 +80,7 @@ impl<'a> Entry<'a> {
         self.search.runs.iter().filter(|run| run.schedule.suffix == self.cell.schedule.suffix)
     }
 
-    /// Without one that has only shown that the fault does not apply.
+    /// Returns the results of its runs, except one that has only shown that the fault does not apply.
     pub fn results(self) -> impl Iterator<Item = &'a RunResult> {
         self.runs().map(|run| &run.result).filter(|result| result.not_applicable.is_none())
     }
@@ -99,13 +100,13 @@ impl<'a> Entry<'a> {
         self.runs().filter_map(|run| self.search.repetition(self.drill, run)).last()
     }
 
-    /// Runs are not deterministic, so this counts them and never says "safe".
+    /// Describes its results, as in "FAILED 1 of 3 runs". Runs are not deterministic, so this counts them and never says "safe".
     pub fn tally(self) -> String {
-        let count = |wanted| self.results().filter(|run| run.verdict == wanted).count();
-        let (failed, invalid) = (count(DrillOutcome::Fail), count(DrillOutcome::Invalid));
-        let valid = failed + count(DrillOutcome::Pass);
-        let (word, some) = if failed > 0 { ("FAILED", failed) } else { ("passed", valid) };
-        let results = format!("{word} {some} of {}", counted(valid, "run"));
+        let failed = self.count(DrillOutcome::Fail);
+        let invalid = self.count(DrillOutcome::Invalid);
+        let valid = failed + self.count(DrillOutcome::Pass);
+        let runs = counted(valid, "run");
+        let results = if failed > 0 { format!("FAILED {failed} of {runs}") } else { format!("passed {valid} of {runs}") };
         match (valid, invalid) {
             (0, 0) if self.not_applicable().is_some() => "not applicable".to_owned(),
             (0, 0) => "not run yet".to_owned(),
@@ -115,6 +116,10 @@ impl<'a> Entry<'a> {
         }
     }
 
+    fn count(self, verdict: DrillOutcome) -> usize {
+        self.results().filter(|run| run.verdict == verdict).count()
+    }
+
     /// The tally, followed by the pods that its valid runs have hit, and by what their PASS does not show.
     pub fn outcome(self) -> String {
         let Some(coverage) = Coverage::together(self.results().flat_map(|run| &run.coverage)) else { return self.tally() };
@@ -122,12 +127,13 @@ impl<'a> Entry<'a> {
         format!("{}{} · {}", self.tally(), if is_empty_pass { ", but reached no claim" } else { "" }, coverage.describe_hit())
     }
 
-    /// `wanted`: the number of runs for each cell.
+    /// Returns how many runs it still needs, if each cell should have `wanted` of them.
     pub fn runs_left(self, wanted: usize) -> usize {
         if self.not_applicable().is_some() { 0 } else { wanted.saturating_sub(self.results().count()) }
     }
 
-    /// The runs of a cell have consecutive numbers, and so consecutive seeds, which take the pods of a role in turn.
+    /// Returns the schedule of its next run. The runs of a cell have consecutive numbers, and so consecutive seeds, which take
+    /// the pods of a role in turn.
     pub fn next_schedule(self) -> Schedule {
         let Cell { schedule, turns, .. } = self.cell;
         let earlier_runs = self.runs().count();
@@ -138,12 +144,13 @@ impl<'a> Entry<'a> {
         Schedule { number: earlier_runs as u64 + 1, steps, ..schedule.clone() }
     }
 
+    /// Returns the position of its fault in [`PRESETS`], which decides the order of runs and rows.
     fn rank(self) -> Option<usize> {
         PRESETS.iter().position(|(fault, _)| *fault == self.cell.fault)
     }
 }
 
-/// The entry to run next. Every one runs once before any runs twice. `None`: each has its `wanted` runs.
+/// Returns the entry to run next, or `None` if each has its `wanted` runs. Every one runs once before any runs twice.
 pub fn next<'a>(entries: &[Entry<'a>], wanted: usize) -> Option<Entry<'a>> {
     entries
         .iter()
@@ -152,7 +159,7 @@ pub fn next<'a>(entries: &[Entry<'a>], wanted: usize) -> Option<Entry<'a>> {
         .min_by_key(|entry| (entry.results().count(), entry.rank()))
 }
 
-/// A row for each role and fault, and a column for each drill.
+/// Returns a table with a row for each role and fault, and a column for each drill.
 pub fn matrix(entries: &[Entry]) -> String {
     let mut drills: Vec<&str> = entries.iter().map(|entry| entry.drill.name.as_str()).collect();
     drills.dedup();

@@ -239,6 +239,15 @@ impl Drill {
         if pod.namespace == self.namespace() { pod.name.clone() } else { format!("{}.{}", pod.name, pod.namespace) }
     }
 
+    /// Returns the target that names exactly this pod. It has the namespace if the application has several.
+    pub(crate) fn target_for_pod(&self, pod: &TargetPod) -> FaultTarget {
+        FaultTarget::Pod(if self.other_namespaces.is_empty() {
+            pod.name.clone()
+        } else {
+            format!("{}.{}", pod.name, pod.namespace)
+        })
+    }
+
     /// Where commands run and relative paths start. The current directory, if none is set.
     pub fn directory(&self) -> &Path {
         self.directory.as_deref().unwrap_or(Path::new("."))

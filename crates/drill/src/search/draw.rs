@@ -8,7 +8,7 @@ use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::file::search::UserAction;
 use crate::run::overlap::can_overlap_on_pod;
-use crate::search::layout::{Layout, Replica, Role};
+use crate::search::layout::{Layout, PodRole, Replica};
 use crate::search::patterns::{FIRST_FAULTS, Move, PATTERNS, Pattern};
 use ktcw_fault::kinds::{CRASH, PRESETS};
 use ktcw_fault::model::fault::Fault;
@@ -22,13 +22,21 @@ use serde::{Deserialize, Serialize};
 
 /// How long the effect of a fault is taken to outlast it, in seconds. A fault that starts in this time still overlaps with it.
 const AFTERMATH: u16 = 5;
+/// The number of faults in a random schedule is drawn from this list.
+const FAULT_COUNTS: [usize; 8] = [1, 2, 2, 2, 3, 3, 3, 4];
+/// A random schedule tries this many candidates for each fault that it should have.
+const TRIES_PER_FAULT: usize = 8;
+/// A role that keeps data is drawn this many times as often as another of the same size.
+const DATA_WEIGHT: usize = 3;
+/// Spreads the numbers of the schedules over all seeds. It is 2^64 divided by the golden ratio.
+const SEED_SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The steps for one run of a search or a sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// From 1.
+    /// Its number in the search, from 1.
     pub(crate) number: u64,
-    /// Follows the name of the drill in those of its runs and files.
+    /// The text that follows the name of the drill in the names of its runs and files.
     pub suffix: String,
     /// The name of its pattern, "random faults", or the cell of a sweep.
     pub origin: String,
@@ -42,12 +50,57 @@ pub struct Space {
     pub drill: Drill,
     /// The roles at which faults can aim.
     pub layout: Layout,
-    /// The pod that took the writes in the control run, by its name in reports. `None`: it is unknown.
+    /// The pod that took the writes in the control run, by its name in reports, if it is known.
     pub write_pod: Option<String>,
-    faults: Vec<(&'static str, Fault, Profile)>,
+    faults: Vec<Preset>,
 }
 
-fn fault_step(at: u16, fault: &Fault, role: &Role, replicas: &[usize], hold: u16) -> Step {
+/// A fault that a search may draw.
+struct Preset {
+    name: &'static str,
+    fault: Fault,
+    profile: Profile,
+}
+
+/// The steps of a schedule, with a description of where they come from.
+struct Drawn {
+    origin: &'static str,
+    steps: Vec<Step>,
+}
+
+/// Whether a power cut follows a stall of the disk. A stall shows what one server keeps in memory, but gives its standby time to
+/// catch up. So a search tries both.
+#[derive(Clone, Copy)]
+enum CutStyle {
+    AfterStall,
+    Sudden,
+}
+
+/// A random schedule while it is being drawn. Its times are in seconds.
+#[derive(Default)]
+struct RandomSchedule {
+    steps: Vec<Step>,
+    /// When the latest fault starts. The next one must not start before it.
+    last_start: u16,
+    /// When the effects of all faults are over. The next one must not start after it.
+    end: u16,
+}
+
+impl RandomSchedule {
+    /// Whether a fault with this profile may become the next step.
+    fn accepts(&self, step: &Step, profile: &Profile) -> bool {
+        let is_in_position = self.steps.is_empty() || profile.position == Position::Anywhere;
+        is_in_position && !self.steps.iter().any(|earlier| collides(earlier, step))
+    }
+
+    fn push(&mut self, step: Step, start: u16, hold: u16) {
+        self.steps.push(step);
+        self.last_start = start;
+        self.end = self.end.max(start + hold + AFTERMATH);
+    }
+}
+
+fn fault_step(at: u16, fault: &Fault, role: &PodRole, replicas: &[usize], hold: u16) -> Step {
     let mut numbers = replicas.to_vec();
     numbers.sort_unstable();
     let target = FaultTarget::Replicas { of: role.selector.clone(), numbers };
@@ -64,7 +117,7 @@ fn action_step(at: u16, UserAction { name, command, timeout }: &UserAction) -> S
     }
 }
 
-fn shuffled(role: &Role, random: &mut StdRng) -> Vec<usize> {
+fn shuffled(role: &PodRole, random: &mut StdRng) -> Vec<usize> {
     let mut order: Vec<usize> = (0..role.replicas).collect();
     order.shuffle(random);
     order
@@ -72,39 +125,60 @@ fn shuffled(role: &Role, random: &mut StdRng) -> Vec<usize> {
 
 /// Whether `later` would find one of its replicas out of reach because of `earlier`.
 fn collides(earlier: &Step, later: &Step) -> bool {
-    let (
-        Some((first, FaultTarget::Replicas { of, numbers })),
-        Some((second, FaultTarget::Replicas { of: role, numbers: others })),
-    ) = (earlier.fault(), later.fault())
-    else {
+    let Some((earlier_fault, FaultTarget::Replicas { of: earlier_role, numbers: earlier_numbers })) = earlier.fault() else {
         return false;
     };
-    let follows = earlier.at.of(&Timing::native()) < later.at.of(&Timing::native()) && can_overlap_on_pod(first, second);
-    of == role && numbers.iter().any(|number| others.contains(number)) && !follows
+    let Some((later_fault, FaultTarget::Replicas { of: later_role, numbers: later_numbers })) = later.fault() else {
+        return false;
+    };
+    let share_a_replica = earlier_role == later_role && earlier_numbers.iter().any(|number| later_numbers.contains(number));
+    let starts_later = earlier.at.of(&Timing::native()) < later.at.of(&Timing::native());
+    share_a_replica && !(starts_later && can_overlap_on_pod(earlier_fault, later_fault))
+}
+
+/// Draws how many replicas of a role a fault hits: usually one, but sometimes a minority, a majority or all.
+fn random_replica_count(role: &PodRole, random: &mut StdRng) -> Option<usize> {
+    let minority = (role.replicas.saturating_sub(1) / 2).max(1);
+    let majority = role.replicas / 2 + 1;
+    [1, 1, 1, 1, minority, majority, role.replicas].choose(random).copied()
 }
 
 impl Space {
-    /// `only`: names from [`PRESETS`]. Empty: all.
+    /// Makes the space of the [`PRESETS`] with the names in `only`, or of all if that is empty. Leaves out those that `search.at_most`
+    /// forbids.
     pub fn new(drill: Drill, layout: Layout, only: &[String]) -> Space {
-        let is_wanted =
-            |name: &str| (only.is_empty() || only.iter().any(|it| it == name)) && drill.search.at_most.get(name) != Some(&0);
-        let wanted = PRESETS.into_iter().filter(|(name, _)| is_wanted(name));
-        let faults = wanted.filter_map(|(name, fault)| fault.kind().profile().map(|profile| (name, fault, profile))).collect();
+        let mut faults = Vec::new();
+        for (name, fault) in PRESETS {
+            let is_wanted = only.is_empty() || only.iter().any(|wanted| wanted == name);
+            let is_forbidden = drill.search.at_most.get(name) == Some(&0);
+            if is_wanted
+                && !is_forbidden
+                && let Some(profile) = fault.kind().profile()
+            {
+                faults.push(Preset { name, fault, profile });
+            }
+        }
         Space { faults, drill, layout, write_pod: None }
     }
 
     /// The names of its faults, and then of its actions.
     pub fn vocabulary(&self) -> Vec<String> {
         let actions = self.drill.search.actions.iter().map(|action| action.name.clone());
-        self.faults.iter().map(|(name, ..)| (*name).to_owned()).chain(actions).collect()
+        self.faults.iter().map(|preset| preset.name.to_owned()).chain(actions).collect()
     }
 
-    /// `number` starts at 1. `None`: this schedule does not fit the application, or exceeds what it promises to survive.
+    /// Returns those faults with these names that the search may draw, in the order of the names.
+    fn presets_named(&self, names: &[&str]) -> Vec<&Preset> {
+        names.iter().filter_map(|name| self.faults.iter().find(|preset| preset.name == *name)).collect()
+    }
+
+    /// Draws the schedule with this number, which starts at 1. Returns `None` if that schedule does not fit the application, or exceeds
+    /// what it promises to survive.
     pub(crate) fn draw(&self, seed: u64, number: u64) -> Option<Schedule> {
         let data_replicas = self.layout.data_replicas();
         // With a single claim, the first pattern hits the data anyway.
         let openings = if data_replicas.len() > 1 { data_replicas.len() as u64 } else { 0 };
-        let (origin, steps) = if number <= openings {
+        let Drawn { origin, steps } = if number <= openings {
             self.opening(&data_replicas, usize::try_from(number - 1).ok()?)?
         } else {
             self.pattern_or_random(seed, number - openings)?
@@ -112,121 +186,146 @@ impl Space {
         Some(Schedule { number, suffix: format!("schedule-{number}"), origin: origin.to_owned(), steps })
     }
 
-    /// A single fault on the pod that takes the writes, or else on each pod with a claim. Chance alone could miss them for long.
-    /// `nth` counts from 0.
-    fn opening(&self, data_replicas: &[Replica], nth: usize) -> Option<(&'static str, Vec<Step>)> {
-        if let Some(replica) = self.write_replica() {
-            let step = self.first_fault_on(&[replica]).filter(|_| nth == 0)?;
-            return Some(("the pod that takes the writes is hit", vec![step.aimed_at(FaultTarget::PodTakingWrites)]));
-        }
-        // Each run creates the client's queue or stream again, maybe on another broker. So one run hits them all, if `at_most` allows.
-        match self.first_fault_on(data_replicas) {
-            Some(step) => {
-                (nth == 0).then(|| ("each pod with a claim is hit in turn", vec![step.aimed_at(FaultTarget::EachDataNode)]))
-            }
-            None => Some(("a pod with a claim is hit", vec![self.first_fault_on(data_replicas.get(nth..=nth)?)?])),
-        }
+    /// Returns one of the first schedules: a single fault on the pod that takes the writes, or else on each pod with a claim. Chance alone
+    /// could miss them for long. `index` counts from 0. If one run is enough, there is no schedule for the other indices.
+    fn opening(&self, data_replicas: &[Replica], index: usize) -> Option<Drawn> {
+        let (origin, step) = if let Some(replica) = self.write_replica() {
+            ("the pod that takes the writes is hit", self.first_fault_on(&[replica])?.aimed_at(FaultTarget::PodTakingWrites))
+        } else if let Some(step) = self.first_fault_on(data_replicas) {
+            // Each run creates the client's queue or stream again, maybe on another broker. So one run hits them all, if `at_most` allows.
+            ("each pod with a claim is hit in turn", step.aimed_at(FaultTarget::EachDataNode))
+        } else {
+            let step = self.first_fault_on(&[*data_replicas.get(index)?])?;
+            return Some(Drawn { origin: "a pod with a claim is hit", steps: vec![step] });
+        };
+        (index == 0).then(|| Drawn { origin, steps: vec![step] })
     }
 
-    /// The most telling fault that fits any one of these replicas, as a step for the first. `None`: it may not hit them all.
+    /// Finds the most telling fault that fits any one of these replicas, and returns it as a step for the first. Returns `None` if there
+    /// is none, or if `search.at_most` does not let it hit them all.
     fn first_fault_on(&self, replicas: &[Replica]) -> Option<Step> {
-        let preferred = FIRST_FAULTS.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name));
-        let steps_of = |(_, fault, profile): &(&str, Fault, Profile)| -> Vec<Step> {
-            let hold = profile.holds_s.iter().copied().min().unwrap_or(1);
-            replicas.iter().map(|it| fault_step(0, &self.with_stall(fault, true), it.role, &[it.number], hold)).collect()
-        };
-        let fits_each = |steps: &Vec<Step>| steps.chunks(1).all(|step| self.layout.admits(&self.drill, step));
-        let steps = preferred.chain(&self.faults).map(steps_of).find(fits_each)?;
-        steps.first().filter(|_| self.layout.admits(&self.drill, &steps)).cloned()
+        let presets = self.presets_named(FIRST_FAULTS).into_iter().chain(&self.faults);
+        let mut candidates = presets.map(|preset| self.step_for_each(preset, replicas));
+        let steps = candidates.find(|steps| steps.chunks(1).all(|step| self.layout.admits(&self.drill, step)))?;
+        if self.layout.admits(&self.drill, &steps) { steps.into_iter().next() } else { None }
+    }
+
+    /// Returns one step for each replica, with the shortest hold of the fault.
+    fn step_for_each(&self, preset: &Preset, replicas: &[Replica]) -> Vec<Step> {
+        let fault = self.styled(&preset.fault, CutStyle::AfterStall);
+        let hold = preset.profile.holds_s.iter().copied().min().unwrap_or(1);
+        replicas.iter().map(|replica| fault_step(0, &fault, replica.role, &[replica.number], hold)).collect()
     }
 
     fn write_replica(&self) -> Option<Replica<'_>> {
         self.layout.replicas().find(|replica| Some(self.drill.name_of(&replica.view.pod)) == self.write_pod)
     }
 
-    /// `number` counts these schedules from 1. Returns the origin and the steps.
-    fn pattern_or_random(&self, seed: u64, number: u64) -> Option<(&'static str, Vec<Step>)> {
-        let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let (origin, steps) = if number.is_multiple_of(3) {
-            ("random faults", self.random_steps(&mut random)?)
+    /// Draws a schedule after the openings. `number` counts these from 1. Every third is random, and the others take the patterns in turn.
+    fn pattern_or_random(&self, seed: u64, number: u64) -> Option<Drawn> {
+        let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(SEED_SPREAD));
+        let drawn = if number.is_multiple_of(3) {
+            Drawn { origin: "random faults", steps: self.random_steps(&mut random)? }
         } else {
-            let nth = usize::try_from(number - number / 3 - 1).ok()?;
-            let pattern = &PATTERNS[nth % PATTERNS.len()];
-            (pattern.name, self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?)
+            let earlier_patterns = usize::try_from(number - number / 3 - 1).ok()?;
+            let pattern = &PATTERNS[earlier_patterns % PATTERNS.len()];
+            Drawn { origin: pattern.name, steps: self.pattern_steps(pattern, earlier_patterns / PATTERNS.len(), &mut random)? }
         };
-        self.layout.admits(&self.drill, &steps).then_some((origin, steps))
+        self.layout.admits(&self.drill, &drawn.steps).then_some(drawn)
     }
 
-    /// Roles that keep data are drawn more often, and so are large ones.
-    fn random_role(&self, min_replicas: usize, random: &mut StdRng) -> Option<&Role> {
-        let weight =
-            |role: &Role| usize::from(role.replicas >= min_replicas) * role.replicas * if role.has_volumes { 3 } else { 1 };
-        self.layout.roles.choose_weighted(random, weight).ok()
+    /// Draws a role with enough replicas. Roles that keep data are drawn more often, and so are large ones.
+    fn random_role(&self, min_replicas: usize, random: &mut StdRng) -> Option<&PodRole> {
+        self.layout.roles.choose_weighted(random, |role| role_weight(role, min_replicas)).ok()
     }
 
-    /// A stall before a power cut shows what one server keeps in memory, but gives its standby time to catch up. So a search tries both.
-    fn with_stall(&self, fault: &Fault, stalls: bool) -> Fault {
-        fault.or_stall(if stalls { self.drill.derived_stall_ms() } else { 0 })
+    /// Gives a power cut the stall of this style. Other faults stay as they are.
+    fn styled(&self, fault: &Fault, style: CutStyle) -> Fault {
+        fault.or_stall(match style {
+            CutStyle::AfterStall => self.drill.derived_stall_ms(),
+            CutStyle::Sudden => 0,
+        })
     }
 
-    /// `round`: how often the pattern has been drawn before. The first two rounds use the first role and the first faults that fit,
-    /// because one run often misses a race. Power cuts have a stall in every second round. In the first round, a pattern for one
-    /// replica hits the pod that takes the writes.
+    /// Turns a pattern into steps, by choosing a role, an order of its replicas, and a fault for each move. `round` says how often the
+    /// pattern has been drawn before. Returns `None` if the application has no role or fault that fits.
     fn pattern_steps(&self, pattern: &Pattern, round: usize, random: &mut StdRng) -> Option<Vec<Step>> {
-        let (is_plain, stalls) = (round < 2, pattern.tests_flushes == round.is_multiple_of(2));
+        // The first two rounds use the first role and the first faults that fit, because one run often misses a race.
+        let is_plain = round < 2;
+        // Power cuts have a stall in every second round.
+        let style = if pattern.tests_flushes == round.is_multiple_of(2) { CutStyle::AfterStall } else { CutStyle::Sudden };
+        // In the first round, a pattern for one replica hits the pod that takes the writes.
+        let aims_at_writes = round == 0 && pattern.hits_only_one();
         let write_replica =
-            self.write_replica().filter(|it| round == 0 && pattern.hits_only_one() && it.role.replicas >= pattern.min_replicas);
+            self.write_replica().filter(|replica| aims_at_writes && replica.role.replicas >= pattern.min_replicas);
         let role = match write_replica {
             Some(replica) => replica.role,
             None if is_plain => self.layout.roles.iter().find(|role| role.replicas >= pattern.min_replicas)?,
             None => self.random_role(pattern.min_replicas, random)?,
         };
         if pattern.tests_flushes && role.replicas == 1 && (!role.has_volumes || self.drill.client.is_none()) {
-            // It would be the same as "one forgets".
+            // It would be the same as the pattern "one forgets".
             return None;
         }
         let order = write_replica.map_or_else(|| shuffled(role, random), |replica| vec![replica.number]);
+
         let mut steps = Vec::new();
-        for &Move(at, names, who, hold) in pattern.moves {
-            let mut faults: Vec<_> =
-                names.iter().filter_map(|name| self.faults.iter().find(|(known, ..)| known == name)).collect();
-            faults.retain(|(name, ..)| *name != CRASH || role.has_volume_disk());
-            let weight = |(.., profile): &&(&str, Fault, Profile)| profile.weight;
-            let (_, fault, _) = if is_plain { faults.first() } else { faults.choose_weighted(random, weight).ok() }?;
-            steps.push(fault_step(at, &self.with_stall(fault, stalls), role, who.among(&order), hold));
+        for &Move { start, faults, victims, hold } in pattern.moves {
+            let mut presets = self.presets_named(faults);
+            presets.retain(|preset| preset.name != CRASH || role.has_volume_disk());
+            let preset =
+                if is_plain { presets.first()? } else { presets.choose_weighted(random, |preset| preset.profile.weight).ok()? };
+            steps.push(fault_step(start, &self.styled(&preset.fault, style), role, victims.among(&order), hold));
         }
-        if let Some(at) = pattern.action_at {
-            steps.push(action_step(at, self.drill.search.actions.choose(random)?));
+        if let Some(start) = pattern.action_at {
+            steps.push(action_step(start, self.drill.search.actions.choose(random)?));
         }
         Some(steps)
     }
 
-    /// Each step starts while an earlier one is active, or right after it.
+    /// Draws up to four faults, each of which starts while an earlier one is active, or right after it. One of three schedules also gets
+    /// an action of the user. The order of the draws must not change, or a seed would mean other schedules.
     fn random_steps(&self, random: &mut StdRng) -> Option<Vec<Step>> {
-        let (wanted, mut steps) = (*[1, 2, 2, 2, 3, 3, 3, 4].choose(random)?, Vec::<Step>::new());
-        let (mut last_start, mut end) = (0, 0);
-        for _ in 0..wanted * 8 {
-            let (_, fault, profile) = self.faults.choose_weighted(random, |(.., profile)| profile.weight).ok()?;
-            let (role, is_alone) = (self.random_role(1, random)?, profile.position == Position::Alone);
-            let (minority, majority) = ((role.replicas.saturating_sub(1) / 2).max(1), role.replicas / 2 + 1);
-            let count = if is_alone { 1 } else { *[1, 1, 1, 1, minority, majority, role.replicas].choose(random)? };
-            let (at, hold) = (random.random_range(last_start..=end), *profile.holds_s.choose(random)?);
-            let step = fault_step(at, &self.with_stall(fault, random.random()), role, &shuffled(role, random)[..count], hold);
-            let is_too_late = !steps.is_empty() && profile.position != Position::Anywhere;
+        let wanted = *FAULT_COUNTS.choose(random)?;
+        let mut schedule = RandomSchedule::default();
+        for _ in 0..wanted * TRIES_PER_FAULT {
+            let Preset { fault, profile, .. } = self.faults.choose_weighted(random, |preset| preset.profile.weight).ok()?;
+            let role = self.random_role(1, random)?;
+            let is_alone = profile.position == Position::Alone;
+            let count = if is_alone { 1 } else { random_replica_count(role, random)? };
+            let start = random.random_range(schedule.last_start..=schedule.end);
+            let hold = *profile.holds_s.choose(random)?;
+            let style = if random.random() { CutStyle::AfterStall } else { CutStyle::Sudden };
+            let step = fault_step(start, &self.styled(fault, style), role, &shuffled(role, random)[..count], hold);
+
             let lacks_a_disk = matches!(profile.effect, Effect::Disk | Effect::Crash) && !role.has_volumes;
-            if is_too_late || lacks_a_disk || steps.iter().any(|earlier| collides(earlier, &step)) {
+            if lacks_a_disk || !schedule.accepts(&step, profile) {
                 continue;
             }
-            steps.push(step);
-            (last_start, end) = (at, end.max(at + hold + AFTERMATH));
-            if steps.len() == wanted || is_alone {
+            schedule.push(step, start, hold);
+            if schedule.steps.len() == wanted || is_alone {
                 break;
             }
         }
-        let may_act = steps.first()?.fault()?.0.kind().profile()?.position == Position::Anywhere;
-        if let Some(action) = self.drill.search.actions.choose(random).filter(|_| may_act && random.random_ratio(1, 3)) {
-            steps.push(action_step(random.random_range(0..=end), action));
+
+        let (first_fault, _) = schedule.steps.first()?.fault()?;
+        let allows_action = first_fault.kind().profile()?.position == Position::Anywhere;
+        if let Some(action) = self.drill.search.actions.choose(random)
+            && allows_action
+            && random.random_ratio(1, 3)
+        {
+            schedule.steps.push(action_step(random.random_range(0..=schedule.end), action));
         }
-        Some(steps)
+        Some(schedule.steps)
+    }
+}
+
+fn role_weight(role: &PodRole, min_replicas: usize) -> usize {
+    if role.replicas < min_replicas {
+        0
+    } else if role.has_volumes {
+        role.replicas * DATA_WEIGHT
+    } else {
+        role.replicas
     }
 }

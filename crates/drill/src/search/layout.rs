@@ -16,22 +16,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A group of pods that a search treats as replicas of each other, such as the standbys of a database.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Role {
+pub struct PodRole {
     /// The label selector for these pods, such as `app=db,role=standby`.
     pub selector: String,
     /// How many pods match it, without those of Jobs.
     pub replicas: usize,
     pub(crate) has_volumes: bool,
-    /// It has only some pods of their owner, so a failover may give it to others.
+    /// Whether it has only some pods of their owner, so that a failover may give it to others.
     can_move: bool,
-    /// In which the role's pods match.
+    /// The cluster, with the pods of this role marked as matching.
     view: ClusterView,
 }
 
 /// A running pod, as the target `replicas` names it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replica<'a> {
-    pub role: &'a Role,
+    pub role: &'a PodRole,
     pub number: usize,
     pub view: &'a PodView,
 }
@@ -39,18 +39,25 @@ pub(crate) struct Replica<'a> {
 /// The roles of an application. A pod can have several.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Layout {
-    /// Those that keep data come first, and among them the largest.
-    pub roles: Vec<Role>,
+    /// The roles that keep data come first, and among them the largest.
+    pub roles: Vec<PodRole>,
 }
 
-/// The pods that are no Job's and have all these terms, each of which is `KEY=VALUE` or `!KEY`.
+/// Returns the pods that match all these terms of a label selector, except those of Jobs.
 fn select<'a>(pods: &'a [Pod], terms: &[&str]) -> Vec<&'a Pod> {
-    let has = |pod: &Pod, term: &str| {
-        let label = |key: &str| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key));
-        term.split_once('=')
-            .map_or_else(|| label(&term[1..]).is_none(), |(key, value)| label(key).is_some_and(|own| own == value))
-    };
-    pods.iter().filter(|pod| owner(pod).is_some() && terms.iter().all(|term| has(pod, term))).collect()
+    pods.iter().filter(|pod| owner(pod).is_some() && terms.iter().all(|term| matches_term(pod, term))).collect()
+}
+
+/// Whether a pod matches a term, which is `KEY=VALUE` or `!KEY`.
+fn matches_term(pod: &Pod, term: &str) -> bool {
+    match term.split_once('=') {
+        Some((key, value)) => label(pod, key) == Some(value),
+        None => label(pod, &term[1..]).is_none(),
+    }
+}
+
+fn label<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+    pod.metadata.labels.as_ref()?.get(key).map(String::as_str)
 }
 
 /// Drops the terms that make no difference, the longest first. Charts and operators set a dozen labels.
@@ -67,43 +74,52 @@ fn shorten<'a>(pods: &[Pod], mut terms: Vec<&'a str>) -> Vec<&'a str> {
     terms
 }
 
-/// A selector such as `role in (primary,standby)` for exactly the pods with volumes, and those pods. `None`: there is none, or only one pod.
+/// Returns the shortest selector such as `role in (primary,standby)` for exactly the pods with volumes, and those pods. Returns `None` if
+/// there is no such selector, or fewer than two such pods.
 fn all_with_volumes(pods: &[Pod]) -> Option<(String, Vec<&Pod>)> {
-    let (own, others): (Vec<&Pod>, Vec<&Pod>) = select(pods, &[]).into_iter().partition(|pod| has_volumes(&[pod]));
-    let label = |pod: &Pod, key: &str| pod.metadata.labels.as_ref()?.get(key).cloned();
-    let selector = |key: &String| {
-        let values: BTreeSet<String> = own.iter().map(|pod| label(pod, key)).collect::<Option<_>>()?;
-        let is_exact = others.iter().all(|pod| label(pod, key).is_none_or(|value| !values.contains(&value)));
-        is_exact.then(|| format!("{key} in ({})", Vec::from_iter(values).join(",")))
-    };
-    let is_stable = |key: &&String| !INSTANCE_LABELS.iter().chain(&PLACEMENT_LABELS).any(|label| label == key);
-    let keys = own.get(1)?.metadata.labels.as_ref()?.keys().filter(is_stable);
-    keys.filter_map(selector).min_by_key(String::len).map(|selector| (selector, own))
+    let (with_volumes, others): (Vec<&Pod>, Vec<&Pod>) = select(pods, &[]).into_iter().partition(|pod| has_volumes(&[pod]));
+    // The key must be on all of these pods, so any of them has it. Asking the second also makes sure that there are two.
+    let keys = with_volumes.get(1)?.metadata.labels.as_ref()?.keys();
+    let stable_keys = keys.filter(|key| !INSTANCE_LABELS.contains(&key.as_str()) && !PLACEMENT_LABELS.contains(&key.as_str()));
+    let selector = stable_keys.filter_map(|key| set_selector(key, &with_volumes, &others)).min_by_key(String::len)?;
+    Some((selector, with_volumes))
+}
+
+/// Returns the selector `KEY in (…)` that matches all `wanted` pods and none of the `others`, if this key can tell them apart.
+fn set_selector(key: &str, wanted: &[&Pod], others: &[&Pod]) -> Option<String> {
+    let values: BTreeSet<&str> = wanted.iter().map(|pod| label(pod, key)).collect::<Option<_>>()?;
+    let is_exact = others.iter().all(|pod| label(pod, key).is_none_or(|value| !values.contains(value)));
+    is_exact.then(|| format!("{key} in ({})", Vec::from_iter(values).join(",")))
+}
+
+/// Returns, for each owner of pods, the terms that the selectors of all its roles share, if those match no pod of another owner.
+/// `roles` has the pods of each selector.
+fn selectors_of_owners<'a>(pods: &[Pod], roles: &'a BTreeMap<String, Vec<&Pod>>) -> Vec<Vec<&'a str>> {
+    let mut shared_terms: BTreeMap<Option<String>, Vec<&str>> = BTreeMap::new();
+    for (selector, members) in roles {
+        let terms: Vec<&str> = selector.split(',').collect();
+        shared_terms.entry(owner(members[0])).or_insert_with(|| terms.clone()).retain(|term| terms.contains(term));
+    }
+    shared_terms.retain(|name, terms| !terms.is_empty() && select(pods, terms).iter().all(|pod| owner(pod) == *name));
+    shared_terms.into_values().collect()
 }
 
 impl Layout {
-    /// `pods`: those of the drill's namespaces. If the pods of one owner have several roles, such as primary and standby, they are also
-    /// one role together. So are all pods with volumes, if each of them would otherwise be alone.
+    /// Finds the roles among `pods`, which are those of the drill's namespaces. If the pods of one owner have several roles, such as
+    /// primary and standby, they are also one role together. So are all pods with volumes, if each of them would otherwise be alone.
     pub fn of(pods: &[Pod], cluster: &ClusterView) -> Layout {
-        let exact = roles(pods);
-        let mut selectors: Vec<Vec<&str>> = exact.keys().map(|selector| selector.split(',').collect()).collect();
-        let mut of_owners: BTreeMap<Option<String>, Vec<&str>> = BTreeMap::new();
-        for (terms, own) in selectors.iter().zip(exact.values()) {
-            of_owners.entry(owner(own[0])).or_insert_with(|| terms.clone()).retain(|term| terms.contains(term));
+        let by_labels = roles(pods);
+        let mut selectors: Vec<Vec<&str>> = by_labels.keys().map(|selector| selector.split(',').collect()).collect();
+        selectors.extend(selectors_of_owners(pods, &by_labels));
+
+        let mut roles = Vec::new();
+        for terms in selectors {
+            let members = select(pods, &terms);
+            roles.push(PodRole::new(shorten(pods, terms).join(","), &members, pods, cluster));
         }
-        let is_exact = |name: &Option<String>, terms: &[&str]| select(pods, terms).iter().all(|pod| owner(pod) == *name);
-        selectors.extend(
-            of_owners.into_iter().filter(|(name, terms)| !terms.is_empty() && is_exact(name, terms)).map(|(_, terms)| terms),
-        );
-        let role = |selector: String, own: &[&Pod]| {
-            let view = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, own)).collect(), ..cluster.clone() };
-            let siblings = pods.iter().filter(|pod| own.iter().any(|it| owner(it) == owner(pod)));
-            Role { selector, replicas: own.len(), has_volumes: has_volumes(own), can_move: siblings.count() > own.len(), view }
-        };
-        let mut roles: Vec<Role> =
-            selectors.into_iter().map(|terms| role(shorten(pods, terms.clone()).join(","), &select(pods, &terms))).collect();
-        if !roles.iter().any(|role| role.has_volumes && role.replicas > 1) {
-            roles.extend(all_with_volumes(pods).map(|(selector, own)| role(selector, &own)));
+        let has_replicated_data = roles.iter().any(|role| role.has_volumes && role.replicas > 1);
+        if !has_replicated_data && let Some((selector, members)) = all_with_volumes(pods) {
+            roles.push(PodRole::new(selector, &members, pods, cluster));
         }
         roles.sort_by_key(|role| (Reverse((role.has_volumes, role.replicas)), role.selector.clone()));
         roles.dedup_by(|a, b| a.selector == b.selector);
@@ -125,51 +141,71 @@ impl Layout {
 
     /// Whether each fault has an effect where the pods run, and all of them together stay within `search.at_most`.
     pub(crate) fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
-        let (mut counts, mut fixed): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
+        // This counts the hits for each key of `at_most`.
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        // A pod whose role cannot move counts only once for the key `any`, however often it is hit.
+        let mut fixed_pods: BTreeSet<&str> = BTreeSet::new();
         for (fault, target) in steps.iter().filter_map(Step::fault) {
             let Some(role) = self.roles.iter().find(|role| Some(role.selector.as_str()) == target.selector()) else {
                 return false;
             };
             let Some(hit) = self.replicas_hit(drill, fault, target, role) else { return false };
-            let cuts_power = fault.kind().profile().is_some_and(|profile| profile.cuts_power);
-            for name in BTreeSet::from_iter(fault.preset_name().into_iter().chain(cuts_power.then_some(POWER_OFF))) {
+            for name in limit_keys(fault) {
                 *counts.entry(name).or_default() += hit.len();
             }
             // Two faults on "the primary" may hit two pods.
             if role.can_move {
                 *counts.entry(ANY_FAULT).or_default() += hit.len();
             } else {
-                fixed.extend(hit);
+                fixed_pods.extend(hit);
             }
         }
-        *counts.entry(ANY_FAULT).or_default() += fixed.len();
+        *counts.entry(ANY_FAULT).or_default() += fixed_pods.len();
         drill.search.at_most.iter().all(|(name, most)| counts.get(name.as_str()).is_none_or(|count| count <= most))
     }
 
-    /// The UIDs of the pods that the fault hits, in the role that suffers most. `None`: it would have no effect.
+    /// Returns the UIDs of the pods that the fault hits, in the role that suffers most. Returns `None` if it would have no
+    /// effect.
     fn replicas_hit<'a>(
         &'a self,
         drill: &Drill,
         fault: &Fault,
         target: &FaultTarget,
-        aimed_at: &'a Role,
+        aimed_at: &'a PodRole,
     ) -> Option<Vec<&'a str>> {
         let chosen = choose(&drill.request(fault, target), &aimed_at.view, 0).ok()?;
         fault.kind().applies(&chosen, &aimed_at.view).ok()?;
-        self.roles.iter().chain([aimed_at]).map(|role| role.pods_among(&chosen, fault.hits_nodes())).max_by_key(Vec::len)
+        self.roles.iter().chain([aimed_at]).map(|role| role.pods_hit(fault, &chosen)).max_by_key(Vec::len)
     }
 }
 
-impl Role {
-    /// Whether its pods keep data on the volume disks of their nodes.
-    pub(crate) fn has_volume_disk(&self) -> bool {
-        self.view.pods.iter().any(|it| it.is_match && self.view.uses_volume_disk(it))
+/// Returns the keys of `search.at_most` that count this fault: its own name, and `power-off` if it cuts the power.
+fn limit_keys(fault: &Fault) -> BTreeSet<&'static str> {
+    let mut keys = BTreeSet::from_iter(fault.preset_name());
+    if fault.kind().profile().is_some_and(|profile| profile.cuts_power) {
+        keys.insert(POWER_OFF);
+    }
+    keys
+}
+
+impl PodRole {
+    /// Describes the role that `members` have among `all_pods`.
+    fn new(selector: String, members: &[&Pod], all_pods: &[Pod], cluster: &ClusterView) -> PodRole {
+        let view = ClusterView { pods: all_pods.iter().filter_map(|pod| view_among(pod, members)).collect(), ..cluster.clone() };
+        let pods_of_same_owners = all_pods.iter().filter(|pod| members.iter().any(|member| owner(member) == owner(pod)));
+        let can_move = pods_of_same_owners.count() > members.len();
+        PodRole { selector, replicas: members.len(), has_volumes: has_volumes(members), can_move, view }
     }
 
-    fn pods_among(&self, chosen: &Chosen, whole_nodes: bool) -> Vec<&str> {
-        let own = self.view.pods.iter().filter(|pod| pod.is_match).map(|pod| &pod.pod);
-        own.filter(|pod| chosen.pods.contains(pod) || whole_nodes && chosen.nodes.contains(&pod.node))
-            .map(|pod| pod.uid.as_str())
-            .collect()
+    /// Whether its pods keep data on the volume disks of their nodes.
+    pub(crate) fn has_volume_disk(&self) -> bool {
+        self.view.pods.iter().any(|pod| pod.is_match && self.view.uses_volume_disk(pod))
+    }
+
+    /// Returns the UIDs of its pods that a fault hits, directly or with their nodes.
+    fn pods_hit(&self, fault: &Fault, chosen: &Chosen) -> Vec<&str> {
+        let members = self.view.pods.iter().filter(|view| view.is_match).map(|view| &view.pod);
+        let hit = members.filter(|pod| chosen.pods.contains(pod) || (fault.hits_nodes() && chosen.nodes.contains(&pod.node)));
+        hit.map(|pod| pod.uid.as_str()).collect()
     }
 }

@@ -1,5 +1,5 @@
 //! A search tries schedules of overlapping faults, and a shrinker reduces one that has failed. Both only produce schedules and count
-//! results: the caller asks for the `next` schedule, runs it like any drill, and gives the result to `record`. No I/O.
+//! results: the caller asks for the `next` schedule, runs it like any drill, and gives the result to `record`. They do no I/O.
 //!
 //! Every run starts from the snapshot, so one history covers everything that has happened to the application.
 
@@ -21,8 +21,11 @@ use std::fmt;
 const MAX_DRAWS: u64 = 5000;
 /// The control run is as long as the longest of at most this many schedules.
 const SAMPLE: usize = 50;
+/// The name of a drill that repeats a failure ends with at most this many characters of the failed check.
+const CHECK_ID_IN_NAME: usize = 10;
 
-/// Part `number` of `count`, which has every `count`-th schedule. 1 ≤ `number` ≤ `count`.
+/// One part of a search that is split among several computers. Part `number` of `count` has every `count`-th schedule, and
+/// `number` is between 1 and `count`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     number: u16,
@@ -37,12 +40,12 @@ impl Shard {
 impl std::str::FromStr for Shard {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Shard, &'static str> {
-        let shard = text
-            .split_once('/')
-            .and_then(|(number, count)| Some(Shard { number: number.parse().ok()?, count: count.parse().ok()? }));
-        shard
-            .filter(|shard| (1..=shard.count).contains(&shard.number))
-            .ok_or("accepted: 1/8 to 8/8, or the same for another count")
+        const ACCEPTED: &str = "accepted: 1/8 to 8/8, or the same for another count";
+        let (number, count) = text.split_once('/').ok_or(ACCEPTED)?;
+        match (number.parse(), count.parse()) {
+            (Ok(number), Ok(count)) if (1..=count).contains(&number) => Ok(Shard { number, count }),
+            _ => Err(ACCEPTED),
+        }
     }
 }
 
@@ -69,9 +72,9 @@ pub struct Search {
     pub shard: Shard,
     /// The names of all faults and actions that it may try.
     pub vocabulary: Vec<String>,
-    /// `None` until the control run has passed.
+    /// The control run, once it has passed.
     pub control: Option<Control>,
-    /// Oldest first. A search continues after the schedule of the last one.
+    /// The runs so far, oldest first. A search continues after the schedule of the last one.
     pub runs: Vec<Run>,
     #[serde(skip)]
     invalid: InvalidStreak,
@@ -80,8 +83,7 @@ pub struct Search {
 impl Search {
     /// A search without any run, not even its control run.
     pub fn new(vocabulary: Vec<String>, seed: u64, shard: Shard) -> Search {
-        let (control, runs, invalid) = Default::default();
-        Search { seed, shard, vocabulary, control, runs, invalid }
+        Search { seed, shard, vocabulary, control: None, runs: Vec::new(), invalid: InvalidStreak::default() }
     }
 
     /// This shard's usable schedules with a number above `after`.
@@ -91,7 +93,8 @@ impl Search {
         (0..MAX_DRAWS).filter_map(move |nth| space.draw(self.seed, first + nth * u64::from(count)))
     }
 
-    /// The schedules that decide the length of the control run. `limit`: after how many the search stops, if that is known.
+    /// Returns the schedules that decide the length of the control run. `limit` is the number of runs after which the search
+    /// stops, if that is known.
     pub fn sample(&self, space: &Space, limit: Option<usize>) -> Vec<Schedule> {
         if limit.is_some_and(|limit| self.runs.len() >= limit) {
             return Vec::new();
@@ -105,10 +108,11 @@ impl Search {
         }
     }
 
-    /// The drill for the control run, which is as long as the longest of these schedules. `None`: there is none.
+    /// Returns the drill for the control run, which is as long as the longest of these schedules, or `None` if there are none.
     pub fn control_drill(&self, file: &Drill, schedules: &[Schedule]) -> Option<Drill> {
         let drills = schedules.iter().filter_map(|schedule| self.drill(file, schedule));
-        Some(Drill { name: file.name.clone(), ..drills.max_by_key(|drill| drill.length(&Timing::native()))? })
+        let longest = drills.max_by_key(|drill| drill.length(&Timing::native()))?;
+        Some(Drill { name: file.name.clone(), ..longest })
     }
 
     /// This shard's first usable schedule after the last recorded one.
@@ -116,7 +120,8 @@ impl Search {
     /// # Errors
     /// [`Stuck::NoSchedule`] if no further schedule fits the application.
     pub fn next(&self, space: &Space) -> Result<Schedule, Stuck> {
-        self.schedules(space, self.runs.last().map_or(0, |last| last.schedule.number)).next().ok_or(Stuck::NoSchedule)
+        let last_number = self.runs.last().map_or(0, |last| last.schedule.number);
+        self.schedules(space, last_number).next().ok_or(Stuck::NoSchedule)
     }
 
     /// Adds a finished run.
@@ -129,21 +134,23 @@ impl Search {
         self.invalid.check()
     }
 
-    /// An ordinary drill that repeats a failed run, with the same seed and on the same pod or node. `None`: it has not failed.
+    /// Returns an ordinary drill that repeats a failed run, with the same seed and on the same pod or node. Returns `None` if the
+    /// run has not failed.
     pub fn repetition(&self, file: &Drill, Run { schedule, result }: &Run) -> Option<Drill> {
-        let (drill, check) = (self.drill(file, schedule)?, result.failed.first()?);
+        let drill = self.drill(file, schedule)?;
+        let check = result.failed.first()?;
         Some(Drill {
-            name: format!("{}-{:.10}", drill.name, check.id.as_str().to_lowercase()),
+            name: format!("{}-{:.CHECK_ID_IN_NAME$}", drill.name, check.id.as_str().to_lowercase()),
             story: format!("A search found this in run {}: {}", result.run, result.reasons.join("; ")),
             target: result.target.clone().or(drill.target.clone()),
             ..drill
         })
     }
 
-    /// The application of `file` with this schedule. `None`: it has no step.
+    /// Returns a drill for the application of `file` with this schedule, or `None` if the schedule has no step.
     pub fn drill(&self, file: &Drill, Schedule { number, suffix, origin, steps }: &Schedule) -> Option<Drill> {
-        // The name of a repetition adds ten characters of a check, and there are two hyphens.
-        let room = MAX_NAME_LEN.saturating_sub(suffix.len() + 12);
+        // The name must leave room for the suffix and for the check that a repetition adds, each with a hyphen.
+        let room = MAX_NAME_LEN.saturating_sub(suffix.len() + CHECK_ID_IN_NAME + 2);
         Some(Drill {
             name: format!("{:.room$}-{suffix}", file.name),
             title: origin.clone(),

@@ -6,6 +6,7 @@ use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::history::attempts::Tally;
 use crate::history::pods::Frame;
+use crate::history::record::Record;
 use crate::history::step::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
@@ -29,9 +30,9 @@ pub struct FailedCheck {
 /// The verdict of a run and what is needed to repeat it, without its measurements.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
-    /// For `drill report`. Empty: the run has no report.
+    /// The name of the run, as `drill report` takes it. It is empty if the run has no report.
     pub run: String,
-    /// Also INVALID if the run has ended without a report.
+    /// The verdict. It is also INVALID if the run has ended without a report.
     #[serde(rename = "result")] // as in a report
     pub verdict: DrillOutcome,
     /// What failed, or what makes the run invalid; one line each. Empty for a PASS.
@@ -41,9 +42,9 @@ pub struct RunResult {
     /// The names of the faults that took effect, and of the actions that ran. Empty for an invalid run.
     pub(crate) tested: BTreeSet<String>,
     pub(crate) seed: u64,
-    /// The pod or the node that the seed has chosen for the first fault. `None`: its rule leaves no choice.
+    /// The pod or the node that the seed has chosen for the first fault, if its rule leaves a choice.
     pub(crate) target: Option<FaultTarget>,
-    /// Set if the run is invalid because its fault cannot be tried on this cluster, which only the run could show.
+    /// Why the fault cannot be tried on this cluster, if only the run could show that. Such a run is invalid.
     pub(crate) not_applicable: Option<String>,
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
@@ -58,29 +59,32 @@ pub struct RunResult {
 /// What the runs with faults need to know about a control run that has passed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Control {
-    /// For `drill report`.
+    /// The name of the run, as `drill report` takes it.
     pub run: String,
-    /// For each probe, and for each client.
+    /// How often each probe, and then each client, has failed.
     pub tallies: Vec<Tally>,
     /// The owners of pods and the resources that worked at its end.
     pub healthy: BTreeSet<String>,
     /// The length of the schedule that it has waited for, in cluster time. Zero if its file does not say.
     #[serde(default)]
     pub(crate) length: Duration,
-    /// The pod that took the client's writes, by its name in reports. `None`: it is unknown, or there is no client.
+    /// The pod that took the client's writes, by its name in reports. It is `None` if it is unknown, or there is no client.
     #[serde(default)]
     pub write_pod: Option<String>,
 }
 
 impl Control {
-    /// `None`: it is no control run, or has not passed.
+    /// Reduces the report of a control run. Returns `None` if it is no control run, or has not passed.
     pub fn of(report: &Report) -> Option<Control> {
-        let last_frame = report.record.application.as_ref().and_then(|history| history.frames.last());
-        report.is_passing_control().then(|| Control {
+        if !report.is_passing_control() {
+            return None;
+        }
+        let history = report.record.application.as_ref();
+        Some(Control {
             run: report.record.run.clone(),
             tallies: report.tallies(),
-            healthy: last_frame.map(Frame::healthy).unwrap_or_default(),
-            write_pod: report.record.application.as_ref().and_then(|history| history.write_pod.clone()?.ok()),
+            healthy: history.and_then(|history| history.frames.last()).map(Frame::healthy).unwrap_or_default(),
+            write_pod: history.and_then(|history| history.write_pod.clone()?.ok()),
             length: report.record.drill.length(&Timing::native()),
         })
     }
@@ -99,60 +103,71 @@ impl Control {
 impl RunResult {
     /// Reduces a report. Only a FAIL has failed checks, and an INVALID run counts as having tested nothing.
     pub fn of(Report { judgement, record, .. }: &Report) -> RunResult {
-        let failed = judgement.deciding_checks().filter(|_| judgement.result == DrillOutcome::Fail);
-        let name = |step: &StepRecord| match &step.fault {
-            Some(fault) => fault.preset_name().filter(|_| step.proven.is_some()).map(str::to_owned),
-            None => Some(step.title.clone()),
-        };
-        let Chosen { nodes, pods, .. } = &record.first_step().chosen;
-        let target = match (&record.drill.target, &nodes[..], &pods[..]) {
-            (Some(FaultTarget::OnePod(_)), _, [pod]) if record.drill.other_namespaces.is_empty() => {
-                Some(FaultTarget::Pod(pod.name.clone()))
-            }
-            (Some(FaultTarget::OnePod(_)), _, [pod]) => Some(FaultTarget::Pod(format!("{}.{}", pod.name, pod.namespace))),
-            (Some(FaultTarget::NodeOf(_)), [node], _) => Some(FaultTarget::Node(node.clone())),
-            _ => None,
-        };
-        RunResult {
+        let mut result = RunResult {
             run: record.run.clone(),
             verdict: judgement.result,
             reasons: judgement.reasons.clone(),
-            failed: failed.map(|check| FailedCheck { id: check.id, title: check.title.clone() }).collect(),
-            tested: record.steps.iter().filter_map(name).filter(|_| judgement.result != DrillOutcome::Invalid).collect(),
+            failed: Vec::new(),
+            tested: BTreeSet::new(),
             seed: record.seed,
-            target,
-            not_applicable: record
-                .first_step()
-                .not_applicable()
-                .filter(|_| judgement.result == DrillOutcome::Invalid)
-                .map(str::to_owned),
+            target: target_chosen_by_seed(record),
+            not_applicable: None,
             restarts: judgement.restarts.clone(),
-            coverage: judgement.coverage.clone().filter(|_| judgement.result != DrillOutcome::Invalid),
+            coverage: None,
             warnings: record.application.iter().flat_map(|history| history.warnings.clone()).collect(),
+        };
+        if judgement.result == DrillOutcome::Invalid {
+            result.not_applicable = record.first_step().not_applicable().map(str::to_owned);
+        } else {
+            result.tested = record.steps.iter().filter_map(tested_name).collect();
+            result.coverage = judgement.coverage.clone();
         }
+        if judgement.result == DrillOutcome::Fail {
+            result.failed =
+                judgement.deciding_checks().map(|check| FailedCheck { id: check.id, title: check.title.clone() }).collect();
+        }
+        result
     }
 
-    /// Why its PASS says nothing about lost writes. `None`: it does, or the run has not passed.
+    /// Returns why its PASS says nothing about lost writes, if that is so.
     pub fn caveat(&self) -> Option<MissedClaims> {
         self.coverage.as_ref()?.missed_claims.filter(|_| self.verdict == DrillOutcome::Pass)
     }
 
-    /// For a run that has ended without a verdict.
+    /// Returns the result for a run that has ended without a verdict.
     pub fn invalid(why: &str) -> RunResult {
-        let (run, failed, tested, seed, target, not_applicable, restarts) = Default::default();
         RunResult {
-            run,
+            run: String::new(),
             verdict: DrillOutcome::Invalid,
             reasons: vec![why.to_owned()],
-            failed,
-            tested,
-            seed,
-            target,
-            not_applicable,
-            restarts,
+            failed: Vec::new(),
+            tested: BTreeSet::new(),
+            seed: 0,
+            target: None,
+            not_applicable: None,
+            restarts: Vec::new(),
             coverage: None,
             warnings: Vec::new(),
         }
+    }
+}
+
+/// Returns the name under which a step counts as tested: that of its fault, if it got as far as its proof, or the title of its command.
+fn tested_name(step: &StepRecord) -> Option<String> {
+    match &step.fault {
+        Some(fault) if step.proven.is_some() => fault.preset_name().map(str::to_owned),
+        Some(_) => None,
+        None => Some(step.title.clone()),
+    }
+}
+
+/// Returns a target that names the pod or the node that the seed has chosen for the first fault, if its rule leaves a choice.
+fn target_chosen_by_seed(record: &Record) -> Option<FaultTarget> {
+    let Chosen { nodes, pods, .. } = &record.first_step().chosen;
+    match (&record.drill.target, &nodes[..], &pods[..]) {
+        (Some(FaultTarget::OnePod(_)), _, [pod]) => Some(record.drill.target_for_pod(pod)),
+        (Some(FaultTarget::NodeOf(_)), [node], _) => Some(FaultTarget::Node(node.clone())),
+        _ => None,
     }
 }
 
@@ -192,6 +207,7 @@ pub enum Stuck {
 pub(super) struct InvalidStreak(Vec<String>);
 
 impl InvalidStreak {
+    /// Extends the streak with an invalid run, or ends it with a valid one. A fault that does not apply changes nothing.
     pub(crate) fn record(&mut self, result: &RunResult) {
         match result.verdict {
             DrillOutcome::Invalid if result.not_applicable.is_some() => {}
@@ -200,6 +216,7 @@ impl InvalidStreak {
         }
     }
 
+    /// Fails if the streak is too long.
     pub(crate) fn check(&self) -> Result<(), Stuck> {
         self.0.get(MAX_INVALID_IN_A_ROW - 1).map_or(Ok(()), |last| Err(Stuck::Invalid(last.clone())))
     }

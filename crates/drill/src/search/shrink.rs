@@ -15,13 +15,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The accepted chance of rejecting a candidate that fails as often as the drills before it.
-const MISS: f64 = 0.05;
+const CHANCE_OF_A_MISS: f64 = 0.05;
+/// However often the drills before it have failed, a candidate gets at least this many runs.
+const MIN_TRIES: usize = 2;
 /// However rare the failure is, a candidate gets no more runs than this.
 const MAX_TRIES: usize = 8;
 /// One invalid run may be bad luck. This many reject a candidate, which may lack a step that another one needs.
 const MAX_INVALID: usize = 2;
-/// Of a schedule with more steps, a whole half may be unnecessary.
-const SHORT: usize = 4;
+/// Of a schedule with more steps than this, a whole half may be unnecessary.
+const MAX_STEPS_WITHOUT_HALVING: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -33,6 +35,18 @@ enum Phase {
     DropTargets,
     /// Runs the result a few more times.
     Confirm,
+}
+
+impl Phase {
+    fn next(self) -> Phase {
+        match self {
+            Phase::Reproduce => Phase::DropRounds,
+            Phase::DropRounds => Phase::DropSteps,
+            Phase::DropSteps => Phase::ShortenFaults,
+            Phase::ShortenFaults => Phase::DropTargets,
+            Phase::DropTargets | Phase::Confirm => Phase::Confirm,
+        }
+    }
 }
 
 /// A drill that the shrinker tries, with its results so far.
@@ -52,7 +66,7 @@ impl Candidate {
         Candidate { drill, failures: 0, runs: 0, invalid_runs: 0 }
     }
 
-    /// Such as "failed in 4 of 5 runs".
+    /// Describes its results, as in "failed in 4 of 5 runs".
     pub fn tally(&self) -> String {
         format!("failed in {} of {}", self.failures, counted(self.runs, "run"))
     }
@@ -63,37 +77,42 @@ impl Candidate {
 pub struct Shrinker {
     /// The smallest drill that has failed, or the original.
     pub best: Candidate,
-    /// The check that must keep failing. `None`: the original has not failed yet.
+    /// The check that must keep failing. It is `None` until the original has failed.
     pub check: Option<FailedCheck>,
+    /// The ID of the check that the user wants to keep failing, if any.
     check_id: Option<String>,
     /// The IDs of all checks that have failed in any run.
     failed_ids: BTreeSet<String>,
     phase: Phase,
+    /// The smaller versions of `best` that the current phase tries.
     candidates: Vec<Candidate>,
-    /// The failures and runs of the earlier best drills.
-    earlier: (usize, usize),
+    /// How often the earlier best drills have failed.
+    earlier_failures: usize,
+    /// How many valid runs the earlier best drills have had.
+    earlier_runs: usize,
     final_runs: usize,
     invalid: InvalidStreak,
 }
 
 impl Shrinker {
-    /// `check_id`: that of the check to keep failing; by default, the first that fails. `final_runs`: how often the result runs in all.
+    /// Begins with the original drill. `check_id` names the check to keep failing; by default, it is the first that fails.
+    /// `final_runs` is how often the result runs in all.
     pub fn new(drill: Drill, check_id: Option<String>, final_runs: usize) -> Shrinker {
-        let (check, failed_ids, candidates, earlier, invalid) = Default::default();
         Shrinker {
             best: Candidate::new(drill),
-            check,
+            check: None,
             check_id,
-            failed_ids,
+            failed_ids: BTreeSet::new(),
             phase: Phase::Reproduce,
-            candidates,
-            earlier,
+            candidates: Vec::new(),
+            earlier_failures: 0,
+            earlier_runs: 0,
             final_runs,
-            invalid,
+            invalid: InvalidStreak::default(),
         }
     }
 
-    /// The drill to run from the snapshot. `None`: the shrinker is done.
+    /// Returns the drill to run from the snapshot, or `None` if the shrinker is done.
     ///
     /// # Errors
     /// The original does not fail, or the last runs were all invalid.
@@ -106,7 +125,7 @@ impl Shrinker {
         }
     }
 
-    /// Why `check` is still `None`. The wanted ID may be misspelt.
+    /// Explains why `check` is still `None`. The wanted ID may be misspelt.
     pub fn why_not_reproduced(&self) -> Stuck {
         match self.check_id.clone().filter(|_| !self.failed_ids.is_empty()) {
             Some(wanted) => Stuck::OtherFailure { wanted, others: Vec::from_iter(self.failed_ids.iter().cloned()).join(", ") },
@@ -114,89 +133,106 @@ impl Shrinker {
         }
     }
 
-    /// `result`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
+    /// Takes the result of the drill from `next`. A candidate that has failed the check becomes the best drill, and a phase without
+    /// further candidates ends. Returns whether `best` has changed, or has failed for the first time.
     pub fn record(&mut self, result: &RunResult) -> bool {
+        // Without a candidate, it was the turn of `best` itself.
         let turn = self.turn();
         // A candidate that cannot work must not count twice towards the end of the whole shrink.
         if result.verdict != DrillOutcome::Invalid || turn.is_none_or(|index| self.candidates[index].invalid_runs == 0) {
             self.invalid.record(result);
         }
-        self.failed_ids.extend(result.failed.iter().map(|failed| failed.id.to_string()));
-        if self.check.is_none() {
-            self.check =
-                result.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| id == failed.id.as_str())).cloned();
-        }
-        let has_failed = result.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
+        self.note_failed_checks(result);
+        let has_failed = self.check.as_ref().is_some_and(|check| result.failed.iter().any(|failed| failed.id == check.id));
         let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);
         match result.verdict {
             DrillOutcome::Invalid => candidate.invalid_runs += 1,
             DrillOutcome::Pass | DrillOutcome::Fail => candidate.runs += 1,
         }
         candidate.failures += usize::from(has_failed);
+
         let is_progress = has_failed && self.phase != Phase::Confirm;
-        if let Some(index) = turn.filter(|_| has_failed) {
-            let replaced = std::mem::replace(&mut self.best, self.candidates.swap_remove(index));
-            self.earlier = (self.earlier.0 + replaced.failures, self.earlier.1 + replaced.runs);
-            self.enter(self.phase);
+        if has_failed && let Some(index) = turn {
+            self.accept(index);
         }
         while self.check.is_some() && self.phase != Phase::Confirm && self.turn().is_none() {
-            self.enter(match self.phase {
-                Phase::Reproduce => Phase::DropRounds,
-                Phase::DropRounds => Phase::DropSteps,
-                Phase::DropSteps => Phase::ShortenFaults,
-                Phase::ShortenFaults => Phase::DropTargets,
-                Phase::DropTargets | Phase::Confirm => Phase::Confirm,
-            });
+            self.enter(self.phase.next());
         }
         is_progress
     }
 
-    /// The best drill so far, as an ordinary drill file. `None`: it has not failed yet.
+    /// Remembers which checks have failed, and chooses the one to keep failing if there is none yet.
+    fn note_failed_checks(&mut self, result: &RunResult) {
+        self.failed_ids.extend(result.failed.iter().map(|failed| failed.id.to_string()));
+        if self.check.is_none() {
+            let wanted = result.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| id == failed.id.as_str()));
+            self.check = wanted.cloned();
+        }
+    }
+
+    /// Makes a candidate the best drill, and begins the current phase again with smaller versions of it.
+    fn accept(&mut self, index: usize) {
+        let replaced = std::mem::replace(&mut self.best, self.candidates.swap_remove(index));
+        self.earlier_failures += replaced.failures;
+        self.earlier_runs += replaced.runs;
+        self.enter(self.phase);
+    }
+
+    /// Returns the best drill so far as an ordinary drill file, or `None` if it has not failed yet.
     pub fn result(&self) -> Option<Drill> {
         let story = format!("This is a shrunk drill. Its check \"{}\" {}.", self.check.as_ref()?.title, self.best.tally());
         Some(Drill { story, ..self.best.drill.clone() })
     }
 
-    /// The candidate with the fewest runs, unless all are rejected.
+    /// Returns the index of the candidate with the fewest runs, or `None` if all are rejected.
     fn turn(&self) -> Option<usize> {
-        // Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
-        let rate = (self.earlier.0 + self.best.failures + 1) as f64 / (self.earlier.1 + self.best.runs + 2) as f64;
-        let tries = (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize;
-        let open = self
-            .candidates
-            .iter()
-            .enumerate()
-            .filter(|(_, candidate)| candidate.runs < tries && candidate.invalid_runs < MAX_INVALID);
+        let tries = self.passes_to_reject();
+        let candidates = self.candidates.iter().enumerate();
+        let open = candidates.filter(|(_, candidate)| candidate.runs < tries && candidate.invalid_runs < MAX_INVALID);
         open.min_by_key(|(_, candidate)| candidate.runs + candidate.invalid_runs).map(|(index, _)| index)
     }
 
+    /// Returns how often a candidate must pass to be rejected. The rarer the failure has been so far, the more passes it takes.
+    fn passes_to_reject(&self) -> usize {
+        let failures = self.earlier_failures + self.best.failures;
+        let runs = self.earlier_runs + self.best.runs;
+        // This is Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
+        let failure_rate = (failures + 1) as f64 / (runs + 2) as f64;
+        (CHANCE_OF_A_MISS.ln() / (1.0 - failure_rate).ln()).ceil().clamp(MIN_TRIES as f64, MAX_TRIES as f64) as usize
+    }
+
+    /// Begins a phase. Its candidates are those smaller versions of the best drill that are valid.
     fn enter(&mut self, phase: Phase) {
-        let (drill, steps) = (&self.best.drill, self.best.drill.schedule());
-        // `expect` describes the first fault.
-        let kept = usize::from(drill.expect != Expect::default());
-        let schedules = match phase {
-            Phase::DropSteps => fewer_steps(&steps, kept),
-            Phase::ShortenFaults => each_changed(&steps, shorter),
-            Phase::DropTargets => each_changed(&steps, narrower),
-            Phase::Reproduce | Phase::DropRounds | Phase::Confirm => Vec::new(),
-        };
-        let halved =
-            (phase == Phase::DropRounds && drill.rounds > 1).then(|| Drill { rounds: drill.rounds / 2, ..drill.clone() });
-        let drills = schedules
-            .iter()
-            .filter_map(|steps| drill.with_schedule(steps))
-            .chain(halved)
-            .filter(|drill| problems(drill).is_empty());
-        (self.phase, self.candidates) = (phase, drills.map(Candidate::new).collect());
+        let mut drills = smaller_drills(&self.best.drill, phase);
+        drills.retain(|drill| problems(drill).is_empty());
+        self.phase = phase;
+        self.candidates = drills.into_iter().map(Candidate::new).collect();
     }
 }
 
-/// The schedule without either half if it is long, and without each single step. The first `kept` steps stay.
+/// Returns the versions of a drill that a phase tries.
+fn smaller_drills(drill: &Drill, phase: Phase) -> Vec<Drill> {
+    let steps = drill.schedule();
+    let schedules = match phase {
+        Phase::DropRounds if drill.rounds > 1 => return vec![Drill { rounds: drill.rounds / 2, ..drill.clone() }],
+        // `expect` describes the first fault, which must therefore stay.
+        Phase::DropSteps => fewer_steps(&steps, usize::from(drill.expect != Expect::default())),
+        Phase::ShortenFaults => each_changed(&steps, shorter),
+        Phase::DropTargets => each_changed(&steps, narrower),
+        Phase::Reproduce | Phase::DropRounds | Phase::Confirm => Vec::new(),
+    };
+    schedules.iter().filter_map(|steps| drill.with_schedule(steps)).collect()
+}
+
+/// Returns the schedule without either half if it is long, and without each single step. The first `kept` steps stay.
 fn fewer_steps(steps: &[Step], kept: usize) -> Vec<Vec<Step>> {
-    let (count, middle) = (steps.len(), steps.len() / 2);
-    let halves = [kept..middle, middle..count].into_iter().filter(|_| count > SHORT);
-    let dropped = halves.chain((kept..count).map(|index| index..index + 1));
-    dropped.map(|range| without(steps, range)).collect()
+    let count = steps.len();
+    let mut dropped = Vec::new();
+    if count > MAX_STEPS_WITHOUT_HALVING {
+        dropped.extend([kept..count / 2, count / 2..count]);
+    }
+    dropped.extend((kept..count).map(|index| index..index + 1));
+    dropped.into_iter().map(|range| without(steps, range)).collect()
 }
 
 fn without(steps: &[Step], dropped: Range<usize>) -> Vec<Step> {
@@ -223,12 +259,13 @@ fn shorter(action: &Action) -> Vec<Action> {
     Vec::from_iter((half >= 1.0).then(|| Action::Fault { fault, target, hold: DurationExpr::seconds(half), is_optional }))
 }
 
+/// Returns the same fault on fewer targets: without each of its replicas in turn, or on one pod or worker instead of all.
 fn narrower(action: &Action) -> Vec<Action> {
     let Action::Fault { fault, target, hold, is_optional } = action.clone() else { return Vec::new() };
     let targets = match target {
         FaultTarget::Replicas { of, numbers } => {
-            let without = |dropped| numbers.iter().copied().filter(|number| number != dropped).collect();
-            numbers.iter().map(|dropped| FaultTarget::Replicas { of: of.clone(), numbers: without(dropped) }).collect()
+            let subsets = numbers.iter().map(|dropped| numbers.iter().copied().filter(|number| number != dropped).collect());
+            subsets.map(|numbers| FaultTarget::Replicas { of: of.clone(), numbers }).collect()
         }
         FaultTarget::Pods(selector) => vec![FaultTarget::OnePod(selector)],
         FaultTarget::AllWorkers => vec![FaultTarget::Worker],

@@ -1,6 +1,6 @@
 //! The result of a search: what failed, and how often each fault and each pair was tried. It never says "safe".
 
-use crate::check::coverage::{self, MissedClaims};
+use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::restarts::{self, Restart};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
@@ -10,6 +10,7 @@ use crate::search::result::{FailedCheck, limits};
 use crate::search::{Run, Search, Shard};
 use crate::verdict::DrillOutcome;
 use askama::Template;
+use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
@@ -26,19 +27,19 @@ pub struct Summary {
     /// The name in the drill file.
     pub drill: String,
     pub(crate) seed: u64,
-    /// Such as `2/8`. The whole search is `1/1`.
+    /// The part of the search, such as `2/8`. The whole search is `1/1`.
     pub shard: String,
-    /// Such as "12 schedules: 2 failed, 10 passed, 0 invalid".
+    /// The result in one line, such as "12 schedules: 2 failed, 10 passed, 0 invalid".
     pub headline: String,
-    /// In the order in which they were found.
+    /// The different failures, in the order in which they were found.
     pub failures: Vec<FailureGroup>,
-    pub(crate) coverage: Vec<Coverage>,
-    /// Oldest first, without the schedules that have turned out not to apply.
+    pub(crate) coverage: Vec<FaultCoverage>,
+    /// The runs, oldest first, without those whose schedules have turned out not to apply.
     pub runs: Vec<RunRow>,
-    /// The number of each schedule that has turned out not to apply → why.
+    /// The reason for each schedule that has turned out not to apply, by its number.
     pub(crate) not_applicable: BTreeMap<u64, String>,
-    /// Which pods the valid runs have hit together. `None`: there is no such run.
-    pub pods: Option<coverage::Coverage>,
+    /// Which pods the valid runs have hit together, if there is such a run.
+    pub pods: Option<Coverage>,
     /// What the runs leave open, such as pods with claims that they have not hit; one sentence each.
     pub limits: Vec<String>,
 }
@@ -63,9 +64,9 @@ pub struct RunRow {
     pub schedule: u64,
     /// The name of its pattern, "random faults", or the cell of a sweep.
     pub origin: String,
-    /// As planned; the report of the run shows what was left out.
+    /// Its steps as they were planned. The report of the run shows what was left out.
     pub steps: Vec<String>,
-    /// For `drill report`. Empty: the run has no report.
+    /// The name of the run, as `drill report` takes it. It is empty if the run has no report.
     pub run: String,
     /// The verdict of this run. Another run of the same schedule may differ.
     pub result: DrillOutcome,
@@ -74,45 +75,56 @@ pub struct RunRow {
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
     /// Which pods its faults have hit. `None` for an invalid run.
-    pub coverage: Option<coverage::Coverage>,
+    pub coverage: Option<Coverage>,
     /// Why its PASS says nothing about lost writes.
     pub caveat: Option<MissedClaims>,
     /// The drill file that repeats a failed run.
     pub file: Option<String>,
 }
 
+/// How often a search has tried one fault or action, alone and together with others.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Coverage {
+pub(crate) struct FaultCoverage {
     pub fault: String,
     /// The valid runs in which it took effect.
     pub runs: usize,
-    /// Those that also had the fault of an earlier row, for each such row.
+    /// For the fault of each earlier row, the number of those runs that had it too.
     pub together_with: Vec<usize>,
 }
 
-/// Such as "at 10 s: pause-pod on replica 2 of app=db, for 60 s".
+/// Describes a step, as in "at 10 s: pause-pod on replica 2 of app=db, for 60 s". It never shows the text of a command.
 pub fn describe(Step { at, action }: &Step) -> String {
     let what = match action {
         Action::Command { name, .. } => name.clone().unwrap_or_else(|| "a command".to_owned()),
         Action::Fault { fault, target, hold, .. } => {
-            let name =
-                fault.preset_name().map_or_else(|| json!(fault)["type"].as_str().unwrap_or_default().to_owned(), str::to_owned);
-            let target = match target {
-                FaultTarget::Replicas { of, numbers } => {
-                    let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
-                    format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
-                }
-                FaultTarget::EachDataNode => "each pod with a claim in turn".to_owned(),
-                FaultTarget::PodTakingWrites => "the pod that takes the writes".to_owned(),
-                FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
-                FaultTarget::NodeOf(selector) => format!("the node of {selector}"),
-                other => json!(other).to_string().replace(['{', '}', '"'], "").replacen(':', " ", 1),
-            };
             let stall = if fault.stall_ms() > 0 { " after a disk stall" } else { "" };
-            format!("{name}{stall} on {target}, for {hold}")
+            format!("{}{stall} on {}, for {hold}", fault_name(fault), describe_target(target))
         }
     };
     one_line(&format!("at {at}: {what}"))
+}
+
+/// Returns the name of the preset that a fault is, or else the `type` that it has in a drill file.
+fn fault_name(fault: &Fault) -> String {
+    match fault.preset_name() {
+        Some(name) => name.to_owned(),
+        None => json!(fault)["type"].as_str().unwrap_or_default().to_owned(),
+    }
+}
+
+fn describe_target(target: &FaultTarget) -> String {
+    match target {
+        FaultTarget::Replicas { of, numbers } => {
+            let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
+            format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
+        }
+        FaultTarget::EachDataNode => "each pod with a claim in turn".to_owned(),
+        FaultTarget::PodTakingWrites => "the pod that takes the writes".to_owned(),
+        FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
+        FaultTarget::NodeOf(selector) => format!("the node of {selector}"),
+        // The others read well as they are written in a drill file: `{"node":"worker-0"}` becomes "node worker-0".
+        other => json!(other).to_string().replace(['{', '}', '"'], "").replacen(':', " ", 1),
+    }
 }
 
 /// The drill file in `directory` that repeats a failure.
@@ -121,56 +133,34 @@ pub fn failure_file(directory: &Path, repetition: &Drill) -> std::path::PathBuf 
 }
 
 impl Summary {
-    /// `directory`: where the files of the failures are.
+    /// Summarises the runs of a search so far. `directory` is where the drill files of its failures are.
     pub fn of(search: &Search, drill: &Drill, directory: &Path) -> Summary {
-        let row = |run @ Run { schedule, result }: &Run| RunRow {
-            schedule: schedule.number,
-            origin: schedule.origin.clone(),
-            steps: schedule.steps.iter().map(describe).collect(),
-            run: result.run.clone(),
-            result: result.verdict,
-            reasons: result.reasons.clone(),
-            restarts: result.restarts.clone(),
-            coverage: result.coverage.clone(),
-            caveat: result.caveat(),
-            file: search.repetition(drill, run).map(|repetition| failure_file(directory, &repetition).display().to_string()),
-        };
-        let (applied, skipped): (Vec<&Run>, Vec<_>) = search.runs.iter().partition(|run| run.result.not_applicable.is_none());
-        let runs: Vec<RunRow> = applied.iter().copied().map(row).collect();
-        let mut failures = Vec::<FailureGroup>::new();
-        for (index, (run, row)) in applied.iter().zip(&runs).enumerate() {
-            let Some(check) = run.result.failed.first() else { continue };
-            match failures.iter_mut().find(|failure| failure.check.id == check.id) {
-                Some(failure) => {
-                    failure.schedules.insert(row.schedule);
-                    if row.steps.len() < failure.smallest.steps.len() {
-                        failure.smallest = row.clone();
-                    }
-                }
-                None => {
-                    let (check, schedules) = (check.clone(), [row.schedule].into());
-                    failures.push(FailureGroup { check, found_after: index + 1, schedules, smallest: row.clone() });
-                }
+        let mut runs = Vec::new();
+        let mut failures = Vec::new();
+        let mut not_applicable = BTreeMap::new();
+        for run in &search.runs {
+            if let Some(why) = &run.result.not_applicable {
+                not_applicable.insert(run.schedule.number, why.clone());
+                continue;
             }
+            let file = search.repetition(drill, run).map(|repetition| failure_file(directory, &repetition).display().to_string());
+            let row = RunRow::new(run, file);
+            if let Some(check) = run.result.failed.first() {
+                add_failure(&mut failures, check, &row, runs.len() + 1);
+            }
+            runs.push(row);
         }
-        let [failed, passed, invalid] = [DrillOutcome::Fail, DrillOutcome::Pass, DrillOutcome::Invalid]
-            .map(|wanted| runs.iter().filter(|run| run.result == wanted).count());
-        let headline = format!("{}: {failed} failed, {passed} passed, {invalid} invalid", counted(runs.len(), "schedule"));
-        let (drill, shard) = (drill.name.clone(), search.shard.to_string());
-        let not_applicable =
-            skipped.iter().filter_map(|it| Some((it.schedule.number, it.result.not_applicable.clone()?))).collect();
         let results = search.runs.iter().map(|run| &run.result);
-        let pods = coverage::Coverage::together(results.clone().flat_map(|result| &result.coverage));
         Summary {
-            drill,
+            drill: drill.name.clone(),
             seed: search.seed,
-            shard,
-            headline,
+            shard: search.shard.to_string(),
+            headline: headline(&runs),
             failures,
-            coverage: coverage(search),
+            coverage: fault_coverage(search),
             runs,
             not_applicable,
-            pods,
+            pods: Coverage::together(results.clone().flat_map(|result| &result.coverage)),
             limits: limits(results),
         }
     }
@@ -184,7 +174,7 @@ impl Summary {
         "Other schedules, and other runs of these, may still fail."
     }
 
-    /// The summary as a page, from `templates/search.html`.
+    /// Returns the summary as a page, from `templates/search.html`.
     ///
     /// # Errors
     /// [`ReportError::Page`] if the template cannot format a value, which is a bug in ktcw-vm.
@@ -192,23 +182,12 @@ impl Summary {
         self.render().map_err(|error| ReportError::Page(error.to_string()))
     }
 
-    /// `options`: what to add to the commands that it suggests.
+    /// Returns the summary for the terminal: the failures, the runs that proved nothing, and what was tried. `options` are added to the
+    /// commands that it suggests.
     pub fn text(&self, options: &str) -> String {
         let mut out = format!("{}, {}\n{}\n", self.drill, self.options(), self.headline);
-        for FailureGroup { check, schedules, smallest, .. } in &self.failures {
-            let _ = writeln!(out, "\nFAIL: {}\n  found by schedule {}:", smallest.reasons.join("; "), smallest.schedule);
-            out.extend(smallest.steps.iter().map(|line| format!("    {line}\n")));
-            out.extend(smallest.coverage.iter().map(|coverage| format!("  it hit {}\n", coverage.describe_hit())));
-            let others: Vec<_> = schedules.iter().filter(|number| **number != smallest.schedule).map(u64::to_string).collect();
-            if !others.is_empty() {
-                let _ = writeln!(out, "  other schedules that failed this check: {}", others.join(", "));
-            }
-            out.extend(
-                smallest
-                    .file
-                    .iter()
-                    .map(|file| format!("  to shrink it: ktcw-vm drill shrink {file} --check {}{options}\n", check.id)),
-            );
+        for failure in &self.failures {
+            failure.write_text(&mut out, options);
         }
         for run in self.runs.iter().filter(|run| run.result == DrillOutcome::Invalid) {
             let _ = writeln!(out, "\nINVALID, schedule {}: {}", run.schedule, run.reasons.join("; "));
@@ -216,41 +195,116 @@ impl Summary {
         for (schedule, why) in &self.not_applicable {
             let _ = writeln!(out, "\nschedule {schedule} is not applicable: {why}");
         }
-        for RunRow { schedule, restarts, .. } in &self.runs {
-            out.extend(
-                restarts::describe(restarts)
-                    .iter()
-                    .map(|it| format!("\na restart that no fault caused, in schedule {schedule}: {it}\n")),
-            );
+        for run in &self.runs {
+            for restart in restarts::describe(&run.restarts) {
+                let _ = writeln!(out, "\na restart that no fault caused, in schedule {}: {restart}", run.schedule);
+            }
         }
+        self.write_fault_coverage(&mut out);
+        if let Some(pods) = &self.pods {
+            let _ = writeln!(out, "pods that were hit: {}", pods.describe_hit());
+        }
+        for limit in &self.limits {
+            let _ = writeln!(out, "{limit}");
+        }
+        out + self.caveat() + "\n"
+    }
+
+    /// Writes a table of the faults that have taken effect, and a list of the others.
+    fn write_fault_coverage(&self, out: &mut String) {
         let (tested, untested): (Vec<_>, Vec<_>) = self.coverage.iter().enumerate().partition(|(_, row)| row.runs > 0);
-        let rows = tested.iter().map(|(nth, row)| {
-            let count = |other: usize| self.coverage[other.max(*nth)].together_with[other.min(*nth)];
-            let pairs = tested.iter().filter(|(other, _)| other != nth && count(*other) > 0);
-            let pairs: Vec<String> = pairs.map(|(other, row)| format!("{} ({})", row.fault, count(*other))).collect();
-            [row.fault.clone(), row.runs.to_string(), if pairs.is_empty() { "–".to_owned() } else { pairs.join(", ") }]
-        });
         if !tested.is_empty() {
+            let rows = tested.iter().map(|(index, row)| [row.fault.clone(), row.runs.to_string(), self.combinations(*index)]);
             let _ = write!(out, "\n{}", table(["fault", "runs", "combined with (runs)"], rows, 1..2));
         }
         if !untested.is_empty() {
-            let _ =
-                writeln!(out, "not tried: {}", untested.iter().map(|(_, row)| row.fault.as_str()).collect::<Vec<_>>().join(", "));
+            let names: Vec<&str> = untested.iter().map(|(_, row)| row.fault.as_str()).collect();
+            let _ = writeln!(out, "not tried: {}", names.join(", "));
         }
-        out.extend(self.pods.iter().map(|pods| format!("pods that were hit: {}\n", pods.describe_hit())));
-        out.extend(self.limits.iter().map(|limit| format!("{limit}\n")));
-        out + self.caveat() + "\n"
+    }
+
+    /// Lists the faults with which the one in this row of `coverage` has shared a run, as in "kill-pod (2), delay (1)".
+    fn combinations(&self, index: usize) -> String {
+        let mut others = Vec::new();
+        for (other, row) in self.coverage.iter().enumerate().filter(|(other, row)| *other != index && row.runs > 0) {
+            // Only the later of two rows has the count of their pair.
+            let shared_runs = self.coverage[other.max(index)].together_with[other.min(index)];
+            if shared_runs > 0 {
+                others.push(format!("{} ({shared_runs})", row.fault));
+            }
+        }
+        if others.is_empty() { "–".to_owned() } else { others.join(", ") }
     }
 }
 
-fn coverage(search: &Search) -> Vec<Coverage> {
-    let count = |one: &String, other: &String| {
-        search.runs.iter().filter(|run| run.result.tested.contains(one) && run.result.tested.contains(other)).count()
+impl RunRow {
+    fn new(Run { schedule, result }: &Run, file: Option<String>) -> RunRow {
+        RunRow {
+            schedule: schedule.number,
+            origin: schedule.origin.clone(),
+            steps: schedule.steps.iter().map(describe).collect(),
+            run: result.run.clone(),
+            result: result.verdict,
+            reasons: result.reasons.clone(),
+            restarts: result.restarts.clone(),
+            coverage: result.coverage.clone(),
+            caveat: result.caveat(),
+            file,
+        }
+    }
+}
+
+impl FailureGroup {
+    /// Writes the smallest schedule with this failure, and the command that shrinks it further, which ends with `options`.
+    fn write_text(&self, out: &mut String, options: &str) {
+        let FailureGroup { check, schedules, smallest, .. } = self;
+        let _ = writeln!(out, "\nFAIL: {}\n  found by schedule {}:", smallest.reasons.join("; "), smallest.schedule);
+        for step in &smallest.steps {
+            let _ = writeln!(out, "    {step}");
+        }
+        if let Some(coverage) = &smallest.coverage {
+            let _ = writeln!(out, "  it hit {}", coverage.describe_hit());
+        }
+        let others: Vec<_> = schedules.iter().filter(|number| **number != smallest.schedule).map(u64::to_string).collect();
+        if !others.is_empty() {
+            let _ = writeln!(out, "  other schedules that failed this check: {}", others.join(", "));
+        }
+        if let Some(file) = &smallest.file {
+            let _ = writeln!(out, "  to shrink it: ktcw-vm drill shrink {file} --check {}{options}", check.id);
+        }
+    }
+}
+
+/// Adds a failed run to the group of its check, or starts that group. `runs_so_far` includes this run.
+fn add_failure(groups: &mut Vec<FailureGroup>, check: &FailedCheck, row: &RunRow, runs_so_far: usize) {
+    let Some(group) = groups.iter_mut().find(|group| group.check.id == check.id) else {
+        let schedules = BTreeSet::from([row.schedule]);
+        groups.push(FailureGroup { check: check.clone(), found_after: runs_so_far, schedules, smallest: row.clone() });
+        return;
     };
-    let row = |(nth, fault): (usize, &String)| Coverage {
+    group.schedules.insert(row.schedule);
+    if row.steps.len() < group.smallest.steps.len() {
+        group.smallest = row.clone();
+    }
+}
+
+fn headline(runs: &[RunRow]) -> String {
+    let [failed, passed, invalid] = [DrillOutcome::Fail, DrillOutcome::Pass, DrillOutcome::Invalid]
+        .map(|verdict| runs.iter().filter(|run| run.result == verdict).count());
+    format!("{}: {failed} failed, {passed} passed, {invalid} invalid", counted(runs.len(), "schedule"))
+}
+
+/// Returns one row for each fault and action that the search may try.
+fn fault_coverage(search: &Search) -> Vec<FaultCoverage> {
+    let rows = search.vocabulary.iter().enumerate().map(|(index, fault)| FaultCoverage {
         fault: fault.clone(),
-        runs: count(fault, fault),
-        together_with: search.vocabulary[..nth].iter().map(|other| count(fault, other)).collect(),
-    };
-    search.vocabulary.iter().enumerate().map(row).collect()
+        runs: runs_with_all(search, &[fault]),
+        together_with: search.vocabulary[..index].iter().map(|other| runs_with_all(search, &[fault, other])).collect(),
+    });
+    rows.collect()
+}
+
+/// Counts the runs that have tested all of these faults.
+fn runs_with_all(search: &Search, faults: &[&String]) -> usize {
+    search.runs.iter().filter(|run| faults.iter().all(|fault| run.result.tested.contains(*fault))).count()
 }

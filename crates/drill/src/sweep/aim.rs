@@ -16,21 +16,21 @@ pub(super) struct Aim<'a> {
     pub row: String,
     /// The target of its first run.
     pub target: FaultTarget,
-    /// See `Cell::turns`.
+    /// The targets that its runs take in turn. It is empty if they all have `target`.
     pub turns: Vec<FaultTarget>,
     /// The pods that match `target`.
     matching: Vec<&'a Pod>,
 }
 
 /// A running pod.
-struct Member<'a> {
+struct RunningPod<'a> {
     object: &'a Pod,
     pod: TargetPod,
     keeps_data: bool,
 }
 
-/// Knows the application as the snapshot has it.
-pub(super) struct Planner<'a> {
+/// Chooses the rows of a sweep for the application as the snapshot has it.
+pub(super) struct AimPlanner<'a> {
     drill: &'a Drill,
     pods: &'a [Pod],
     cluster: &'a ClusterView,
@@ -45,37 +45,37 @@ impl<'a> Aim<'a> {
     }
 }
 
-fn members<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<Member<'a>> {
-    let member = |object| view(object, true).map(|view| Member { object, keeps_data: view.keeps_data(), pod: view.pod });
-    pods.into_iter().filter_map(member).collect()
+fn running_pods<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<RunningPod<'a>> {
+    let running = pods.into_iter().filter_map(|object| Some((object, view(object, true)?)));
+    running.map(|(object, view)| RunningPod { object, keeps_data: view.keeps_data(), pod: view.pod }).collect()
 }
 
 fn forms_groups(fault: &Fault) -> bool {
     matches!(fault, Fault::Partition { together: true, .. })
 }
 
-impl<'a> Planner<'a> {
-    pub(super) fn new(drill: &'a Drill, pods: &'a [Pod], cluster: &'a ClusterView, write_pod: Option<&'a str>) -> Planner<'a> {
-        let data_pods = members(pods).iter().filter(|member| member.keeps_data).count();
-        Planner { drill, pods, cluster, write_pod, data_pods }
+impl<'a> AimPlanner<'a> {
+    pub(super) fn new(drill: &'a Drill, pods: &'a [Pod], cluster: &'a ClusterView, write_pod: Option<&'a str>) -> AimPlanner<'a> {
+        let data_pods = running_pods(pods).iter().filter(|member| member.keeps_data).count();
+        AimPlanner { drill, pods, cluster, write_pod, data_pods }
     }
 
-    /// The rows of one fault.
+    /// Returns the rows of one fault: one or more for each role, and for a power cut also one for all workers together.
     pub(super) fn aims(&self, fault: &Fault) -> Vec<Aim<'a>> {
         let mut roles = roles(self.pods);
         let mut aims = Vec::from_iter(self.at_all_claims_in_one_run(fault));
         if !aims.is_empty() {
-            roles.retain(|_, pods| !members(pods.iter().copied()).iter().all(|member| member.keeps_data));
+            roles.retain(|_, pods| !running_pods(pods.iter().copied()).iter().all(|member| member.keeps_data));
         }
         aims.extend(roles.into_iter().flat_map(|(role, pods)| self.at_role(fault, &role, pods)));
-        let nodes: BTreeSet<_> = members(self.pods).into_iter().map(|member| member.pod.node).collect();
+        let nodes: BTreeSet<_> = running_pods(self.pods).into_iter().map(|member| member.pod.node).collect();
         if fault.is_cut() && nodes.len() > 1 {
             aims.push(Aim::new("all workers", FaultTarget::AllWorkers, Vec::new()));
         }
         aims
     }
 
-    /// Why the fault cannot affect the target that this seed chooses. `None`: it can.
+    /// Returns why the fault cannot affect the target that this seed chooses, or `None` if it can.
     pub(super) fn obstacle(&self, fault: &Fault, aim: &Aim, seed: u64) -> Option<String> {
         let pods = self.pods.iter().filter_map(|pod| view_among(pod, &aim.matching)).collect();
         let cluster = ClusterView { pods, ..self.cluster.clone() };
@@ -85,24 +85,28 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Each run creates the client's queue or stream again, maybe on another broker. So one run for each pod could miss it every time.
-    /// `None`: the place of the data is known, or the fault does not apply to all of these pods.
+    /// Returns a row whose single run hits each pod with a claim in turn. Each run creates the client's queue or stream again,
+    /// maybe on another broker, so one run for each pod could miss it every time. Returns `None` if the place of the data is
+    /// known, or if the fault does not apply to all of these pods.
     fn at_all_claims_in_one_run(&self, fault: &Fault) -> Option<Aim<'a>> {
         let is_needed = self.drill.client.is_some() && self.write_pod.is_none() && self.data_pods > 1 && !forms_groups(fault);
         let aim = Aim::new("each pod with a claim", FaultTarget::EachDataNode, Vec::new());
         (is_needed && (0..self.data_pods as u64).all(|seed| self.obstacle(fault, &aim, seed).is_none())).then_some(aim)
     }
 
-    /// `role`: the label selector of `pods`.
+    /// Returns the rows for the `pods` of one role, whose label selector is `role`. Replicas share a row, unless one of them is
+    /// known to take the writes, or they have claims and any of them might.
     fn at_role(&self, fault: &Fault, role: &str, pods: Vec<&'a Pod>) -> Vec<Aim<'a>> {
         if forms_groups(fault) {
             let majority = FaultTarget::Replicas { of: role.to_owned(), numbers: (0..=pods.len() / 2).collect() };
             return vec![Aim::new(role, majority, pods)];
         }
-        let mut members = members(pods.iter().copied());
+        let mut members = running_pods(pods.iter().copied());
         let has_several = members.len() > 1;
         let writing = members.iter().position(|member| Some(self.drill.name_of(&member.pod).as_str()) == self.write_pod);
-        if let Some(index) = writing.filter(|_| has_several || self.data_pods > 1) {
+        if let Some(index) = writing
+            && (has_several || self.data_pods > 1)
+        {
             let write_pod = members.remove(index);
             return self.at_write_pod_and_others(fault, role, &write_pod, &members);
         }
@@ -114,7 +118,14 @@ impl<'a> Planner<'a> {
         vec![Aim::new(role, any, pods)]
     }
 
-    fn at_write_pod_and_others(&self, fault: &Fault, role: &str, write_pod: &Member<'a>, others: &[Member]) -> Vec<Aim<'a>> {
+    /// Returns a row for the pod that takes the writes, and one whose runs take the other pods of its role in turn.
+    fn at_write_pod_and_others(
+        &self,
+        fault: &Fault,
+        role: &str,
+        write_pod: &RunningPod<'a>,
+        others: &[RunningPod],
+    ) -> Vec<Aim<'a>> {
         let mut aims = vec![Aim::new("the pod that takes the writes", FaultTarget::PodTakingWrites, vec![write_pod.object])];
         let mut turns: Vec<FaultTarget> = others.iter().map(|other| self.target(fault, other)).collect();
         turns.retain(|target| *target != self.target(fault, write_pod));
@@ -124,8 +135,8 @@ impl<'a> Planner<'a> {
         aims
     }
 
-    /// A fault for nodes needs only one row for the pods that share a node.
-    fn at_each_claim(&self, fault: &Fault, members: &[Member]) -> Vec<Aim<'a>> {
+    /// Returns a row for each pod with a claim. A fault for nodes needs only one row for the pods that share a node.
+    fn at_each_claim(&self, fault: &Fault, members: &[RunningPod]) -> Vec<Aim<'a>> {
         let mut aims: Vec<Aim> = Vec::new();
         for member in members.iter().filter(|member| member.keeps_data) {
             let target = self.target(fault, member);
@@ -136,14 +147,8 @@ impl<'a> Planner<'a> {
         aims
     }
 
-    /// Every run starts from the same snapshot, so it can name the pod or its node.
-    fn target(&self, fault: &Fault, Member { pod, .. }: &Member) -> FaultTarget {
-        if fault.hits_nodes() {
-            FaultTarget::Node(pod.node.clone())
-        } else if self.drill.other_namespaces.is_empty() {
-            FaultTarget::Pod(pod.name.clone())
-        } else {
-            FaultTarget::Pod(format!("{}.{}", pod.name, pod.namespace))
-        }
+    /// Returns a target that names the pod or its node. That is possible because every run starts from the same snapshot.
+    fn target(&self, fault: &Fault, RunningPod { pod, .. }: &RunningPod) -> FaultTarget {
+        if fault.hits_nodes() { FaultTarget::Node(pod.node.clone()) } else { self.drill.target_for_pod(pod) }
     }
 }
