@@ -131,7 +131,10 @@ fn a_loss_shows_the_new_log_lines_and_only_the_page_and_their_own_file_have_the_
         [false, false, true, true]
     );
     assert!(!page.contains("</script> in"));
+}
 
+#[test]
+fn a_drill_can_keep_the_logs_out_of_its_report() {
     let without = "logs = false\nhold = '1 s'\nclient.command = 'client'";
     let report = simulate(&Scenario(&[AnswersBeforeFlush, PeerCrashes], &[CRASH], without, Fail, ""), 0);
     let page = html(&report).expect("a page");

@@ -265,15 +265,31 @@ fn errors_say_whose_they_are() {
     assert_eq!(blame(&[ControllerCrashes, NoOtherController], &[KILL], REPLICA), Some(Blame::KtcwVm));
 }
 
-#[test]
-fn the_outage_leads_the_report_and_the_report_matches_its_schema() {
+/// Returns the reports of a long outage and of a crash loop.
+fn typical_reports() -> [Report; 2] {
     let long_outage = simulate(&Scenario(&[NoFailover, InBackOff], &[KILL], COMMAND, Pass, ""), 0);
     let crash_loop = simulate(&Scenario(&[CrashLoop], &[POWER], SERVICE, Fail, ""), 0);
-    insta::assert_snapshot!([&long_outage, &crash_loop].map(|report| text(report)).join("\n"));
-    for report in [long_outage, crash_loop] {
+    [long_outage, crash_loop]
+}
+
+#[test]
+fn the_outage_leads_the_report() {
+    let [long_outage, crash_loop] = typical_reports();
+    insta::assert_snapshot!([&long_outage, &crash_loop].map(text).join("\n"));
+}
+
+#[test]
+fn a_saved_report_matches_its_schema_and_can_be_read_again() {
+    for report in typical_reports() {
         let json = report.to_json().expect("JSON");
         assert!(jsonschema::is_valid(&crate::report::schema().to_value(), &serde_json::from_str(&json).expect("JSON")));
         assert_eq!(Report::from_json("a file", &json).expect("readable").judgement, report.judgement);
+    }
+}
+
+#[test]
+fn the_page_escapes_events_and_logs() {
+    for report in typical_reports() {
         assert!(!html(&report).expect("a page").contains("</script> in"), "an event or a log must not end an element");
     }
 }

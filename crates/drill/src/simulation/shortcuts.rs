@@ -25,6 +25,10 @@ fn the_slow_boot_of_an_emulated_node_fails_no_healthy_application_and_hides_no_d
         Scenario(&[BootsSlowly], &[POWER], REPLICA, Fail, "it has not recovered"),
     ];
     assert_right_verdicts(&scenarios, 2);
+}
+
+#[test]
+fn the_hint_for_a_slow_boot_suggests_more_time_dilation() {
     assert!(hint(&simulate(&SLOW_BOOT, 0), "").is_some_and(|hint| hint.ends_with("--time-dilation 6 instead of 3")));
 }
 

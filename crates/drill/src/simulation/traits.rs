@@ -26,7 +26,7 @@ pub(crate) enum Trait {
     SlowProbe,
     /// A deleted pod stops serving at once, but needs 15 s to disappear.
     EndsSlowly,
-    /// For 4 s in every 10 s.
+    /// The application hangs for 4 s in every 10 s.
     KeepsHanging,
     CrashLoop,
     /// Like `CrashLoop`, but it restarts too quickly for the API to show it as not ready.
@@ -45,7 +45,7 @@ pub(crate) enum Trait {
     FailsOneInFive,
     LosesWrites,
     LosesWritesTheSecondTime,
-    /// Like `SlowStart`.
+    /// Its second start is as slow as with `SlowStart`.
     SlowTheSecondTime,
     /// db-1 does not start after its third stop.
     DiesTheThirdTime,
@@ -61,7 +61,7 @@ pub(crate) enum Trait {
     AnswersBeforeFlush,
     /// One of its threads waits for the disk during a stall.
     FlushHangs,
-    /// A sample of them takes minutes.
+    /// It has so many files that a sample of them takes minutes.
     HasManyFiles,
     IgnoresDiskErrors,
     /// It stays read-only after any trouble with its disk.
@@ -69,9 +69,9 @@ pub(crate) enum Trait {
     UsesEmptyDir,
     /// Another pod keeps the old file system alive after a crash.
     HoldsItsMounts,
-    /// Without any fault.
+    /// It loses writes without any fault.
     ForgetsByItself,
-    /// 20 s after its start, without any fault.
+    /// It dies 20 s after its start, without any fault.
     DiesByItself,
     AlreadyBroken,
     SameNode,
@@ -82,9 +82,9 @@ pub(crate) enum Trait {
     ClientCrashes,
     /// The client connects to the API server instead of a pod.
     ClientUsesTheApi,
-    /// It connects to a server on this computer instead of a pod.
+    /// The client connects to a server on this computer instead of a pod.
     ClientUsesLocalhost,
-    /// It connects to both.
+    /// The client connects both to a pod and to a server on this computer.
     ClientAlsoUsesLocalhost,
     /// The node that carries our connections crashes within 12 s of the fault.
     ControllerCrashes,
@@ -103,24 +103,24 @@ pub(crate) enum Trait {
     FallsBehind,
     /// The client's reads name the replicas.
     NamesReplicas,
-    /// They leave out db-1, which runs but only answers errors.
+    /// The client's reads leave out db-1, which runs but only answers errors.
     ReplicaRefusesReads,
     /// A resource of an operator owns the StatefulSet, and the operator has one pod.
     HasOperator,
     /// The user's command scales that resource in, and the operator follows six seconds later.
     UserShrinksResource,
-    /// During the observation. The new replica is still starting at the end of the run.
+    /// An autoscaler adds a replica during the observation, which is still starting at the end of the run.
     AutoscalerAdds,
-    /// During the observation.
+    /// An autoscaler removes a replica during the observation.
     AutoscalerRemoves,
     /// The operator says `Ready=False` for twelve seconds.
     ResourceIsSlow,
     ResourceStaysUnready,
-    /// Also before the fault.
+    /// The operator's resource is not ready even before the fault.
     ResourceWasUnready,
     /// A rollout of the operator's Deployment takes twelve seconds.
     RolloutIsSlow,
-    /// Its old pod keeps running.
+    /// A rollout of the operator's Deployment never ends, and its old pod keeps running.
     RolloutIsStuck,
     OperatorDiesDuringFinalReads,
     /// The operator is away for ten seconds after the control run, and dies with the first fault.
@@ -129,11 +129,11 @@ pub(crate) enum Trait {
     PeerCrashes,
     /// One request fails during the user's command.
     DropsARequest,
-    /// It takes three minutes.
+    /// The user's command takes three minutes.
     CommandIsSlow,
-    /// The shell does not find its program.
+    /// The shell does not find the program of the user's command.
     CommandHasTypo,
-    /// Although all replicas are ready.
+    /// A disruption budget blocks a drain, although all replicas are ready.
     BudgetBlocks,
     /// A budget waits for a replica that the cluster cannot schedule.
     NoRoom,
@@ -151,6 +151,6 @@ pub(crate) enum Trait {
     WaitsForItsNode,
     /// The last write of the control run is gone when the next run begins.
     ForgetsBetweenRuns,
-    /// All of them are.
+    /// All writes of the control run are gone when the next run begins.
     ClientClearsItsData,
 }

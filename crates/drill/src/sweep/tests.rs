@@ -79,19 +79,27 @@ fn a_partition_applies_only_if_it_comes_between_pods() {
     assert_eq!(why_not(&shop()[2..]), [nothing("all pods of the application are on worker-1")]);
 }
 
-#[test]
-fn a_role_means_exactly_its_own_pods() {
-    let pods = [
+fn pods_of_several_roles() -> [Pod; 5] {
+    [
         pod("db-0", 0, "emptyDir", json!({ "app": "db", "primary": "yes", "instance": "db-0" })),
         pod("db-1", 1, "emptyDir", json!({ "app": "db", "instance": "db-1" })),
         pod("db-2", 1, "emptyDir", json!({ "app": "db", "instance": "db-2" })),
         pod("pool-0", 1, "emptyDir", json!({ "app": "db", "tier": "pool" })),
         pod("backup-0", 1, "emptyDir", json!({ "app": "db", "job-name": "backup" })),
-    ];
+    ]
+}
+
+#[test]
+fn a_role_means_exactly_its_own_pods() {
+    let pods = pods_of_several_roles();
     let sizes: Vec<(String, usize)> = roles(&pods).into_iter().map(|(role, own)| (role, own.len())).collect();
     let expected = [("app=db,!primary,!tier", 2), ("app=db,primary=yes", 1), ("app=db,tier=pool", 1)];
     assert_eq!(sizes, expected.map(|(role, size)| (role.to_owned(), size)));
+}
 
+#[test]
+fn consecutive_runs_take_the_replicas_of_a_role_in_turn_and_skip_jobs() {
+    let pods = pods_of_several_roles();
     // The selector of the first role also matches the pod of the Job.
     let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(|pod| view(pod, true)).collect();
     let (cluster, cell) = (ClusterView { pods: matching, ..cluster() }, shop_cells().remove(0));
@@ -100,22 +108,28 @@ fn a_role_means_exactly_its_own_pods() {
     assert_eq!([40, 41, 42].map(hit), ["db-1", "db-2", "db-1"], "consecutive runs take the replicas in turn");
 }
 
+/// Returns the repetition and the tally of a cell after these runs.
+fn after(runs: &[RunResult]) -> (Option<Drill>, String) {
+    let drill = &parse(TEMPLATE).expect("valid");
+    let cell = &shop_cells()[0];
+    let mut search = Search::new(Vec::new(), 5, Shard::ALL);
+    for result in runs {
+        search.record(Entry { drill, cell, search: &search }.next_schedule(), result.clone()).expect("it goes on");
+    }
+    let entry = Entry { drill, cell, search: &search };
+    (entry.repetition(), entry.tally())
+}
+
 #[test]
 fn the_file_of_a_failure_has_its_seed_and_its_target() {
-    let (drill, cell) = (&parse(TEMPLATE).expect("valid"), &shop_cells()[0]);
-    let after = |runs: &[RunResult]| {
-        let mut search = Search::new(Vec::new(), 5, Shard::ALL);
-        for result in runs {
-            search.record(Entry { drill, cell, search: &search }.next_schedule(), result.clone()).expect("it goes on");
-        }
-        let entry = Entry { drill, cell, search: &search };
-        (entry.repetition(), entry.tally())
-    };
     assert_eq!(after(&[Pass, Invalid].map(run)).0, None);
     let file = toml::to_string(&after(&[Pass, Fail, Pass].map(run)).0.expect("a drill")).expect("TOML");
     let drill = parse(&file).expect("an ordinary drill file");
     assert_eq!((drill.seed, drill.target), (Some(7), Some(FaultTarget::Pod("web-1".to_owned()))));
+}
 
+#[test]
+fn the_tally_of_a_cell_counts_its_valid_and_invalid_runs() {
     assert_eq!(after(&[Fail, Fail, Pass, Invalid, Fail].map(run)).1, "FAILED 3 of 4 runs, 1 invalid");
     assert_eq!([after(&[run(Invalid)]).1, after(&[]).1], ["1 invalid", "not run yet"]);
     assert_eq!(after(&[RunResult { not_applicable: Some("no room".to_owned()), ..run(Invalid) }]).1, "not applicable");
