@@ -1,7 +1,7 @@
 //! Fetches a page from a Service or a pod, and follows its redirects like a browser.
 
 use super::pods::owner;
-use crate::file::application::Address;
+use crate::file::probe::Address;
 use crate::file::request::ProbeRequest;
 use crate::history::failure::{Blame, Failure};
 use crate::network::host;

@@ -1,18 +1,14 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
-use super::references::escape_for_url;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::selector::is_dns_name;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
-use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
-use url::{Position, Url};
 
 /// Runs in this order: images, manifests, command. The result is saved as a snapshot, to which a drill returns after a fault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -187,7 +183,7 @@ impl Recovery {
     }
 }
 
-/// What a probe and the client's writes have in common.
+/// The limits for one series of attempts: those of a probe, or the writes of one client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeriesLimits {
     /// The label of the probe, or a phrase such as "the client's writes".
@@ -234,170 +230,6 @@ pub(super) fn one() -> u8 {
 
 pub(super) fn seconds<const N: u16>() -> DurationExpr {
     DurationExpr::seconds(N.into())
-}
-
-/// The parts of `http://HOST:PORT/PATH`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Address {
-    pub is_tls: bool,
-    /// A Service or a pod.
-    pub host: String,
-    pub port: u16,
-    pub path: String,
-}
-
-impl Address {
-    /// `None`: it is neither HTTP nor HTTPS.
-    fn of(url: &Url) -> Option<Address> {
-        let (is_tls, path) = (url.scheme() == "https", url[Position::BeforePath..Position::AfterQuery].to_owned());
-        Some(Address { is_tls, host: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
-            .filter(|_| is_tls || url.scheme() == "http")
-    }
-
-    /// The path without the query.
-    pub(crate) fn page(&self) -> &str {
-        self.path.split('?').next().unwrap_or_default()
-    }
-
-    /// `web:80/shop`
-    pub(crate) fn without_query(&self) -> String {
-        one_line(&format!("{}:{}{}", self.host, self.port, self.page()))
-    }
-
-    /// Where a redirect leads. `None`: neither to HTTP nor to HTTPS.
-    pub(crate) fn join(&self, location: &str) -> Option<Address> {
-        let scheme = if self.is_tls { "https" } else { "http" };
-        Address::of(&Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path)).ok()?.join(location).ok()?)
-    }
-}
-
-impl Probe {
-    /// Its name in reports, which has neither a login nor the text of a command. `index`: its position in the drill.
-    pub fn label(&self, index: usize) -> String {
-        let tcp = self.address().and(self.tcp.clone());
-        // Two probes may differ only in their queries.
-        let number = self.url().and_then(|url| url.query().map(|_| format!(" (probe {})", index + 1))).unwrap_or_default();
-        let mut texts =
-            [self.name.clone(), self.public_url().map(|url| url + &number), tcp, self.condition.clone()].into_iter().flatten();
-        texts.next().map_or_else(|| format!("probe {}", index + 1), |text| one_line(&text))
-    }
-
-    /// `None`: it has no valid `http`.
-    pub(super) fn url(&self) -> Option<Url> {
-        let text = self.http.as_ref().filter(|text| text.contains("://") && !text.contains(char::is_whitespace))?;
-        // In `http://me:12/34@web`, a password would pass for a port and a path.
-        Url::parse(&escape_for_url(text))
-            .ok()
-            .filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
-    }
-
-    /// `http` without its login, and without its query, which may have a token.
-    pub(super) fn public_url(&self) -> Option<String> {
-        self.url().map(|url| format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath]))
-    }
-
-    /// The condition, and kubectl's arguments for its objects. `None`: it has no valid `condition`.
-    pub(crate) fn condition(&self) -> Option<(String, Vec<String>)> {
-        let mut words: Vec<String> = Vec::new();
-        for word in shlex::split(self.condition.as_ref()?)? {
-            // A selector such as `app in (web, api)` is one argument, even without quotes.
-            let is_open = |last: &&mut String| {
-                last.matches('(').count() > last.matches(')').count()
-                    || word.starts_with(['(', ','])
-                    || ["in", "notin"].contains(&word.as_str())
-            };
-            match words.last_mut().filter(is_open) {
-                Some(last) => *last += &format!(" {word}"),
-                None => words.push(word),
-            }
-        }
-        (words.len() > 1).then(|| (words.remove(0), words))
-    }
-
-    /// The label selector in its `condition`.
-    pub(super) fn selector(&self) -> Option<String> {
-        let mut words = self.condition()?.1.into_iter();
-        let attached = words.find_map(|word| Some(word.strip_prefix("--selector").or(word.strip_prefix("-l"))?.to_owned()))?;
-        let first =
-            if attached.is_empty() { words.next().unwrap_or_default() } else { attached.trim_start_matches('=').to_owned() };
-        // `app: web` is two words.
-        Some(if first.ends_with(':') { format!("{first} {}", words.next().unwrap_or_default()) } else { first })
-    }
-
-    /// Only Kubernetes' own kinds are known. Anyone may add conditions to them, but nobody adds these two.
-    fn names_impossible_condition(&self) -> bool {
-        let Some((condition, objects)) = self.condition() else { return false };
-        let name = condition.split('=').next().unwrap_or_default().to_lowercase();
-        let is_impossible = |kind: &str| {
-            // A custom resource, such as `services.serving.knative.dev`, keeps its group.
-            let kind = kind.trim_end_matches(".apps").trim_end_matches(".batch");
-            let is =
-                |names: &[&str]| names.iter().any(|name| kind.strip_prefix(name).is_some_and(|rest| ["", "s"].contains(&rest)));
-            let has_neither = is(&["statefulset", "sts", "daemonset", "ds", "replicaset", "rs", "service", "svc", "job", "pvc"]);
-            name == "ready" && (has_neither || is(&["deployment", "deploy"]))
-                || name == "available" && (has_neither || is(&["pod", "po"]))
-        };
-        let mut kinds = objects.iter().enumerate().take_while(|(_, word)| !word.starts_with('-'));
-        kinds.any(|(index, word)| {
-            word.split_once('/')
-                .map(|(kind, _)| kind)
-                .or((index == 0).then_some(word))
-                .is_some_and(|kind| is_impossible(&kind.to_lowercase()))
-        })
-    }
-
-    fn subjects(&self) -> impl Iterator<Item = &String> {
-        [&self.http, &self.tcp, &self.command, &self.condition].into_iter().flatten()
-    }
-
-    /// `None`: it has no valid `http` or `tcp`.
-    pub(crate) fn address(&self) -> Option<Address> {
-        let Some(tcp) = &self.tcp else { return Address::of(&self.url()?) };
-        let authority: http::uri::Authority = tcp.parse().ok().filter(|_| !tcp.contains('@'))?;
-        Some(Address { is_tls: false, host: authority.host().to_owned(), port: authority.port_u16()?, path: "/".to_owned() })
-    }
-
-    pub(super) fn problem(&self) -> Option<&'static str> {
-        let (address, condition) = (self.address(), self.condition());
-        let rules = [
-            (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
-            (
-                self.http.is_some() && self.address().is_none(),
-                "accepted: http://NAME[:PORT]/PATH or https://…, with special characters percent-encoded",
-            ),
-            (self.http.is_none() && (self.basic_auth.is_some() || !self.headers.is_empty()), "headers and basic_auth need http"),
-            (self.tcp.is_some() && self.address().is_none(), "accepted: NAME:PORT"),
-            (address.as_ref().is_some_and(|address| address.port == 0), "its port must be above 0"),
-            (
-                address.is_some_and(|address| !can_be_in_cluster(&address.host)),
-                "its host must be the name of a Service or a pod, such as web or db-0.db; for this computer, use a command",
-            ),
-            (
-                self.condition.is_some() && !condition.is_some_and(|(name, _)| is_condition(&name)),
-                "accepted: CONDITION KIND/NAME, such as \"Available deployment/web\"",
-            ),
-            (
-                self.names_impossible_condition(),
-                "that kind never has this condition; write \"Ready pod/db-0\", \"Ready pods -l app=db\" or \"Available deployment/web\"",
-            ),
-            (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
-            (self.timeout.of(&Timing::native()).is_zero(), "its timeout must be above 0"),
-        ];
-        rules.into_iter().find_map(|(is_broken, problem)| is_broken.then_some(problem))
-    }
-}
-
-fn can_be_in_cluster(host: &str) -> bool {
-    let is_local = host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
-    !is_local && is_dns_name(&host.trim_end_matches('.').to_lowercase())
-}
-
-/// Whether it is `TYPE` or `TYPE=STATUS`. A type may have a domain as its prefix, which tells it from `deployment/web`.
-fn is_condition(text: &str) -> bool {
-    let (name, status) = text.split_once('=').unwrap_or((text, "true"));
-    name.starts_with(char::is_alphabetic)
-        && name.split_once('/').is_none_or(|(prefix, _)| prefix.contains('.'))
-        && ["true", "false", "unknown"].contains(&status.to_lowercase().as_str())
 }
 
 /// Whether Kubernetes accepts it as the name of a namespace: 1 to 63 lower-case letters, digits and inner hyphens (RFC 1123).

@@ -14,7 +14,7 @@ pub enum CatalogueError {
     /// No built-in drill has this name or id.
     #[error("there is no drill {name:?}{near}")]
     Unknown {
-        /// As the user has typed it.
+        /// The name as the user has typed it.
         name: String,
         /// Suggestions to append to the message, with their punctuation. Empty if no name is similar.
         near: String,
@@ -22,7 +22,7 @@ pub enum CatalogueError {
     /// The file cannot be read as text, or is larger than 256 KiB.
     #[error("cannot read the drill {path}: {source}")]
     Unreadable {
-        /// As the user has typed it.
+        /// The path as the user has typed it.
         path: String,
         /// The error from opening or reading it.
         source: std::io::Error,
@@ -30,7 +30,7 @@ pub enum CatalogueError {
     /// The text is not a valid drill, its name is reserved, or its `directory` cannot be resolved.
     #[error("{path} is not a drill: {reason}")]
     Malformed {
-        /// As the user has typed it, or `catalogue.toml` for the built-in drills.
+        /// The path as the user has typed it, or `catalogue.toml` for the built-in drills.
         path: String,
         /// One problem, or a list with a line for each.
         reason: String,
@@ -57,10 +57,10 @@ struct File {
 /// # Errors
 /// [`CatalogueError::Malformed`] if the embedded `catalogue.toml` cannot be parsed, which is a bug in ktcw-vm.
 pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
-    let file: Result<File, _> = toml::from_str(include_str!("catalogue.toml"));
-    let malformed =
-        |error: toml::de::Error| CatalogueError::Malformed { path: "catalogue.toml".to_owned(), reason: error.to_string() };
-    Ok(file.map_err(malformed)?.drill)
+    match toml::from_str::<File>(include_str!("catalogue.toml")) {
+        Ok(file) => Ok(file.drill),
+        Err(error) => Err(CatalogueError::Malformed { path: "catalogue.toml".to_owned(), reason: error.to_string() }),
+    }
 }
 
 /// Finds a built-in drill by name or id, or reads a drill file (any path with a '/' or ending in `.toml`).
@@ -75,15 +75,19 @@ pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     if let Some(drill) = by_name(&all, name) {
         return Ok(drill.clone());
     }
-    let known = || all.iter().map(|drill| drill.name.as_str());
-    let mut near = did_you_mean(name, known());
-    if near.is_empty() {
-        // Suggest drills that have a word of the name in common.
-        let words: Vec<&str> = name.split('-').filter(|word| word.len() > 3).collect();
-        let similar: Vec<&str> = known().filter(|known| words.iter().any(|word| known.contains(word))).collect();
-        near = if similar.is_empty() { String::new() } else { format!("; similar drills: {}", similar.join(", ")) };
+    Err(CatalogueError::Unknown { name: name.to_owned(), near: suggestions(&all, name) })
+}
+
+/// Returns the end of the message for an unknown name: a drill with a similar spelling, or else those that have a word of the name.
+fn suggestions(all: &[Drill], name: &str) -> String {
+    let known = all.iter().map(|drill| drill.name.as_str());
+    let similar_spelling = did_you_mean(name, known.clone());
+    if !similar_spelling.is_empty() {
+        return similar_spelling;
     }
-    Err(CatalogueError::Unknown { name: name.to_owned(), near })
+    let words: Vec<&str> = name.split('-').filter(|word| word.len() > 3).collect();
+    let similar: Vec<&str> = known.filter(|known| words.iter().any(|word| known.contains(word))).collect();
+    if similar.is_empty() { String::new() } else { format!("; similar drills: {}", similar.join(", ")) }
 }
 
 /// Finds a drill by name or id.
@@ -100,16 +104,19 @@ pub fn reserved(name: &str) -> Option<String> {
 /// Maximum size of a drill file, in bytes.
 const MAX_FILE_SIZE: u64 = 256 << 10;
 
+/// Reads and validates a drill file. For an application, makes its `directory` absolute, starting from the file's own.
 fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
     let shown = path.display().to_string();
     let text = ktcw_model::input_file::read_text(path, MAX_FILE_SIZE)
         .map_err(|source| CatalogueError::Unreadable { path: shown.clone(), source })?;
-    let own = parse(&text).and_then(|drill| reserved(&drill.name).map_or(Ok(drill), Err));
-    let mut drill = own.map_err(|reason| CatalogueError::Malformed { path: shown.clone(), reason })?;
+    let malformed = |reason| CatalogueError::Malformed { path: shown.clone(), reason };
+    let mut drill = parse(&text).map_err(malformed)?;
+    if let Some(reason) = reserved(&drill.name) {
+        return Err(malformed(reason));
+    }
     if drill.watches_application() {
         let directory = path.with_file_name("").join(drill.directory()).canonicalize();
-        drill.directory =
-            Some(directory.map_err(|error| CatalogueError::Malformed { path: shown, reason: format!("directory: {error}") })?);
+        drill.directory = Some(directory.map_err(|error| malformed(format!("directory: {error}")))?);
     }
     Ok(drill)
 }
@@ -135,14 +142,18 @@ pub fn parse(text: &str) -> Result<Drill, String> {
     }
 }
 
-/// Does not quote a line that looks like a login or a command, because the error may end up in the log of a CI job. JUnit files get only
-/// the first line of an error, which never quotes the file.
+/// A line of a drill file with one of these texts may have a login or a command.
+const SIGNS_OF_A_SECRET: [&str; 9] = ["@", "?", "auth", "header", "pass", "token", "key", "command", "url"];
+
+/// Describes a TOML error, but does not quote a line that looks like a login or a command, because the error may end up in the log of a
+/// CI job. JUnit files get only the first line of an error, which never quotes the file.
 fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
     let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
     let line = text.lines().nth(number).unwrap_or_default().to_lowercase();
-    if !["@", "?", "auth", "header", "pass", "token", "key", "command", "url"].iter().any(|sign| line.contains(sign)) {
+    if !SIGNS_OF_A_SECRET.iter().any(|sign| line.contains(sign)) {
         return describe_toml_error(error);
     }
+    // The message itself may quote a value. Everything from its first quotation mark to its last is hidden.
     let parts: Vec<&str> = error.message().split('"').collect();
     let message = match parts[..] {
         [before, _, .., after] => format!("{before}(hidden){after}"),

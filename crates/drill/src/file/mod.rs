@@ -1,15 +1,19 @@
 //! Drill files and the catalogue: their format, their validation, and the schedule that they describe.
 
 pub mod application;
-mod application_rules;
 pub mod catalogue;
 pub mod client_url;
 pub mod drill;
+mod limits;
+pub(crate) mod probe;
+mod probe_condition;
+mod redact;
 pub mod references;
 pub mod request;
 pub mod schedule;
 pub mod search;
 pub mod secrets;
+mod subject;
 #[cfg(test)]
 mod tests;
 pub mod validate;

@@ -8,7 +8,8 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Secret → key → value. A Secret outside the drill's main namespace is called `NAME.NAMESPACE`.
+/// The values of Secrets, by the name of the Secret and then by key. A Secret outside the drill's main namespace is called
+/// `NAME.NAMESPACE`.
 pub type SecretData = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
 /// Looks up a reference. The error says why it has no value.
@@ -25,8 +26,6 @@ pub enum Reference<'a> {
 
 impl Reference<'_> {
     fn parse(text: &str) -> Option<Reference<'_>> {
-        let is_word =
-            |word: &str, others: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c));
         let Some(path) = text.strip_prefix("secret:") else { return is_word(text, "_").then_some(Reference::Variable(text)) };
         let (name, key) = path.split_once('/')?;
         (is_dns_name(name) && is_word(key, "_-.")).then_some(Reference::Secret(name, key))
@@ -37,22 +36,25 @@ impl Reference<'_> {
     /// # Errors
     /// The variable is not set, or the Secret or its key does not exist. The message lists those that do.
     pub(crate) fn resolve(self, secrets: &SecretData) -> Result<Vec<u8>, String> {
-        let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { one_line(&names.join(", ")) };
         match self {
             Reference::Variable(name) => {
                 tools::var(name).map(String::into_bytes).ok_or_else(|| format!("the environment variable {name} is not set"))
             }
             Reference::Secret(name, key) => {
-                // Helm keeps each release in a Secret.
-                let names = || list(secrets.keys().map(String::as_str).filter(|it| !it.starts_with("sh.helm.")).collect());
-                let values = secrets.get(name).ok_or_else(|| format!("there is no Secret {name}; Secrets: {}", names()))?;
-                let keys = || list(values.keys().map(String::as_str).collect());
-                values.get(key).cloned().ok_or_else(|| format!("Secret {name} has no key {key}; its keys: {}", keys()))
+                let Some(values) = secrets.get(name) else {
+                    // Helm keeps each release in a Secret, which would clutter the list.
+                    let names = secrets.keys().filter(|name| !name.starts_with("sh.helm."));
+                    return Err(format!("there is no Secret {name}; Secrets: {}", list(names)));
+                };
+                values
+                    .get(key)
+                    .cloned()
+                    .ok_or_else(|| format!("Secret {name} has no key {key}; its keys: {}", list(values.keys())))
             }
         }
     }
 
-    /// For the time before the setup, when no Secret exists yet: these get a placeholder.
+    /// Returns the value of a variable, but a placeholder for a Secret, because none exists before the setup.
     ///
     /// # Errors
     /// The variable is not set.
@@ -62,6 +64,17 @@ impl Reference<'_> {
             Reference::Secret(..) => placeholder(self),
         }
     }
+}
+
+/// Whether a text has only ASCII letters, digits and the characters in `punctuation`, and is not empty.
+fn is_word(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+/// Lists names for an error message.
+fn list<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    if names.is_empty() { "none".to_owned() } else { one_line(&names.join(", ")) }
 }
 
 /// One key of a Secret, as a reference names it.
@@ -92,6 +105,7 @@ impl Drill {
     }
 }
 
+/// Runs an expansion with placeholders, and returns the keys of Secrets that it has asked for.
 fn keys_looked_up_by(expansion: impl FnOnce(Lookup)) -> BTreeSet<SecretKey> {
     let keys = RefCell::new(BTreeSet::new());
     expansion(&|reference| {
@@ -116,7 +130,8 @@ pub(super) fn expand(text: &str, lookup: Lookup, secrets: &mut Vec<String>) -> R
     for part in parts {
         let (inner, rest) = part.split_once('}').ok_or(SYNTAX)?;
         let inner = percent_decode_str(inner).decode_utf8_lossy();
-        let value = String::from_utf8_lossy(&lookup(Reference::parse(&inner).ok_or(SYNTAX)?)?).into_owned();
+        let reference = Reference::parse(&inner).ok_or(SYNTAX)?;
+        let value = String::from_utf8_lossy(&lookup(reference)?).into_owned();
         expanded += &format!("{value}{rest}");
         secrets.push(value);
     }
@@ -131,12 +146,16 @@ pub(super) fn expand_in_url(text: &str, lookup: Lookup, secrets: &mut Vec<String
 
 /// Percent-encodes the `:` and `/` in references, so that they do not split the URL that has them. `expand` accepts the result.
 pub(super) fn escape_for_url(url: &str) -> String {
-    let escape = |part: &str| match part.split_once('}') {
-        Some((inner, rest)) => format!("${{{}}}{rest}", inner.replace(':', "%3A").replace('/', "%2F")),
-        None => format!("${{{part}"),
-    };
     let mut parts = url.split("${");
-    parts.next().unwrap_or_default().to_owned() + &parts.map(escape).collect::<String>()
+    let mut escaped = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        escaped += "${";
+        match part.split_once('}') {
+            Some((inner, rest)) => escaped += &format!("{}}}{rest}", inner.replace(':', "%3A").replace('/', "%2F")),
+            None => escaped += part,
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

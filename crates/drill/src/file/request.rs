@@ -1,6 +1,7 @@
 //! The request of an HTTP probe with its login, which may come from the environment or from a Secret, and which no report may show.
 
-use super::application::{Address, Probe};
+use super::application::Probe;
+use super::probe::Address;
 use super::references::{Lookup, expand, expand_in_url};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,47 +12,74 @@ use percent_encoding::percent_decode_str;
 pub struct ProbeRequest {
     pub(crate) address: Address,
     pub(crate) headers: HeaderMap,
+    /// The parts of the request that may be a password, and that must be masked wherever a server repeats them.
     pub(super) secrets: Vec<String>,
 }
 
 impl Probe {
-    /// `None`: it has no valid `http` or `tcp`.
+    /// Builds the request, with the values that `lookup` has for its references. Returns `None` if the probe has no valid `http` or `tcp`.
     ///
     /// # Errors
     /// A reference has no value, or a header or the login is malformed. The message has no value.
     pub fn request(&self, lookup: Lookup) -> Result<Option<ProbeRequest>, String> {
-        let Some(mut address) = self.address() else { return Ok(None) };
-        let (mut headers, mut secrets) = (HeaderMap::new(), Vec::new());
+        let Some(address) = self.address() else { return Ok(None) };
+        // The parser of the URL has turned `${` in a path into `$%7B`.
         if address.page().contains("$%7B") || address.host.contains('$') {
             return Err("references work only in the login, in the query and in headers".to_owned());
         }
-        if let Some((page, query)) = address.path.split_once('?') {
-            let query = expand_in_url(query, lookup, &mut secrets)?;
-            address.path = format!("{page}?{query}");
-            secrets.extend(query.split('&').map(str::to_owned));
-        }
+        let mut request = ProbeRequest { address, headers: HeaderMap::new(), secrets: Vec::new() };
+        request.expand_query(lookup)?;
         for (name, value) in &self.headers {
-            let (name, value) =
-                (HeaderName::try_from(name).map_err(|_| "a header has an invalid name")?, expand(value, lookup, &mut secrets)?);
-            headers.insert(&name, HeaderValue::try_from(&value).map_err(|_| format!("the header {name} has an invalid value"))?);
-            // As in `Bearer TOKEN`.
-            secrets.extend(value.rsplit(' ').next().filter(|_| name != "host").map(str::to_owned));
+            request.add_header(name, value, lookup)?;
         }
-        let in_url = self.url().filter(|url| !url.username().is_empty() || url.password().is_some()).map(|url| {
-            percent_decode_str(&format!("{}:{}", url.username(), url.password().unwrap_or_default()))
-                .decode_utf8_lossy()
-                .into_owned()
-        });
-        for login in self.basic_auth.iter().chain(&in_url) {
-            let login = expand(login, lookup, &mut secrets)?;
-            let (user, password) = login.split_once(':').ok_or("basic_auth: accepted: USER:PASSWORD")?;
-            let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(&login))).map_err(|error| error.to_string())?;
-            if headers.insert(AUTHORIZATION, value).is_some() {
-                return Err("it has more than one login".to_owned());
-            }
-            secrets.extend([if password.is_empty() { user } else { password }.to_owned(), STANDARD.encode(&login)]);
+        for login in self.basic_auth.iter().chain(&self.login_in_url()) {
+            request.add_login(login, lookup)?;
         }
-        Ok(Some(ProbeRequest { address, headers, secrets }))
+        Ok(Some(request))
+    }
+
+    /// Returns the `USER:PASSWORD` in `http`, without its percent-encoding.
+    fn login_in_url(&self) -> Option<String> {
+        let url = self.url().filter(|url| !url.username().is_empty() || url.password().is_some())?;
+        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        Some(percent_decode_str(&login).decode_utf8_lossy().into_owned())
+    }
+}
+
+impl ProbeRequest {
+    /// Replaces the references in the query. Any of its parameters may be a token, so all count as secrets.
+    fn expand_query(&mut self, lookup: Lookup) -> Result<(), String> {
+        let Some((page, query)) = self.address.path.split_once('?') else { return Ok(()) };
+        let query = expand_in_url(query, lookup, &mut self.secrets)?;
+        self.address.path = format!("{page}?{query}");
+        self.secrets.extend(query.split('&').map(str::to_owned));
+        Ok(())
+    }
+
+    fn add_header(&mut self, name: &str, value: &str, lookup: Lookup) -> Result<(), String> {
+        let name = HeaderName::try_from(name).map_err(|_| "a header has an invalid name")?;
+        let value = expand(value, lookup, &mut self.secrets)?;
+        self.headers.insert(&name, HeaderValue::try_from(&value).map_err(|_| format!("the header {name} has an invalid value"))?);
+        if name != "host" {
+            // The last word may be a secret, as in `Bearer TOKEN`.
+            self.secrets.extend(value.rsplit(' ').next().map(str::to_owned));
+        }
+        Ok(())
+    }
+
+    /// Adds the header for HTTP's basic authentication with this `USER:PASSWORD`.
+    fn add_login(&mut self, login: &str, lookup: Lookup) -> Result<(), String> {
+        let login = expand(login, lookup, &mut self.secrets)?;
+        let (user, password) = login.split_once(':').ok_or("basic_auth: accepted: USER:PASSWORD")?;
+        let encoded = STANDARD.encode(&login);
+        let value = HeaderValue::try_from(format!("Basic {encoded}")).map_err(|error| error.to_string())?;
+        if self.headers.insert(AUTHORIZATION, value).is_some() {
+            return Err("it has more than one login".to_owned());
+        }
+        // Without a password, the name of the user is a token.
+        let secret = if password.is_empty() { user } else { password };
+        self.secrets.extend([secret.to_owned(), encoded]);
+        Ok(())
     }
 }
 

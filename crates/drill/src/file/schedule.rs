@@ -1,22 +1,18 @@
-//! What a run does, as data, and what it must watch meanwhile.
+//! The schedule of a drill: its faults and commands, as steps with times.
 
 use crate::file::application::Then;
-use crate::file::drill::{Drill, Expect};
+use crate::file::drill::Drill;
 use ktcw_fault::choose::{TargetRequest, check_size};
 use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
-use ktcw_fault::model::target::{FaultTarget, NoTarget, TargetPod};
+use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// Stands for a command or a login wherever a drill is recorded.
-const HIDDEN: &str = "(hidden)";
 
 /// One entry of a schedule: the drill's first fault, or one of its `[[then]]` tables.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Counted from the moment at which the first fault is confirmed. Without a first fault, from the end of the baseline.
+    /// When it begins, counted from the moment at which the first fault is confirmed, or else from the end of the baseline.
     pub at: DurationExpr,
     /// What begins at that time.
     pub action: Action,
@@ -27,7 +23,7 @@ pub struct Step {
 pub enum Action {
     /// Injects a fault, keeps it active, and repairs it.
     Fault {
-        /// As in the file, so a power cut may still lack its default stall.
+        /// The fault as the file has it, so a power cut may still lack its default stall.
         fault: Fault,
         /// The rule that chooses its nodes or pods.
         target: FaultTarget,
@@ -43,7 +39,7 @@ pub enum Action {
         text: String,
         /// What reports call the command.
         name: Option<String>,
-        /// `None`: two minutes.
+        /// How long it may take. The default is two minutes.
         timeout: Option<DurationExpr>,
     },
 }
@@ -53,6 +49,14 @@ impl Step {
         match &self.action {
             Action::Fault { fault, target, .. } => Some((fault, target)),
             Action::Command { .. } => None,
+        }
+    }
+
+    /// Returns when the step is planned to end. A command counts as taking no time.
+    fn end(&self, timing: &Timing) -> Duration {
+        match &self.action {
+            Action::Fault { hold, .. } => self.at.of(timing) + hold.of(timing),
+            Action::Command { .. } => self.at.of(timing),
         }
     }
 
@@ -119,31 +123,26 @@ impl Drill {
         })
     }
 
-    /// The same application with another schedule, which is moved so that its earliest step starts at 0 s. `None`: it is empty.
+    /// Returns the same application with another schedule, which is moved so that its earliest step starts at 0 s. That step becomes
+    /// the first fault, unless it is a command. Returns `None` if there is no step.
     pub(crate) fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
-        let start = |step: &Step| step.at.of(&Timing::native());
         let mut later = steps.to_vec();
-        later.sort_by_key(start);
-        let offset = start(later.first()?).as_secs_f64();
-        let (fault, target, hold) = match later[0].action.clone() {
-            Action::Fault { fault, target, hold, .. } => {
-                later.remove(0);
-                (Some(fault), Some(target), Some(hold))
-            }
-            Action::Command { .. } => (None, None, None),
-        };
+        later.sort_by_key(|step| step.at.of(&Timing::native()));
+        let offset = later.first()?.at.of(&Timing::native()).as_secs_f64();
+        let mut drill = Drill { fault: None, target: None, hold: None, ..self.clone() };
+        if let Action::Fault { fault, target, hold, .. } = later[0].action.clone() {
+            later.remove(0);
+            drill = Drill { fault: Some(fault), target: Some(target), hold: Some(hold), ..drill };
+        }
         // Times that depend on the cluster's timers stay as they are, if possible.
-        let then = later.iter().map(|step| if offset > 0.0 { step.shifted(-offset).to_then() } else { step.to_then() }).collect();
-        Some(Drill { fault, target, hold, then, ..self.clone() })
+        drill.then =
+            later.iter().map(|step| if offset > 0.0 { step.shifted(-offset).to_then() } else { step.to_then() }).collect();
+        Some(drill)
     }
 
     /// How long the schedule is planned to last. A control run waits that long instead.
     pub(crate) fn length(&self, timing: &Timing) -> Duration {
-        let end = |step: Step| match step.action {
-            Action::Fault { hold, .. } => step.at.of(timing) + hold.of(timing),
-            Action::Command { .. } => step.at.of(timing),
-        };
-        self.schedule().into_iter().map(end).max().unwrap_or_default()
+        self.schedule().iter().map(|step| step.end(timing)).max().unwrap_or_default()
     }
 
     /// The first fault and those of `then`.
@@ -167,12 +166,9 @@ impl Drill {
     pub(crate) fn lead_time(&self, step: &Step, timing: &Timing) -> Duration {
         let stall_ms = step.fault().map_or(0, |(fault, _)| self.with_default_stall(fault).stall_ms());
         let due = step.at.of(timing);
-        let (stall, steps) = (due.saturating_sub(Duration::from_millis(stall_ms.into()))..due, self.schedule());
-        let power_returns = steps.iter().filter_map(|other| match &other.action {
-            Action::Fault { fault, hold, .. } if fault.is_cut() => Some(other.at.of(timing) + hold.of(timing)),
-            _ => None,
-        });
-        let mut events = self.then.iter().map(|other| other.at.of(timing)).chain(power_returns);
+        let stall = due.saturating_sub(Duration::from_millis(stall_ms.into()))..due;
+        let power_cuts = self.schedule().into_iter().filter(|other| other.fault().is_some_and(|(fault, _)| fault.is_cut()));
+        let mut events = self.then.iter().map(|other| other.at.of(timing)).chain(power_cuts.map(|cut| cut.end(timing)));
         if events.any(|time| stall.contains(&time)) { Duration::ZERO } else { due - stall.start }
     }
 
@@ -203,91 +199,5 @@ impl Drill {
         // Any cluster is large enough for this fault, so it stands for the drill's own minimums.
         let mut faults = self.faults().chain([(&Fault::KillPod {}, &FaultTarget::Worker)]);
         faults.try_for_each(|(fault, target)| check_size(&self.request(fault, target), members, control_planes, workers))
-    }
-
-    /// Whether a run watches the user's application, and therefore needs a control run.
-    pub fn watches_application(&self) -> bool {
-        !self.probes.is_empty() || self.client.is_some()
-    }
-
-    /// Whether a run puts load on etcd and judges it: if there is nothing else to watch, or if the drill is about etcd.
-    pub fn watches_etcd(&self) -> bool {
-        let is_about_etcd = |(fault, target): (&Fault, &FaultTarget)| {
-            fault.kind().needs_etcd() || target.is_host() || target.is_members() && *target != FaultTarget::AllMembers
-        };
-        !self.watches_application() || self.expect != Expect::default() || self.load.api || self.faults().any(is_about_etcd)
-    }
-
-    /// The application's main namespace: `default`, unless the file names another.
-    pub fn namespace(&self) -> &str {
-        self.namespace.as_deref().unwrap_or("default")
-    }
-
-    /// `namespace`, and then the others.
-    pub fn namespaces(&self) -> Vec<String> {
-        let mut all = vec![self.namespace().to_owned()];
-        for other in &self.other_namespaces {
-            if !all.contains(other) {
-                all.push(other.clone());
-            }
-        }
-        all
-    }
-
-    /// The name that reports have for a pod: `NAME` in the main namespace, and `NAME.NAMESPACE` in the others.
-    pub(crate) fn name_of(&self, pod: &TargetPod) -> String {
-        if pod.namespace == self.namespace() { pod.name.clone() } else { format!("{}.{}", pod.name, pod.namespace) }
-    }
-
-    /// Returns the target that names exactly this pod. It has the namespace if the application has several.
-    pub(crate) fn target_for_pod(&self, pod: &TargetPod) -> FaultTarget {
-        FaultTarget::Pod(if self.other_namespaces.is_empty() {
-            pod.name.clone()
-        } else {
-            format!("{}.{}", pod.name, pod.namespace)
-        })
-    }
-
-    /// Where commands run and relative paths start. The current directory, if none is set.
-    pub fn directory(&self) -> &Path {
-        self.directory.as_deref().unwrap_or(Path::new("."))
-    }
-
-    /// The path of the client's Python script. `None`: there is no client, or it is a command.
-    pub fn client_script(&self) -> Option<PathBuf> {
-        Some(self.directory().join(self.client.as_ref()?.script.as_ref()?))
-    }
-
-    /// The client's URL, with its references.
-    pub fn client_url(&self) -> Option<&str> {
-        self.client.as_ref()?.url.as_deref()
-    }
-
-    /// All shell commands. They may hold passwords.
-    pub fn commands(&self) -> Vec<String> {
-        self.clone().commands_mut().map(std::mem::take).collect()
-    }
-
-    /// The drill as a record has it. Records end up in JUnit files and support bundles, so they have no command and no login.
-    pub(crate) fn without_secrets(&self) -> Drill {
-        let mut drill = self.clone();
-        drill.commands_mut().for_each(|command| HIDDEN.clone_into(command));
-        drill.client.iter_mut().flat_map(|client| &mut client.url).for_each(|url| HIDDEN.clone_into(url));
-        for (index, probe) in drill.probes.iter_mut().enumerate() {
-            (probe.name, probe.http) = (Some(probe.label(index)), probe.public_url());
-            probe.headers.values_mut().chain(&mut probe.basic_auth).for_each(|value| HIDDEN.clone_into(value));
-        }
-        drill
-    }
-
-    fn commands_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let optional = (self.setup.iter_mut().map(|setup| &mut setup.command))
-            .chain(self.probes.iter_mut().map(|probe| &mut probe.command))
-            .chain(self.then.iter_mut().map(|then| &mut then.command))
-            .chain(self.client.iter_mut().map(|client| &mut client.command))
-            .chain([&mut self.after_restore]);
-        (optional.flatten())
-            .chain(self.check.iter_mut().map(|check| &mut check.command))
-            .chain(self.search.actions.iter_mut().map(|action| &mut action.command))
     }
 }

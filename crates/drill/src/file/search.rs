@@ -40,15 +40,14 @@ impl SearchSettings {
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
-        let (faults, mut problems) = (PRESETS.map(|(name, _)| name), Vec::new());
+        let faults = PRESETS.map(|(name, _)| name);
+        let mut problems = Vec::new();
         for key in self.at_most.keys().filter(|key| *key != ANY_FAULT && !faults.contains(&key.as_str())) {
             problems.push(format!("search.at_most: unknown fault {key:?}; accepted: {ANY_FAULT}, {}", faults.join(", ")));
         }
-        for (nth, UserAction { name, .. }) in self.actions.iter().enumerate() {
-            if name.trim().is_empty()
-                || faults.contains(&name.as_str())
-                || self.actions[..nth].iter().any(|other| other.name == *name)
-            {
+        for (index, UserAction { name, .. }) in self.actions.iter().enumerate() {
+            let is_taken = faults.contains(&name.as_str()) || self.actions[..index].iter().any(|earlier| earlier.name == *name);
+            if name.trim().is_empty() || is_taken {
                 problems.push(format!("search.action: {name:?} is empty, or already the name of a fault or another action"));
             }
         }

@@ -15,7 +15,8 @@ use std::sync::OnceLock;
 const MIN_LEN: usize = 4;
 /// Of a longer line, or of a longer value in an encoding, only this much is looked for. The rest of such a line is masked too.
 const MAX_LEN: usize = 4096;
-/// The same for base64 in several lines. That covers a kubeconfig, but not the archive of a Helm release.
+/// Of a value in base64 with several lines, only this many bytes are looked for. That covers a kubeconfig, but not the archive of
+/// a Helm release.
 const MAX_WRAPPED_LEN: usize = 4 * MAX_LEN;
 /// The line lengths of base64: that of PEM and openssl (RFC 7468), and that of MIME and coreutils (RFC 2045).
 const BASE64_COLUMNS: [usize; 2] = [64, 76];
@@ -35,17 +36,22 @@ pub struct Secrets {
     logins: BTreeSet<String>,
     /// Names and ports that anyone can see. Operators keep them in Secrets too, beside the password.
     public_words: BTreeSet<String>,
-    /// `None`: it could not be built.
+    /// The automaton that finds `texts`, built at its first use. It is `None` if it could not be built.
     matcher: OnceLock<Option<AhoCorasick>>,
 }
 
 impl Secrets {
-    /// What the probes and the client send that may be a password. Servers repeat it in their logs and redirects. Reads the variables of this process.
+    /// Collects what the probes and the client send that may be a password, because servers repeat it in their logs and
+    /// redirects. Reads the environment variables of this process.
     pub fn of(drill: &Drill) -> Secrets {
-        let requests = drill.probes.iter().filter_map(|probe| probe.request(&|it: Reference| it.resolve_before_setup()).ok()?);
+        let requests = drill
+            .probes
+            .iter()
+            .filter_map(|probe| probe.request(&|reference: Reference| reference.resolve_before_setup()).ok()?);
         let mut encoded = Vec::new();
         // A variable that is not set has stopped the drill before.
-        let _ = expand_in_url(drill.client_url().unwrap_or_default(), &|it| it.resolve_before_setup(), &mut encoded);
+        let _ =
+            expand_in_url(drill.client_url().unwrap_or_default(), &|reference| reference.resolve_before_setup(), &mut encoded);
         let values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
         let secrets = Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values);
         Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), ..secrets }
@@ -73,14 +79,19 @@ impl Secrets {
         self
     }
 
+    /// Adds these values in their usual encodings, and also each of their lines, because logs are masked line by line.
     pub(crate) fn and_values(self, values: &[Vec<u8>]) -> Secrets {
-        // `kubectl create secret --from-file` keeps the line break, and most programs drop it.
-        let variants = values.iter().flat_map(|value| [value, value.trim_ascii()]).filter(|value| value.len() >= MIN_LEN);
-        let start = |value: &[u8]| value[..value.len().min(MAX_LEN)].to_vec();
-        // Logs are masked line by line.
-        let lines = values.iter().flat_map(|value| value.split(|byte| *byte == b'\n')).map(|line| start(line.trim_ascii()));
-        let lines = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
-        self.and(variants.flat_map(|value| [encodings(&start(value)), wrapped_lines(value)].concat()).chain(lines))
+        let mut texts = Vec::new();
+        for value in values {
+            // `kubectl create secret --from-file` keeps the line break, and most programs drop it.
+            for variant in [value, value.trim_ascii()].into_iter().filter(|variant| variant.len() >= MIN_LEN) {
+                texts.extend(encodings(searched_part(variant)));
+                texts.extend(wrapped_lines(variant));
+            }
+            let lines = value.split(|byte| *byte == b'\n').map(|line| searched_part(line.trim_ascii()));
+            texts.extend(lines.map(|line| String::from_utf8_lossy(line).into_owned()));
+        }
+        self.and(texts.into_iter())
     }
 
     fn and(mut self, texts: impl Iterator<Item = String>) -> Secrets {
@@ -92,35 +103,40 @@ impl Secrets {
         self
     }
 
-    /// Replaces each secret with `***`. Secrets that overlap become one.
+    /// Replaces each secret with `***`. Secrets that overlap become one. If they cannot be searched for, masks the whole text.
     pub fn mask(&self, text: &str) -> String {
-        // This kind is the quickest to build, and most texts are short.
-        let build = || AhoCorasick::builder().kind(Some(AhoCorasickKind::NoncontiguousNFA)).build(&self.texts).ok();
-        let Some(matcher) = self.matcher.get_or_init(build) else { return "***".to_owned() };
-        let mut found: Vec<Range<usize>> = matcher.find_overlapping_iter(text).map(|it| it.range()).collect();
-        found.retain(|range| !self.is_public(text, range));
-        found.extend(text.match_indices(OMISSION).flat_map(|(start, _)| self.remnants(text, start)));
-        found.sort_by_key(|range| range.start);
-        let (mut masked, mut done) = (String::new(), 0);
+        let Some(found) = self.find_in(text) else { return "***".to_owned() };
+        let mut masked = String::new();
+        // The text up to this offset has been copied or masked.
+        let mut done = 0;
         for range in found {
             if range.start >= done {
                 masked += &text[done..range.start];
                 masked += "***";
             }
-            let end_of_line = || text[range.end..].find('\n').map_or(text.len(), |rest| range.end + rest);
-            done = done.max(if range.len() >= MAX_LEN { end_of_line() } else { range.end });
+            // Only the start of a long secret was searched for, so it may go on.
+            let end = if range.len() >= MAX_LEN { end_of_line(text, range.end) } else { range.end };
+            done = done.max(end);
         }
         masked + &text[done..]
     }
 
+    /// Returns the ranges of the secrets in a text, in the order of their starts, or `None` if the matcher cannot be built.
+    fn find_in(&self, text: &str) -> Option<Vec<Range<usize>>> {
+        let matcher = self.matcher.get_or_init(|| {
+            // This kind is the quickest to build, and most texts are short.
+            AhoCorasick::builder().kind(Some(AhoCorasickKind::NoncontiguousNFA)).build(&self.texts).ok()
+        });
+        let mut found: Vec<Range<usize>> = matcher.as_ref()?.find_overlapping_iter(text).map(|found| found.range()).collect();
+        found.retain(|range| !self.is_public(text, range));
+        found.extend(text.match_indices(OMISSION).flat_map(|(start, _)| self.remnants(text, start)));
+        found.sort_by_key(|range| range.start);
+        Some(found)
+    }
+
     /// Whether a secret in this range of the text is just a public word, or a part of one.
     fn is_public(&self, text: &str, range: &Range<usize>) -> bool {
-        let secret = &text[range.clone()];
-        let is_within = |word: &String| {
-            let starts = word.match_indices(secret).filter_map(|(offset, _)| range.start.checked_sub(offset));
-            starts.filter_map(|start| text.get(start..)).any(|rest| rest.starts_with(word))
-        };
-        !self.logins.contains(secret) && self.public_words.iter().any(is_within)
+        !self.logins.contains(&text[range.clone()]) && self.public_words.iter().any(|word| is_within_word(text, range, word))
     }
 
     /// The parts of secrets on both sides of the [`OMISSION`] that begins at `start`. The text was shortened before it came here.
@@ -142,11 +158,26 @@ impl Secrets {
     }
 }
 
+/// Returns the start of a long value, and all of a shorter one.
+fn searched_part(value: &[u8]) -> &[u8] {
+    &value[..value.len().min(MAX_LEN)]
+}
+
+fn end_of_line(text: &str, offset: usize) -> usize {
+    text[offset..].find('\n').map_or(text.len(), |rest| offset + rest)
+}
+
+/// Whether this range of a text lies within an occurrence of `word`.
+fn is_within_word(text: &str, range: &Range<usize>, word: &str) -> bool {
+    let possible_starts = word.match_indices(&text[range.clone()]).filter_map(|(offset, _)| range.start.checked_sub(offset));
+    possible_starts.filter_map(|start| text.get(start..)).any(|rest| rest.starts_with(word))
+}
+
 fn words_of(command: &str) -> impl Iterator<Item = &str> {
     command.split(|c: char| " \t\n'\"=:@/;".contains(c))
 }
 
-/// A word may be a password, or a short option with one, as in `mysql -pSECRET`.
+/// Returns the word, and also the rest of it if it is a short option, which may have a password attached, as in `mysql -pSECRET`.
 fn possible_passwords(word: &str) -> Vec<&str> {
     let attached = word.strip_prefix('-').filter(|rest| !rest.starts_with('-')).and_then(|rest| rest.get(1..));
     [word].into_iter().chain(attached).collect()
@@ -164,7 +195,8 @@ fn generated_words(drill: &Drill) -> BTreeSet<String> {
     texts.flat_map(words_of).map(str::to_owned).collect()
 }
 
-/// The lines of a value in base64, without the last character if what follows the value can change it, such as the line break of `echo`.
+/// Returns the lines of a value in base64. Leaves out the last character if what follows the value can change it, such as the
+/// line break of `echo`.
 fn wrapped_lines(value: &[u8]) -> Vec<String> {
     let value = &value[..value.len().min(MAX_WRAPPED_LEN)];
     let encoded = STANDARD.encode(value);
@@ -172,6 +204,7 @@ fn wrapped_lines(value: &[u8]) -> Vec<String> {
     lines.map(|line| String::from_utf8_lossy(line).into_owned()).collect()
 }
 
+/// Returns a value in each encoding in which a program may print it: JSON, hexadecimal, URL encoding, and base64.
 fn encodings(value: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(value).into_owned();
     let in_json = serde_json::Value::from(text.as_str()).to_string();

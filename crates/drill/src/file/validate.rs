@@ -1,13 +1,15 @@
 //! Validates drills: finds values and combinations that make no sense, or that would pass without checking anything.
 //! Reports all problems at once, each with the accepted values.
 
+mod application;
+mod overlap;
+
 use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
-use crate::file::schedule::{Action, Step};
-use ktcw_fault::active::share_a_repair;
-use ktcw_fault::kinds::{Scene, script};
+use crate::file::schedule::Action;
+use ktcw_fault::kinds::script;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::target::{FaultTarget, TargetPod};
+use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName, Role};
 use std::time::Duration;
@@ -15,49 +17,26 @@ use std::time::Duration;
 /// Minimum `hold` for faults that are confirmed by status samples. Members are asked ten times a second, and for the first 200 ms
 /// a response may still be from before the fault.
 const MIN_HOLD: Duration = Duration::from_millis(500);
-/// All problems of a drill, one line each.
+
+/// The invariants that a drill may violate. Lost writes, two leaders in a term and inconsistent reads are never allowed.
+const WAIVABLE: [&str; 6] = ["I3", "I5", "I6", "I7", "I10", "I11"];
+
+/// Returns all problems of a drill, one line each.
 pub fn problems(drill: &Drill) -> Vec<String> {
     let mut problems = Vec::new();
-    let valid_name =
-        !drill.name.is_empty() && drill.name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    if drill.name.len() > MAX_NAME_LEN {
-        problems.push(format!("name: {} characters are too many; accepted: up to {MAX_NAME_LEN}", drill.name.chars().count()));
-    } else if !valid_name {
-        problems.push(format!("name: {:?} is not valid; accepted: lower-case letters a-z, digits and '-'", drill.name));
-    }
+    problems.extend(name_problem(&drill.name));
     problems.extend(first_fault_problem(drill));
     problems.extend(rounds_problem(drill));
     problems.extend(data_target_problem(drill));
     problems.extend(size_problems(drill));
     problems.extend(load_problems(drill));
-    for waived in &drill.expect.waive {
-        if !WAIVABLE.contains(&waived.as_str()) {
-            problems.push(format!("expect.waive: {waived:?} cannot be waived; accepted: {}", WAIVABLE.join(", ")));
-        }
-    }
-    for (index, step) in drill.schedule().iter().enumerate() {
-        let Action::Fault { fault, target, hold, .. } = &step.action else { continue };
-        let is_first = index == 0 && drill.first_fault().is_some();
-        let mut own = fault.problems(target);
-        own.extend(hold_problem(fault, target, hold).filter(|_| drill.watches_etcd()));
-        if fault.stall_ms() > 0 && drill.watches_etcd() && !hits_workers(target) {
-            own.push(
-                "fault.stall_ms: a drill that judges etcd cuts its power without a stall; use stall-disk, and then power-off"
-                    .to_owned(),
-            );
-        }
-        // One needs a preparation before the baseline, and the other divides the history into two.
-        if !is_first && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
-            own.push("fault: this type can only be the first fault".to_owned());
-        }
-        problems
-            .extend(own.into_iter().map(|problem| if is_first { problem } else { format!("then at {}: {problem}", step.at) }));
-    }
+    problems.extend(waiver_problems(drill));
+    problems.extend(fault_problems(drill));
     // The script of an invalid fault means nothing.
     if problems.is_empty() {
-        problems.extend(overlap_problems(drill));
+        problems.extend(overlap::problems(drill));
     }
-    problems.extend(super::application_rules::problems(drill));
+    problems.extend(application::problems(drill));
     problems.extend(drill.search.problems());
     problems.extend(gate_problems(drill));
     problems.extend(alarm_problem(drill));
@@ -65,7 +44,51 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     problems
 }
 
-/// The expectations about etcd describe the first fault.
+fn name_problem(name: &str) -> Option<String> {
+    if name.len() > MAX_NAME_LEN {
+        return Some(format!("name: {} characters are too many; accepted: up to {MAX_NAME_LEN}", name.chars().count()));
+    }
+    let is_valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    (!is_valid).then(|| format!("name: {name:?} is not valid; accepted: lower-case letters a-z, digits and '-'"))
+}
+
+fn waiver_problems(drill: &Drill) -> Vec<String> {
+    let refused = drill.expect.waive.iter().filter(|id| !WAIVABLE.contains(&id.as_str()));
+    refused.map(|id| format!("expect.waive: {id:?} cannot be waived; accepted: {}", WAIVABLE.join(", "))).collect()
+}
+
+/// Finds what is wrong with each fault by itself. The lines for a later fault begin with its time.
+fn fault_problems(drill: &Drill) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (index, step) in drill.schedule().iter().enumerate() {
+        let Action::Fault { fault, target, hold, .. } = &step.action else { continue };
+        let mut of_fault = fault.problems(target);
+        if drill.watches_etcd() {
+            of_fault.extend(hold_problem(fault, target, hold));
+            of_fault.extend(stall_problem(fault, target));
+        }
+        let is_first = index == 0 && drill.first_fault().is_some();
+        if is_first {
+            problems.extend(of_fault);
+            continue;
+        }
+        // One needs a preparation before the baseline, and the other divides the history into two.
+        if matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
+            of_fault.push("fault: this type can only be the first fault".to_owned());
+        }
+        problems.extend(of_fault.iter().map(|problem| format!("then at {}: {problem}", step.at)));
+    }
+    problems
+}
+
+/// Refuses a stall before the power cut of an etcd member. etcd would elect a new leader during the stall.
+fn stall_problem(fault: &Fault, target: &FaultTarget) -> Option<String> {
+    (fault.stall_ms() > 0 && !hits_workers(target)).then(|| {
+        "fault.stall_ms: a drill that judges etcd cuts its power without a stall; use stall-disk, and then power-off".to_owned()
+    })
+}
+
+/// Refuses an incomplete first fault. A drill that judges etcd must have one, because its expectations describe that fault.
 fn first_fault_problem(drill: &Drill) -> Option<String> {
     let keys = [("fault", drill.fault.is_some()), ("target", drill.target.is_some()), ("hold", drill.hold.is_some())];
     let missing: Vec<&str> = keys.iter().filter(|(_, is_set)| !is_set).map(|(key, _)| *key).collect();
@@ -78,6 +101,7 @@ fn first_fault_problem(drill: &Drill) -> Option<String> {
     }
 }
 
+/// Refuses rounds in a drill that is not a single fault on an application.
 fn rounds_problem(drill: &Drill) -> Option<String> {
     let problem = match drill.rounds {
         1 => return None,
@@ -90,10 +114,9 @@ fn rounds_problem(drill: &Drill) -> Option<String> {
     Some(format!("rounds: {problem}"))
 }
 
-/// `each-data-node` has the restrictions of rounds, and `pod-taking-writes` needs writes.
+/// Refuses `pod-taking-writes` without a client, and `each-data-node` where rounds are not possible.
 fn data_target_problem(drill: &Drill) -> Option<String> {
-    let uses = |wanted| drill.faults().any(|(_, target)| *target == wanted);
-    if uses(FaultTarget::PodTakingWrites) && drill.client.is_none() {
+    if drill.client.is_none() && drill.faults().any(|(_, target)| *target == FaultTarget::PodTakingWrites) {
         return Some("target: pod-taking-writes needs a [client]".to_owned());
     }
     let conflict = if !drill.then.is_empty() {
@@ -113,46 +136,7 @@ fn data_target_problem(drill: &Drill) -> Option<String> {
     Some(format!("target: each-data-node repeats the fault, which does not work with {conflict}; use {of_writes}{others}"))
 }
 
-/// Faults that get in each other's way on a node or a pod that the file names. Other targets are only known during the run.
-fn overlap_problems(drill: &Drill) -> Vec<String> {
-    let timing = &Timing::native();
-    let compile = |Step { at, action }: Step| {
-        let Action::Fault { fault, target, hold, .. } = action else { return None };
-        let (nodes, pods) = match target.clone() {
-            FaultTarget::Node(node) => (vec![node], Vec::new()),
-            FaultTarget::AllWorkers => ((0..MAX_WORKERS).map(NodeName::worker).collect(), Vec::new()),
-            FaultTarget::Pod(name) => {
-                // The repair of a pod is identified by its UID, so any node will do.
-                let (namespace, containers, node) = (String::new(), Vec::new(), NodeName::worker(0));
-                (Vec::new(), vec![TargetPod { namespace, uid: name.clone(), name, node, containers }])
-            }
-            _ => return None,
-        };
-        let scene = Scene { target: &target, nodes: &nodes, pods: &pods, members: &nodes, hosts: &[], timing, snapshot: "" };
-        let script = fault.kind().script(&scene);
-        Some((at.of(timing)..at.of(timing) + hold.of(timing), at, nodes, script))
-    };
-    let mut faults: Vec<_> = drill.schedule().into_iter().filter_map(compile).collect();
-    faults.sort_by_key(|(time, ..)| time.start);
-    let mut problems = Vec::new();
-    for (index, (time, at, nodes, script)) in faults.iter().enumerate() {
-        for (earlier_time, earlier_at, _, earlier) in faults[..index].iter().filter(|(earlier, ..)| earlier.contains(&time.start))
-        {
-            let shared = earlier.repair.iter().find(|act| script.repair.iter().any(|own| share_a_repair(own, act)));
-            let off = earlier.inject.iter().flat_map(|act| act.powers_off()).find(|node| nodes.contains(node));
-            let why = shared
-                .map(|act| format!("they would share one repair ({act})"))
-                .or(off.map(|node| format!("{node} is off then")));
-            let end = earlier_time.end.as_secs_f64();
-            problems.extend(why.map(|why| {
-                format!("then at {at}: it overlaps with the fault at {earlier_at}, and {why}; accepted: a start after {end} s")
-            }));
-        }
-    }
-    problems
-}
-
-/// Minimum sizes that no cluster can reach.
+/// Finds minimum sizes that no cluster can reach.
 fn size_problems(drill: &Drill) -> Vec<String> {
     let asked = [
         ("min_members", drill.min_members, MAX_ETCD),
@@ -163,7 +147,7 @@ fn size_problems(drill: &Drill) -> Vec<String> {
     beyond.map(|(field, least, most)| format!("{field}: a cluster cannot have {least}; accepted: up to {most}")).collect()
 }
 
-/// Loads that measure nothing useful.
+/// Finds loads that measure nothing useful.
 fn load_problems(drill: &Drill) -> Vec<String> {
     let mut problems = Vec::new();
     let interval = drill.load.interval_ms;
@@ -184,7 +168,7 @@ fn load_problems(drill: &Drill) -> Vec<String> {
     problems
 }
 
-/// Faults that end before they can be confirmed by a status sample.
+/// Refuses a fault that ends before a status sample can confirm it. The script for a typical target shows whether it needs one.
 fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Option<String> {
     let hits_members = target.is_members() || target.is_host() || *target == FaultTarget::Everything;
     let nodes = match target {
@@ -200,9 +184,11 @@ fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Opt
     })
 }
 
-/// Expectations that the drill cannot check.
+/// Finds expectations that the drill cannot check, because it does not probe the API, or because its target has no lease or no
+/// pods.
 fn gate_problems(drill: &Drill) -> Vec<String> {
-    let (expect, Some(target)) = (&drill.expect, &drill.target) else { return Vec::new() };
+    let Some(target) = &drill.target else { return Vec::new() };
+    let expect = &drill.expect;
     let mut problems = Vec::new();
     let needs_api = [
         ("api_gap", expect.api_gap.is_some()),
@@ -240,14 +226,14 @@ fn hits_workers(target: &FaultTarget) -> bool {
         || matches!(target, FaultTarget::Node(node) if node.role() == Role::Worker)
 }
 
-/// An alarm that the fault does not raise.
+/// Refuses to expect an alarm that the fault does not raise.
 fn alarm_problem(drill: &Drill) -> Option<String> {
     let alarm = drill.expect.alarm.as_deref()?;
     let raised = alarm == "NOSPACE" && matches!(drill.fault, Some(Fault::FillQuota { .. }));
     (!raised).then(|| format!("expect.alarm: this fault does not raise {alarm:?}; accepted with fault fill-quota: NOSPACE"))
 }
 
-/// A time window that ends before it begins.
+/// Refuses a time window that ends before it begins.
 fn window_problem(drill: &Drill) -> Option<String> {
     let (earliest, latest) = drill.expect.not_ready.as_ref()?;
     let timing = Timing::native();
@@ -256,9 +242,6 @@ fn window_problem(drill: &Drill) -> Option<String> {
         format!("expect.not_ready: {latest} is not later than {earliest}; accepted: {accepted}")
     })
 }
-
-/// Invariants that a drill may violate. Never allowed: lost writes, two leaders in a term, inconsistent reads.
-const WAIVABLE: [&str; 6] = ["I3", "I5", "I6", "I7", "I10", "I11"];
 
 #[cfg(test)]
 mod tests {
@@ -301,6 +284,11 @@ mod tests {
             messages.push(format!("{name} on {}: {message}", target.as_str()));
         }
         insta::assert_snapshot!(messages.join("\n"));
+    }
+
+    #[test]
+    fn other_targets_that_fit_the_fault_are_accepted() {
+        use FaultTarget::*;
         assert_eq!(changed("replace-member", |drill| drill.target = Some(Leader)), "");
         assert_eq!(changed("leader-kill", |drill| drill.target = Some(VipHolder)), "");
         assert_eq!(changed("leader-kill", |drill| drill.target = Some(Minority)), "");
@@ -335,6 +323,13 @@ mod tests {
             messages.push(message);
         }
         insta::assert_snapshot!(messages.join("\n"));
+    }
+
+    #[test]
+    fn faults_at_the_ends_of_their_ranges_are_accepted() {
+        let slow = |delay_ms, jitter_ms, loss_percent| Fault::Slow { delay_ms, jitter_ms, loss_percent };
+        let skew = |seconds| Fault::SkewClock { seconds };
+        let fill = |room_mib| Fault::FillQuota { room_mib };
         let fine = [
             ("leader-flap", Fault::Flap { times: 1 }),
             ("slow-link", slow(20, 20, 0)),
@@ -400,12 +395,15 @@ mod tests {
         assert_eq!(changed("leader-kill", |drill| drill.load.keys = Keys::Append), "");
     }
 
+    fn held(name: &str, hold: &str) -> String {
+        changed(name, |drill| drill.hold = Some(hold.parse().expect("a bound")))
+    }
+
     #[test]
     fn a_fault_that_is_too_short_to_be_confirmed_is_refused() {
-        let held = |name: &str, hold: &str| changed(name, |drill| drill.hold = Some(hold.parse().expect("a bound")));
         for name in ["leader-kill", "leader-pause", "leader-freeze", "blackout", "quorum-loss", "cert-expiry", "full-quota"] {
             for hold in ["0 s", "499 ms", "1 latency", "0 grace"] {
-                let hold: ktcw_fault::model::time_bounds::DurationExpr = hold.parse().expect("a bound");
+                let hold: DurationExpr = hold.parse().expect("a bound");
                 let message = held(name, &hold.to_string());
                 assert!(message.starts_with("hold:") && message.contains(&hold.to_string()), "{message:?}");
             }
@@ -414,16 +412,16 @@ mod tests {
             }
         }
         insta::assert_snapshot!(held("leader-kill", "499 ms"));
-        // These are confirmed without status samples.
+    }
+
+    #[test]
+    fn a_fault_that_needs_no_status_sample_may_end_at_once() {
         for name in
             ["move-leader", "rolling-restart", "leader-flap", "clock-skew", "stalled-disk", "worker-power-off", "kubelet-stop"]
         {
             assert_eq!(held(name, "0 s"), "", "{name}");
         }
-        assert_eq!(
-            changed("apiserver-kill", |drill| drill.hold = Some(ktcw_fault::model::time_bounds::DurationExpr::seconds(0.0))),
-            ""
-        );
+        assert_eq!(changed("apiserver-kill", |drill| drill.hold = Some(DurationExpr::seconds(0.0))), "");
     }
 
     /// The name becomes part of file names.
