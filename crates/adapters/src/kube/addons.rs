@@ -98,14 +98,14 @@ impl Api {
                         self.replace(&live).await?;
                     }
                 }
-                None => match self.apply(&new, false).await {
+                None => match self.apply(&new).await {
                     // The user's own version of the object stays.
                     Err(ApiError::Status { status: 409, .. }) => {}
                     other => other?,
                 },
             }
         }
-        self.apply(&record(addon), true).await
+        self.force_apply(&record(addon)).await
     }
 
     /// Creates the objects of a manifest that do not exist yet.
@@ -113,7 +113,7 @@ impl Api {
     async fn create_missing(&self, definitions: &str) -> Result<(), ApiError> {
         for document in documents(definitions)? {
             if self.find(&document).await?.is_none() {
-                self.apply(&document, false).await?;
+                self.apply(&document).await?;
             }
         }
         Ok(())
@@ -151,9 +151,9 @@ impl Api {
                 }
                 self.discard_edits(&live, &document).await?;
             }
-            self.apply(&document, true).await?;
+            self.force_apply(&document).await?;
         }
-        self.apply(&record(addon), true).await
+        self.force_apply(&record(addon)).await
     }
 
     /// Replaces an edited object with its document. If an immutable field differs, deletes it instead, and the caller creates it anew.

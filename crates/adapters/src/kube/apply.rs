@@ -75,14 +75,18 @@ impl Api {
         if_exists(self.send(collection.delete(name, &DeleteParams::default())).await).map(drop)
     }
 
-    /// Creates or updates an object with server-side apply.
-    ///
-    /// # Errors
-    /// Without `force`, status 409 if another manager has set one of the fields to another value; nothing changes then. Also the
-    /// [request errors](Api#errors).
-    pub async fn apply(&self, object: &Value, force: bool) -> Result<(), ApiError> {
+    /// Creates or updates an object with server-side apply. This overwrites the values that other managers have given to its fields.
+    pub async fn force_apply(&self, object: &Value) -> Result<(), ApiError> {
+        self.apply_with(object, PatchParams::apply(FIELD_MANAGER).force()).await
+    }
+
+    /// Like [`Api::force_apply`], but fails with status 409 and changes nothing if another manager has set a field to another value.
+    pub(super) async fn apply(&self, object: &Value) -> Result<(), ApiError> {
+        self.apply_with(object, PatchParams::apply(FIELD_MANAGER)).await
+    }
+
+    async fn apply_with(&self, object: &Value, options: PatchParams) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);
-        let options = PatchParams { force, ..PatchParams::apply(FIELD_MANAGER) };
         self.send(collection.patch(name, &options, &Patch::Apply(object))).await.map(drop)
     }
 }

@@ -173,9 +173,18 @@ impl Api {
         self.send(self.all::<Node>().patch(&node.to_string(), &PatchParams::default(), &Patch::Merge(patch))).await.map(drop)
     }
 
-    /// Marks the node as unschedulable, or as schedulable again. Succeeds if it is not registered.
-    pub async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
-        let patch = json!({ "metadata": { "annotations": { REMINDER: null } }, "spec": { "unschedulable": cordoned } });
+    /// Marks the node as unschedulable. Succeeds if it is not registered.
+    pub async fn cordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        self.set_unschedulable(node, true).await
+    }
+
+    /// Marks the node as schedulable again. Succeeds if it is not registered.
+    pub async fn uncordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        self.set_unschedulable(node, false).await
+    }
+
+    async fn set_unschedulable(&self, node: &NodeName, value: bool) -> Result<(), ApiError> {
+        let patch = json!({ "metadata": { "annotations": { REMINDER: null } }, "spec": { "unschedulable": value } });
         if_exists(self.patch_node(node, patch).await).map(drop)
     }
 

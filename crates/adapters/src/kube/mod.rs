@@ -17,7 +17,7 @@ pub use node_data::NodeData;
 pub use pull_policy::ImageSet;
 pub use servers::ApiServers;
 pub use signing_requests::{WaitingRequest, Written};
-pub use workloads::{Change, Watchable};
+pub use workloads::{Change, ContainerRun, Watchable};
 
 use crate::tls::Tls;
 use futures::{StreamExt as _, TryFutureExt as _};

@@ -72,7 +72,7 @@ impl Api {
     /// The [request errors](Api#errors). The policy may have changed without its binding; another call completes the change.
     pub async fn set_pull_policy(&self, set: ImageSet, references: &BTreeSet<String>) -> Result<(), ApiError> {
         for object in set.objects(references) {
-            if references.is_empty() { self.delete(&object).await? } else { self.apply(&object, true).await? }
+            if references.is_empty() { self.delete(&object).await? } else { self.force_apply(&object).await? }
         }
         Ok(())
     }

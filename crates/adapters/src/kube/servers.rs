@@ -32,8 +32,10 @@ pub trait ApiServers: Send + Sync {
     async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError>;
     /// Whether the Node object exists, Ready or not.
     async fn registered(&self, node: &NodeName) -> Result<bool, ApiError>;
-    /// Forbids or allows the scheduling of pods on the node: see [`Api::cordon`].
-    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError>;
+    /// Forbids the scheduling of pods on the node: see [`Api::cordon`].
+    async fn cordon(&self, node: &NodeName) -> Result<(), ApiError>;
+    /// Allows the scheduling of pods on the node again: see [`Api::uncordon`].
+    async fn uncordon(&self, node: &NodeName) -> Result<(), ApiError>;
     /// Makes one round of evictions, and returns the pods that remain: see [`Api::evict`].
     async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError>;
     /// Deletes the Node object and its pods: see [`Api::unregister`].
@@ -72,8 +74,11 @@ impl ApiServers for Api {
     async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
         Api::registered(self, node).await
     }
-    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
-        Api::cordon(self, node, cordoned).await
+    async fn cordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        Api::cordon(self, node).await
+    }
+    async fn uncordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        Api::uncordon(self, node).await
     }
     async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError> {
         Api::evict(self, drain).await

@@ -24,6 +24,15 @@ pub enum Change<K> {
     Deleted(K),
 }
 
+/// Which run of a container a log is from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContainerRun {
+    /// The run since the last restart.
+    Current,
+    /// The run before the last restart.
+    Previous,
+}
+
 impl Api {
     /// The pods of a namespace that match a label selector, which may be empty.
     ///
@@ -71,7 +80,7 @@ impl Api {
         Ok(())
     }
 
-    /// The last lines of a container's log. `previous`: of its run before the last restart.
+    /// Returns the last lines of a container's log.
     ///
     /// # Errors
     /// Status 404 if the pod does not exist, and 400 if it has no such container or run. Also the [request errors](Api#errors).
@@ -81,8 +90,9 @@ impl Api {
         pod: &str,
         container: &str,
         lines: i64,
-        previous: bool,
+        run: ContainerRun,
     ) -> Result<String, ApiError> {
+        let previous = run == ContainerRun::Previous;
         let options =
             LogParams { container: Some(container.to_owned()), tail_lines: Some(lines), previous, ..LogParams::default() };
         self.send(self.namespaced::<Pod>(namespace).logs(pod, &options)).await

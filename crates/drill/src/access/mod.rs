@@ -34,7 +34,7 @@ use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_adapters::kube::Api;
+use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_engine::user_files::UserFiles;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;
@@ -292,7 +292,7 @@ impl Application for Access {
 
     fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
         let (name, namespace) = self.scope.split(pod);
-        let log = self.api.log_tail(namespace, name, &exit.container, pods::LOG_LINES, true);
+        let log = self.api.log_tail(namespace, name, &exit.container, pods::LOG_LINES, ContainerRun::Previous);
         async {
             let log = log.await.ok()?;
             Some(self.current_secrets().await?.mask(&log).lines().map(one_line).collect())

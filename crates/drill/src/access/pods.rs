@@ -4,8 +4,8 @@ use crate::file::secrets::Secrets;
 use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
-use ktcw_adapters::kube::Api;
 use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_serving};
+use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
@@ -185,10 +185,10 @@ pub async fn last_logs(api: &Api, mut pods: Vec<Pod>, secrets: &Secrets) -> BTre
         all.map(|container| (state(pod), pod.metadata.namespace.as_deref().unwrap_or_default(), &container.name))
     });
     let logs = containers.take(MAX_LOGS).map(async |(pod, namespace, container)| {
-        let tail = |previous| api.log_tail(namespace, &pod.name, container, LOG_LINES, previous);
-        let text = match tail(false).await {
+        let tail = |run| api.log_tail(namespace, &pod.name, container, LOG_LINES, run);
+        let text = match tail(ContainerRun::Current).await {
             Ok(text) if !text.is_empty() => text,
-            current => tail(true).await.or(current).unwrap_or_else(|error| error.to_string()),
+            current => tail(ContainerRun::Previous).await.or(current).unwrap_or_else(|error| error.to_string()),
         };
         (format!("{}/{container} ({})", pod.name, pod.status), secrets.mask(&text).lines().map(one_line).collect())
     });

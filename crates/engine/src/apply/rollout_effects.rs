@@ -150,7 +150,7 @@ pub(super) struct DrainOptions {
 /// Cordons a node and evicts its pods.
 pub(super) async fn drain(context: StepContext<'_>, node: &NodePlan, options: DrainOptions) -> Result<bool, StepError> {
     let StepContext { plan, world, .. } = context;
-    world.api.cordon(&node.name, true).await?;
+    world.api.cordon(&node.name).await?;
     if !options.awaited {
         // Controllers recreate its pods on other nodes once the node object is deleted.
         return Ok(true);

@@ -169,7 +169,7 @@ impl Run {
 
 /// Ends the drain of a worker.
 pub(super) async fn allow_pods(worker: &NodeName, world: &World) -> Result<(), OpError> {
-    Ok(world.api.cordon(worker, false).await?)
+    Ok(world.api.uncordon(worker).await?)
 }
 
 /// Fails if etcd would lose its quorum while this member is off.

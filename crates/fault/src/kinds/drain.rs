@@ -82,14 +82,14 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultErro
 impl Vms {
     pub(crate) async fn uncordon(&self, node: &NodeName) -> Result<(), FaultError> {
         let api = self.api()?;
-        retry("the API", self.deadline(), || api.cordon(node, false)).await.map_err(FaultError::ours)
+        retry("the API", self.deadline(), || api.uncordon(node)).await.map_err(FaultError::ours)
     }
 
     /// Cordons a node, and evicts its pods until they are gone. Gives up after [`POD_TERMINATION`], or as soon as an eviction is refused
     /// for good. The cause of the error then says whether the application is to blame.
     pub(crate) async fn drain(&self, node: &NodeName) -> Result<(), FaultError> {
         let api = self.api()?;
-        retry("the API", self.deadline(), || api.cordon(node, true)).await.map_err(FaultError::ours)?;
+        retry("the API", self.deadline(), || api.cordon(node)).await.map_err(FaultError::ours)?;
         let drain = kube::Drain::new(node, Pods::All);
         // The channel holds the pods that the latest attempt has left on the node.
         let (sender, mut receiver) = watch::channel(Vec::<Remaining>::new());

@@ -28,7 +28,7 @@ pub(super) fn service() -> Value {
 
 /// Creates the service, and returns its address once it answers. The error has the last status.
 pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, FaultError> {
-    api.apply(&service(), true).await.map_err(FaultError::unhealthy)?;
+    api.force_apply(&service()).await.map_err(FaultError::unhealthy)?;
     let ready = retry("a LoadBalancer service to be ready", plan.timers.probe_deadline() * 2, || async {
         match api.service("ktcw-system", NAME).await.ok().flatten().as_ref().and_then(load_balancer_address) {
             Some(address) if holder(plan, address).await.is_some() => Readiness::Ready(address),

@@ -176,7 +176,7 @@ impl Kube for ApiProbes {
             let address = self.address(endpoint).ok_or_else(|| FaultError::ours("the cluster has no such node"))?;
             let api = if fresh { &self.fresh } else { &self.kept }.at(address).within(self.timeout());
             let asked =
-                if write { api.apply(&config_map(endpoint, (self.clock)()), true).await } else { api.ready(address).await };
+                if write { api.force_apply(&config_map(endpoint, (self.clock)())).await } else { api.ready(address).await };
             asked.map_err(FaultError::unhealthy)
         }
         .boxed()

@@ -167,7 +167,10 @@ impl NodeUpgrader<'_> {
     async fn set_cordoned(&self, node: &NodeName, cordoned: bool) -> Result<(), OpError> {
         let api = &self.context.kube.fresh;
         let deadline = self.context.plan.timers.node_ready_deadline();
-        retry(format!("the API to update node {node}"), deadline, || api.cordon(node, cordoned)).await?;
+        retry(format!("the API to update node {node}"), deadline, || async {
+            if cordoned { api.cordon(node).await } else { api.uncordon(node).await }
+        })
+        .await?;
         Ok(())
     }
 

@@ -20,6 +20,16 @@ pub(crate) struct Registered {
 pub(super) struct Servers(pub(super) Arc<Lab>);
 
 impl Servers {
+    fn set_cordoned(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
+        let answered = self.0.vip_answers()
+            && self.0.change(format!("cordon {node}"), |inside| {
+                if let Some(known) = inside.registered.get_mut(node) {
+                    known.cordoned = cordoned;
+                }
+            });
+        self.when(answered, "an answer")
+    }
+
     fn when(&self, holds: bool, what: &str) -> Result<(), ApiError> {
         if holds { Ok(()) } else { Err(ApiError::NotYet { what: format!("not yet: {what}") }) }
     }
@@ -96,14 +106,11 @@ impl ApiServers for Servers {
         let known = self.0.lock().registered.contains_key(node);
         if self.0.vip_answers() { Ok(known) } else { Err(ApiError::NotYet { what: "no API".to_owned() }) }
     }
-    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
-        let answered = self.0.vip_answers()
-            && self.0.change(format!("cordon {node}"), |inside| {
-                if let Some(known) = inside.registered.get_mut(node) {
-                    known.cordoned = cordoned;
-                }
-            });
-        self.when(answered, "an answer")
+    async fn cordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        self.set_cordoned(node, true)
+    }
+    async fn uncordon(&self, node: &NodeName) -> Result<(), ApiError> {
+        self.set_cordoned(node, false)
     }
     /// Each call evicts one pod. More than two pods are protected by a budget and never evicted.
     async fn evict(&self, Drain { node, .. }: &Drain) -> Result<Vec<Remaining>, ApiError> {
