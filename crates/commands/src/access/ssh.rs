@@ -48,7 +48,8 @@ fn ignore_closed_pipe(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
 pub async fn console(env: &Env, node: &NodeName) -> Result<Arc<dyn Console>, OpError> {
     let session = Session::open(env)?;
     let domain = session.node(node)?.domain.clone();
-    let (host, owner) = (env.connect_to_reachable(&session.dir)?, session.owner());
+    let host = env.connect_to_reachable(&session.dir)?;
+    let owner = session.owner();
     Ok(tokio::task::spawn_blocking(move || host.open_console(&domain, &owner)).await.map_err(OpError::failed)??)
 }
 
