@@ -12,24 +12,28 @@ use ktcw_drill::file::schedule::{Action, Step};
 use ktcw_drill::setup::check_files;
 use ktcw_engine::OpError;
 use ktcw_fault::model::fault::Fault;
+use ktcw_model::plural::counted;
 use serde_json::Value;
 
 const UNITS: &str = "Time limits are multiples of the cluster's timers: election, heartbeat, lease, retry, vip, grace and boot. latency is the \
                      99th percentile of write latency before the fault, at most a tenth of an election timeout.";
 
+/// Describes one drill or all built-in ones, or prints a drill as a file, or prints the schema of drill files.
 pub(crate) fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
     if args.schema {
-        render::print_line(&serde_json::to_string_pretty(&schema()).map_err(OpError::failed)?);
+        render::print_pretty_json(&schema())?;
         return Ok(exit::OK);
     }
     let drills = drills(args.drill.as_deref().unwrap_or("all"))?;
-    if let (true, [drill]) = (args.toml, drills.as_slice()) {
+    if args.toml
+        && let [drill] = drills.as_slice()
+    {
         render::print(&drill.to_template().map_err(OpError::failed)?);
         return Ok(exit::OK);
     }
     drills.iter().try_for_each(check_files)?;
     match global.format {
-        Format::Json => render::print_line(&serde_json::to_string_pretty(&drills).map_err(OpError::failed)?),
+        Format::Json => render::print_pretty_json(&drills)?,
         Format::Text => {
             let texts: Vec<String> = drills.iter().map(|drill| text(drill, width())).collect();
             render::print(&texts.join("\n"));
@@ -41,38 +45,48 @@ pub(crate) fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
+/// Describes a drill in lines of at most `width` columns: its title, story, faults and expected results.
 fn text(drill: &Drill, width: usize) -> String {
-    let id = if drill.id.is_empty() { String::new() } else { format!(" ({})", drill.id) };
-    let needs = [(drill.min_members, "member"), (drill.min_control_planes, "control plane"), (drill.min_workers, "worker")];
-    // Every cluster has a member and a control plane, but not always a worker.
-    let needs = needs.iter().filter(|(count, what)| *count > u8::from(*what != "worker"));
-    let needs: Vec<String> = needs.map(|(n, what)| format!("{n} {what}{}", if *n == 1 { "" } else { "s" })).collect();
-    let needs = if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) };
+    let is_built_in = !drill.id.is_empty();
+    let id = if is_built_in { format!(" ({})", drill.id) } else { String::new() };
     let title = format!("{}{id}: {}", drill.name, drill.title);
-    let first = |(fault, target, hold)| {
+    let mut text = paragraph("", title.trim_end_matches(": ").split(' '), width);
+    text += &paragraph("    ", drill.story.split_whitespace(), width);
+    if let Some((fault, target, hold)) = drill.first_fault() {
         // The story of a built-in drill describes its fault.
-        let fault = drill.id.is_empty().then(|| paragraph("    fault     ", fault_words(drill, fault).split(' '), width));
-        fault.unwrap_or_default() + &paragraph("    target    ", format!("{}, for {hold}{needs}", word(target)).split(' '), width)
-    };
-    let later = |Step { at, action }| {
-        let what = match action {
-            Action::Fault { fault, target, hold, .. } => {
-                format!("{} on {}, for {hold}", fault_words(drill, &fault), word(&target))
-            }
-            Action::Command { name, .. } => name.unwrap_or_else(|| "a command".to_owned()),
-        };
-        paragraph("    then      ", format!("at {at}: {what}").split(' '), width)
-    };
+        if !is_built_in {
+            text += &paragraph("    fault     ", fault_words(drill, fault).split(' '), width);
+        }
+        text += &paragraph("    target    ", format!("{}, for {hold}{}", word(target), needs(drill)).split(' '), width);
+    }
+    for Step { at, action } in drill.later_steps() {
+        text += &paragraph("    then      ", format!("at {at}: {}", action_words(drill, action)).split(' '), width);
+    }
     // Lines wrap between expectations, not within one.
-    let gates = expectations(drill).join(" ·\n");
-    [
-        paragraph("", title.trim_end_matches(": ").split(' '), width),
-        paragraph("    ", drill.story.split_whitespace(), width),
-        drill.first_fault().map(first).unwrap_or_default(),
-        drill.later_steps().map(later).collect(),
-        paragraph("    expected  ", gates.lines(), width),
-    ]
-    .concat()
+    text + &paragraph("    expected  ", expectations(drill).join(" ·\n").lines(), width)
+}
+
+/// The nodes that a drill needs, such as `; needs 3 members and 1 worker`, or nothing if every cluster has them.
+fn needs(drill: &Drill) -> String {
+    let mut needs = Vec::new();
+    // Every cluster has a member and a control plane, but not always a worker.
+    if drill.min_members > 1 {
+        needs.push(counted(drill.min_members.into(), "member"));
+    }
+    if drill.min_control_planes > 1 {
+        needs.push(counted(drill.min_control_planes.into(), "control plane"));
+    }
+    if drill.min_workers > 0 {
+        needs.push(counted(drill.min_workers.into(), "worker"));
+    }
+    if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) }
+}
+
+fn action_words(drill: &Drill, action: Action) -> String {
+    match action {
+        Action::Fault { fault, target, hold, .. } => format!("{} on {}, for {hold}", fault_words(drill, &fault), word(&target)),
+        Action::Command { name, .. } => name.unwrap_or_else(|| "a command".to_owned()),
+    }
 }
 
 /// Wrapped words after a label. Further lines are indented to the first word.
@@ -81,13 +95,14 @@ fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: u
     format!("{label}{}\n", wrap(words, width - indent).join(&format!("\n{}", " ".repeat(indent))))
 }
 
-/// Its type, and then its options.
+/// A fault's type and then its options, with the keys of a drill file.
 fn fault_words(drill: &Drill, fault: &Fault) -> String {
     let table = serde_json::json!(if drill.client.is_some() { drill.with_default_stall(fault) } else { fault.clone() });
     let options = table.as_object().into_iter().flatten().filter(|(key, _)| *key != "type");
     options.fold(word(&table["type"]), |words, (key, value)| format!("{words}, {key} {value}"))
 }
 
+/// A target or a type of fault as a drill file spells it: a name, or the key and the value of a table.
 fn word(value: &impl serde::Serialize) -> String {
     let value = serde_json::json!(value);
     match value.as_object().and_then(|table| table.iter().next()) {
@@ -100,7 +115,36 @@ fn word(value: &impl serde::Serialize) -> String {
 /// Expected results as `key value`. Invariants that hold for every drill are not listed.
 fn expectations(drill: &Drill) -> Vec<String> {
     let expect = serde_json::to_value(&drill.expect).unwrap_or_default();
-    let shown = |(key, value): (&String, &Value)| match value {
+    let mut all: Vec<String> = expect.as_object().into_iter().flatten().filter_map(|(key, value)| gate(key, value)).collect();
+    let clients = drill.client.as_ref().map_or(0, |client| client.count);
+    if clients > 0 {
+        all.push("no lost write".to_owned());
+    }
+    if drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable)) {
+        all.push("no stale read".to_owned());
+    }
+    if drill.check.is_some() {
+        all.push("your check passes".to_owned());
+    }
+    // The probes come first. All clients have the same limits, so the first one stands for the others.
+    let probes = drill.probes.len();
+    for (nth, limits) in drill.series().into_iter().take(probes + 1).enumerate() {
+        let name = if nth == probes && clients > 1 { format!("the writes of each of {clients} clients") } else { limits.name };
+        let gap = limits.max_gap.map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
+        let failures = limits.max_failures.map(|most| format!(", max_failures ≤ {most}")).unwrap_or_default();
+        all.push(format!("{name}: recover ≤ {}{gap}{failures}", limits.recover));
+    }
+    if drill.watches_application() {
+        let Recovery { pods, observe, max_restarts } = &drill.recovery;
+        let restarts = max_restarts.map(|most| format!(", max_restarts ≤ {most}")).unwrap_or_default();
+        all.push(format!("all replicas ready ≤ {pods}, and steady for {observe}{restarts}"));
+    }
+    all
+}
+
+/// One key of the table `expect`, or `None` if it is not set. A value that starts with a number is an upper limit.
+fn gate(key: &str, value: &Value) -> Option<String> {
+    match value {
         Value::Null => None,
         Value::Array(all) if all.is_empty() => None,
         Value::Array(all) => {
@@ -110,23 +154,7 @@ fn expectations(drill: &Drill) -> Vec<String> {
         Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => Some(format!("{key} ≤ {text}")),
         Value::String(text) => Some(format!("{key} {text}")),
         other => Some(format!("{key} ≤ {other}")),
-    };
-    // All clients have the same limits.
-    let (probes, clients) = (drill.probes.len(), drill.client.as_ref().map_or(0, |client| client.count));
-    let of_probes = drill.series().into_iter().take(probes + 1).enumerate().map(|(nth, limits)| {
-        let name = if nth == probes && clients > 1 { format!("the writes of each of {clients} clients") } else { limits.name };
-        let gap = limits.max_gap.map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
-        let failures = limits.max_failures.map(|most| format!(", max_failures ≤ {most}")).unwrap_or_default();
-        format!("{name}: recover ≤ {}{gap}{failures}", limits.recover)
-    });
-    let is_linearizable = drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable));
-    let of_data =
-        [(clients > 0, "no lost write"), (is_linearizable, "no stale read"), (drill.check.is_some(), "your check passes")];
-    let of_data = of_data.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
-    let Recovery { pods, observe, max_restarts } = &drill.recovery;
-    let restarts = max_restarts.map(|most| format!(", max_restarts ≤ {most}")).unwrap_or_default();
-    let of_pods = drill.watches_application().then(|| format!("all replicas ready ≤ {pods}, and steady for {observe}{restarts}"));
-    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_data).chain(of_probes).chain(of_pods).collect()
+    }
 }
 
 #[cfg(test)]

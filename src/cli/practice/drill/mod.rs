@@ -21,9 +21,8 @@ pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, O
         DrillCommand::Try { file, fresh_setup } => Box::pin(rehearse::run(global, file, *fresh_setup)).await,
         DrillCommand::Exec(args) => {
             let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
-            Box::pin(exec::exec(&global.env()?, &args.namespace, if args.command.is_empty() { &shell } else { &args.command }))
-                .await
-                .map(exit::of_program)
+            let command = if args.command.is_empty() { &shell[..] } else { &args.command };
+            Box::pin(exec::exec(&global.env()?, &args.namespace, command)).await.map(exit::of_program)
         }
         DrillCommand::SendSockets => send_sockets(),
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,

@@ -1,4 +1,4 @@
-//! `ktcw-vm drill try`: one line for each answer.
+//! `ktcw-vm drill try`: prints one line for each answer.
 
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
@@ -8,16 +8,23 @@ use ktcw_drill::history::failure::Failure;
 use ktcw_engine::OpError;
 use serde_json::json;
 
+/// Tries the probes, clients and checks of a drill file without a fault. Fails if any of them fails.
 pub(crate) async fn run(global: &Global, file: &str, fresh_setup: bool) -> Result<u8, OpError> {
-    let (mut attempts, mut failures) = (0, 0);
+    let mut attempts = 0;
+    let mut failures = 0;
     let mut print = |name: &str, answer: Result<String, Failure>| {
         let is_ok = answer.is_ok();
         let text = answer.unwrap_or_else(|failure| failure.with_its_output());
-        (attempts, failures) = (attempts + 1, failures + usize::from(!is_ok));
+        attempts += 1;
+        if !is_ok {
+            failures += 1;
+        }
         render::print_line(&match global.format {
             Format::Json => json!({ "name": name, "ok": is_ok, "answer": text }).to_string(),
             Format::Text => {
-                format!("{:<7} {name}{}{text}", if is_ok { "ok" } else { "FAILED" }, if text.is_empty() { "" } else { ": " })
+                let verdict = if is_ok { "ok" } else { "FAILED" };
+                let separator = if text.is_empty() { "" } else { ": " };
+                format!("{verdict:<7} {name}{separator}{text}")
             }
         });
     };

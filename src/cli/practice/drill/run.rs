@@ -20,6 +20,7 @@ pub(crate) async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError>
     junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
 }
 
+/// Runs the chosen drills, prints a summary if there is more than one run, and collects a JUnit case for each. Returns the exit code.
 async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let env = global.env()?;
     let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
@@ -45,7 +46,7 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
     }
     match ended {
-        Err(error) if is_outranked(&error, exit_code(&runs), cases) => Ok(exit::CHECK_FAILED),
+        Err(error) if report_if_outranked(&error, exit_code(&runs), cases) => Ok(exit::CHECK_FAILED),
         Err(error) => report_error(error, global.format == Format::Json && !runs.is_empty(), cases),
         Ok(()) => Ok(exit_code(&runs)),
     }
@@ -54,20 +55,21 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
 /// Prints each run as soon as it has a result.
 pub(super) struct Printer {
     format: Format,
-    /// Print all checks, not only failed ones.
+    /// Whether to print all checks, and not only the failed ones.
     checks: bool,
-    /// There is only one run, so no summary follows.
+    /// Whether the run's own JSON report is the command's result, because there is only one run. Printing it clears this.
     alone: bool,
-    /// Print only the headline of a run that has passed.
+    /// Whether to print only the headline of a run that has passed.
     is_brief: bool,
-    /// Only the headline of the last run was printed.
+    /// Whether only the headline of the last run was printed.
     was_brief: bool,
-    /// The hint of the last run is about a state of the cluster that the next restore removes.
+    /// Whether the hint of the last run is about a state of the cluster that the next restore removes.
     is_hint_outdated: bool,
     cluster: String,
-    /// A control run that has passed is no result of its own.
+    /// Whether the last run was a control run that has passed, which is no result of its own.
     is_passing_control: bool,
     cases: Vec<Case>,
+    /// Whether the report of any run could not be saved.
     pub has_unsaved: bool,
 }
 
@@ -88,7 +90,7 @@ impl Printer {
         }
     }
 
-    /// For many runs, most of which pass.
+    /// A printer for many runs, most of which pass.
     pub(crate) fn brief(format: Format, env: &Env) -> Printer {
         Printer { is_brief: true, ..Printer::new(format, env) }
     }
@@ -102,29 +104,40 @@ impl RunObserver for Printer {
         self.cases.push(Case::of_run(&name, judgement.result, format!("{first_line}\n{}", text(report))));
         self.is_passing_control = report.is_passing_control();
         // In full, a control run that has passed would look like the verdict of the drill.
-        self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass || self.is_passing_control && !self.checks;
+        self.was_brief = (self.is_brief && judgement.result == DrillOutcome::Pass) || (self.is_passing_control && !self.checks);
         self.is_hint_outdated = self.is_brief && judgement.result == DrillOutcome::Fail && !record.is_control;
-        if self.format == Format::Text && self.was_brief {
+        if self.format != Format::Text {
+            return;
+        }
+        if self.was_brief {
             let hit =
                 judgement.coverage.as_ref().map(|coverage| format!(" · hit {}", coverage.describe_hit())).unwrap_or_default();
             render::print_line(&format!("{name}: {}{hit}", headline(report)));
-        } else if self.format == Format::Text {
+        } else {
             render::print(&format!("\n{}", if self.checks { full_text(report) } else { text(report) }));
         }
     }
     fn json(&mut self, json: &str) {
         // A repeated control run that finds wrong data comes first, and decides the exit code. Only one document may be printed.
-        if !self.is_passing_control && self.format == Format::Json && std::mem::take(&mut self.alone) {
+        if self.alone && !self.is_passing_control && self.format == Format::Json {
+            self.alone = false;
             render::print_line(json);
         }
     }
     fn saved(&mut self, run: &str, page: Option<PathBuf>, logs: Option<PathBuf>, hint: Option<String>) {
-        if self.format == Format::Text && !self.was_brief {
-            page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
-            logs.iter().for_each(|logs| render::print_line(&format!("  logs      {}", logs.display())));
-            render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
-            let hint = hint.filter(|_| !self.is_hint_outdated);
-            render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
+        if self.format != Format::Text || self.was_brief {
+            return;
+        }
+        if let Some(page) = page {
+            render::print_line(&format!("  timeline  file://{}", page.display()));
+        }
+        if let Some(logs) = logs {
+            render::print_line(&format!("  logs      {}", logs.display()));
+        }
+        render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
+        match hint {
+            Some(hint) if !self.is_hint_outdated => render::print_line(&format!("hint: {hint}\n")),
+            _ => render::print_line(""),
         }
     }
     fn save_failed(&mut self, why: &OpError) {
@@ -133,34 +146,37 @@ impl RunObserver for Printer {
     }
 }
 
+/// The exit code of `drill run`. Skipped drills do not count.
 fn exit_code(all: &[RunSummary]) -> u8 {
     let results = all.iter().filter_map(|run| match run {
         RunSummary::Judged { result, .. } => Some(*result),
         RunSummary::Skipped { .. } => None,
     });
-    exit_code_of(&results.collect::<Vec<_>>(), all.iter().any(|run| matches!(run, RunSummary::Judged { report: None, .. })))
+    let has_unsaved = all.iter().any(|run| matches!(run, RunSummary::Judged { report: None, .. }));
+    exit_code_of(&results.collect::<Vec<_>>(), has_unsaved)
 }
 
 /// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
 /// could run at all.
-pub(super) fn exit_code_of(results: &[DrillOutcome], is_unsaved: bool) -> u8 {
+pub(super) fn exit_code_of(results: &[DrillOutcome], has_unsaved: bool) -> u8 {
     if results.contains(&DrillOutcome::Fail) {
         exit::CHECK_FAILED
     } else if results.contains(&DrillOutcome::Invalid) || results.is_empty() {
         exit::INVALID
-    } else if is_unsaved {
+    } else if has_unsaved {
         exit::FAILED
     } else {
         exit::OK
     }
 }
 
+/// Prints the summary of several runs: a table if they are of different drills, and otherwise the statistics of the series.
 fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<&OpError>) -> Result<(), OpError> {
     let series: Vec<Series> = chosen.iter().map(|drill| Series::of(&drill.name, all)).collect();
     if global.format == Format::Json {
         let ended = ended.map(|error| error.message.clone());
         let runs = Runs { format: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
-        render::print_line(&serde_json::to_string_pretty(&runs).map_err(OpError::failed)?);
+        render::print_pretty_json(&runs)?;
         return Ok(());
     }
     if chosen.len() > 1 {
@@ -175,17 +191,17 @@ fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<
 fn table(all: &[RunSummary]) -> String {
     let mut out =
         format!("  {:24} {:9} {:>10} {:>11} {:>11} {:>5}\n", "", "result", "write gap", "new leader", "recovered", "lost");
-    let us = |us: Option<u64>| us.map_or_else(|| "–".to_owned(), |us| human(std::time::Duration::from_micros(us)));
-    for ran in all {
-        match ran {
+
+    for run in all {
+        match run {
             RunSummary::Judged { drill, result, reasons, figures, .. } => {
                 let figures = figures.as_deref();
                 out.push_str(&format!(
                     "  {drill:24} {:9} {:>10} {:>11} {:>11} {:>5}\n",
                     word(*result),
-                    us(figures.map(|figures| micros(figures.longest_write_gap.length()))),
-                    us(figures.and_then(|figures| figures.time_to_new_leader_us)),
-                    us(figures.and_then(|figures| figures.time_to_full_membership_us)),
+                    shown_micros(figures.map(|figures| micros(figures.longest_write_gap.length()))),
+                    shown_micros(figures.and_then(|figures| figures.time_to_new_leader_us)),
+                    shown_micros(figures.and_then(|figures| figures.time_to_full_membership_us)),
                     figures
                         .and_then(|figures| figures.lost_acknowledged_writes)
                         .map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
@@ -198,6 +214,10 @@ fn table(all: &[RunSummary]) -> String {
     out
 }
 
+fn shown_micros(micros: Option<u64>) -> String {
+    micros.map_or_else(|| "–".to_owned(), |micros| human(std::time::Duration::from_micros(micros)))
+}
+
 fn word(result: DrillOutcome) -> &'static str {
     match result {
         DrillOutcome::Pass => "pass",
@@ -206,8 +226,8 @@ fn word(result: DrillOutcome) -> &'static str {
     }
 }
 
-/// A failed run decides the exit code even if an error follows it, such as a failed repair. If so, this reports the error.
-pub(super) fn is_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Case>) -> bool {
+/// Whether a failed run decides the exit code although an error has followed it, such as a failed repair. If so, reports the error.
+pub(super) fn report_if_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Case>) -> bool {
     let is_outranked = code_of_runs == exit::CHECK_FAILED && exit::of(error.kind) == exit::FAILED;
     if is_outranked {
         cases.push(Case::from(error));
@@ -216,7 +236,7 @@ pub(super) fn is_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Ca
     is_outranked
 }
 
-/// Results are one JSON document. Once that is printed, an error must not add a second one.
+/// Returns the error, or reports it here if the results have been printed as JSON: `main` would add a second document.
 pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     if !printed_json {
         return Err(error);
@@ -256,7 +276,10 @@ mod tests {
     #[test]
     fn a_failed_repair_does_not_hide_a_failed_run() {
         let (error, mut cases) = (OpError::failed("the fault is still active"), Vec::new());
-        assert!(!is_outranked(&error, exit::INVALID, &mut cases) && is_outranked(&error, exit::CHECK_FAILED, &mut cases));
+        assert!(
+            !report_if_outranked(&error, exit::INVALID, &mut cases)
+                && report_if_outranked(&error, exit::CHECK_FAILED, &mut cases)
+        );
         assert_eq!(cases.len(), 1);
     }
 

@@ -1,6 +1,6 @@
 //! `ktcw-vm drill search` and `drill shrink`: print each run, then the result.
 
-use super::run::{Printer, exit_code_of, is_outranked, report_error};
+use super::run::{Printer, exit_code_of, report_error, report_if_outranked};
 use crate::cli::args::{DrillSearch, DrillShrink, Format, Global};
 use crate::cli::junit::Case;
 use crate::cli::{exit, junit, render};
@@ -13,7 +13,6 @@ use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_model::plural::counted;
 use serde_json::json;
-use std::path::Path;
 
 pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, args, cases)).await).await
@@ -21,20 +20,25 @@ pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, Op
 
 /// A case for each kind of failure and each invalid run, and one with the whole summary.
 fn cases_of(summary: &Summary) -> Vec<Case> {
-    let case = |name: &str, run: &RunRow| {
-        let lines = [&[run.reasons.join("; ")], &run.steps[..], run.file.as_slice()].concat();
-        Case::of_run(&format!("{}, {name}", summary.drill), run.result, lines.join("\n"))
-    };
-    let failures = summary.failures.iter().map(|failure| case(&failure.check.title, &failure.smallest));
-    let invalid = summary.runs.iter().filter(|run| run.result == DrillOutcome::Invalid);
-    let tried = Case {
-        name: format!("{}, what shard {} has tried", summary.drill, summary.shard),
-        problem: None,
-        details: summary.text(""),
-    };
-    failures.chain(invalid.map(|run| case(&format!("schedule {}", run.schedule), run))).chain([tried]).collect()
+    let mut cases = Vec::new();
+    for failure in &summary.failures {
+        cases.push(case_of_run(summary, &failure.check.title, &failure.smallest));
+    }
+    for run in summary.runs.iter().filter(|run| run.result == DrillOutcome::Invalid) {
+        cases.push(case_of_run(summary, &format!("schedule {}", run.schedule), run));
+    }
+    let name = format!("{}, what shard {} has tried", summary.drill, summary.shard);
+    cases.push(Case { name, problem: None, details: summary.text("") });
+    cases
 }
 
+/// The case of one run, with its reasons, its steps and the file that repeats it.
+fn case_of_run(summary: &Summary, name: &str, run: &RunRow) -> Case {
+    let lines = [&[run.reasons.join("; ")], &run.steps[..], run.file.as_slice()].concat();
+    Case::of_run(&format!("{}, {name}", summary.drill), run.result, lines.join("\n"))
+}
+
+/// Runs random schedules of faults, and prints what was found even if an error has ended the search. Returns the exit code.
 async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
     let mut searcher =
@@ -42,7 +46,8 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
     let env = global.env()?;
     let mut printer = Printer::brief(global.format, &env);
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
-    let (summary, mut results) = (searcher.summary(), Vec::new());
+    let summary = searcher.summary();
+    let mut results = Vec::new();
     if let Some(control) = &searcher.progress.failed_control {
         cases.push(Case::of_run("control run", control.verdict, control.reasons.join("; ")));
         results.push(control.verdict);
@@ -60,19 +65,22 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
             Format::Text => format!("\n{}\npage: file://{}", summary.text(&format!(" -c {}", env.cluster)), page.display()),
         });
     }
-    match (ended, exit_code_of(&results, printer.has_unsaved)) {
-        (Ok(()), code) => Ok(code),
-        (Err(error), code) if is_outranked(&error, code, cases) => Ok(code),
-        (Err(error), _) => report_error(error, global.format == Format::Json && summary.is_some(), cases),
+    let code = exit_code_of(&results, printer.has_unsaved);
+    match ended {
+        Ok(()) => Ok(code),
+        Err(error) if report_if_outranked(&error, code, cases) => Ok(code),
+        Err(error) => report_error(error, global.format == Format::Json && summary.is_some(), cases),
     }
 }
 
+/// Looks for a smaller drill that still fails the same check, and prints the smallest one so far. Fails if the drill has never failed.
 pub(crate) async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
-    let default = || Path::new(&format!("{}-shrunk.toml", args.file.trim_end_matches(".toml"))).to_owned();
-    let file = args.out.clone().unwrap_or_else(default);
-    let (mut shrinker, env) = (shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?, global.env()?);
+    let file = args.out.clone().unwrap_or_else(|| format!("{}-shrunk.toml", args.file.trim_end_matches(".toml")).into());
+    let mut shrinker = shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?;
+    let env = global.env()?;
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;
-    let (best, is_done) = (&shrinker.best, matches!(ended, Ok(true)));
+    let best = &shrinker.best;
+    let is_done = matches!(ended, Ok(true));
     let Some(check) = &shrinker.check else {
         // More runs may still fail, so it is too early to say that there is nothing to shrink.
         let so_far = match shrinker.why_not_reproduced() {
@@ -97,5 +105,8 @@ pub(crate) async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, Op
             env.cluster
         ));
     }
-    ended.map_or_else(|error| report_error(error, global.format == Format::Json, &mut Vec::new()), |_| Ok(exit::OK))
+    match ended {
+        Ok(_) => Ok(exit::OK),
+        Err(error) => report_error(error, global.format == Format::Json, &mut Vec::new()),
+    }
 }
