@@ -1,6 +1,6 @@
 //! Installs the user's Debian packages on a node, and loads the user's kernel modules.
 
-use crate::apply::world::StepError;
+use crate::apply::step_error::StepError;
 use ktcw_adapters::ssh::{Cmd, Guest, Output, quote, run_ok};
 use ktcw_image::{cache_dir, packages};
 use ktcw_model::plan::Plan;

@@ -1,7 +1,8 @@
 //! Changes etcd's membership one member at a time: adds a learner, promotes it when it has caught up, removes a member.
 //! Every function first checks whether its work is already done, and asks members that stay in the cluster.
 
-use crate::apply::world::{StepError, World};
+use crate::apply::step_error::StepError;
+use crate::apply::world::World;
 use ktcw_adapters::etcd::etcdctl::{self, parse_members, parse_status};
 use ktcw_adapters::etcd::{Id, Member};
 use ktcw_adapters::ssh::{Cmd, run_ok};

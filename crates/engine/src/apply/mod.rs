@@ -16,6 +16,8 @@ mod run;
 mod seeds;
 pub(crate) mod slow_host;
 mod step;
+mod step_context;
+mod step_error;
 #[cfg(test)]
 mod tests;
 mod world;
@@ -33,4 +35,5 @@ pub use run::{Applied, ApplyError, FailedStep, run};
 pub use seeds::{seed_documents, update_seeds};
 pub(crate) use step::only;
 pub use step::steps;
-pub use world::{StepError, World};
+pub use step_error::StepError;
+pub use world::World;

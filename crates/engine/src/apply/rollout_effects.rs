@@ -1,6 +1,8 @@
 //! Actions that change a running cluster: update files, restart services, drain a node, delete a VM.
 
-use crate::apply::world::{StepContext, StepError, World};
+use crate::apply::step_context::StepContext;
+use crate::apply::step_error::StepError;
+use crate::apply::world::World;
 use crate::apply::{etcd_member, file_rollout as files};
 use ktcw_adapters::kube::Drain;
 use ktcw_adapters::kube::{ApiServers, Pods};

@@ -3,7 +3,9 @@
 use super::slow_host;
 use crate::apply::action::ApplyStep;
 use crate::apply::perform::perform;
-use crate::apply::world::{StepContext, StepError, World};
+use crate::apply::step_context::StepContext;
+use crate::apply::step_error::StepError;
+use crate::apply::world::World;
 use crate::cluster::preconditions::Command;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host_time;

@@ -1,5 +1,6 @@
 //! All refusals, checked against a fake host.
 
+use super::disk_space::{DiskDemand, disk_demand};
 use super::*;
 use ktcw_adapters::libvirt::fake::FakeHost;
 use ktcw_adapters::libvirt::{Domains, Host, Networks, Volumes};

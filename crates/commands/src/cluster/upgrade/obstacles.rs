@@ -11,7 +11,7 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::error::OpError;
 use ktcw_engine::images::versions;
 use ktcw_engine::observe::health::run_checks;
-use ktcw_engine::preflight::settings;
+use ktcw_engine::preflight::component_args;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot::save::ensure_disk_space;
 use ktcw_fault::etcd::EtcdCluster;
@@ -64,13 +64,13 @@ impl Inspection<'_> {
                 found.push(self.requests(&removed).await);
             }
             found.push(Ok(self.configured_apis(&removed)));
-            found.push(Ok(settings::rejected_args(&plan.spec, Product::Kubernetes, &programs)));
+            found.push(Ok(component_args::rejected_args(&plan.spec, Product::Kubernetes, &programs)));
             if !self.is_midway && plan.kubelets().any(|node| self.upgrade.drains(plan, &node.name)) {
                 found.push(self.disruption_budgets().await);
             }
         }
         let etcd = versions::programs(&plan.resolved.image, Product::Etcd, target.etcd);
-        found.extend(etcd.map(|programs| Ok(settings::rejected_args(&plan.spec, Product::Etcd, &programs))));
+        found.extend(etcd.map(|programs| Ok(component_args::rejected_args(&plan.spec, Product::Etcd, &programs))));
         Ok(found.into_iter().flat_map(|found| found.unwrap_or_else(|error| vec![error])).collect())
     }
 

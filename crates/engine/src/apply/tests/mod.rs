@@ -11,7 +11,7 @@ mod killed;
 mod lab;
 mod secrets;
 
-use super::world::StepError;
+use super::step_error::StepError;
 use super::{Applied, ApplyError, World, mark_finished_steps, observe, remove, run, steps};
 use ktcw_adapters::libvirt::fake::FailurePoint;
 use ktcw_adapters::ssh::fake::{FakeGuests, Reply};

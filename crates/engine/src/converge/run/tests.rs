@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::observe::health::not_running_checks;
+use crate::power::state::Power;
+use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::libvirt::fake::FakeHost;
 use ktcw_adapters::libvirt::{Domains, Volumes};
 use ktcw_adapters::ssh::fake::{FakeGuests, Reply};
-use ktcw_model::host::{HostError, Owner};
+use ktcw_model::host::{DomainState, HostError, Owner};
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::secret::Secret;
 use ktcw_model::step::StepId;

@@ -18,7 +18,7 @@ use crate::power::Vms;
 use crate::preflight::memory::Measured;
 use crate::preflight::refusal::owned;
 use crate::preflight::settings::Contents;
-use crate::preflight::{Refusal, network, refuse, resolve, settings};
+use crate::preflight::{Refusal, component_args, network, refuse, resolve, settings};
 use crate::records::adoptions::ensure_not_adopted;
 use crate::records::etcd_snapshot::count_suffix;
 use crate::records::golden_record;
@@ -473,7 +473,7 @@ fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
             events.note(text);
             return Ok(());
         };
-        if let Some(error) = settings::rejected_args(&plan.spec, product, &programs).into_iter().next() {
+        if let Some(error) = component_args::rejected_args(&plan.spec, product, &programs).into_iter().next() {
             return Err(error);
         }
     }
