@@ -170,7 +170,7 @@ async fn warn_if_crowded(opened: &LockedCluster) {
     if plan.resolved.accel != Accel::Tcg || plan.spec.placement.is_some() {
         return;
     }
-    let reviewed = blocking(move || Ok(dilation::review_forks(&plan, &host.facts()?, &host.observe()?, 1))).await;
+    let reviewed = blocking(move || Ok(dilation::review_concurrent_clusters(&plan, &host.facts()?, &host.observe()?, 1))).await;
     // A failed measurement is no reason to leave the VMs paused.
     if let Ok(Ok(Some(warning))) = reviewed {
         opened.session.env.status(&warning);

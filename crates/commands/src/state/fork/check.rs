@@ -77,7 +77,8 @@ pub(crate) async fn ensure_host_fits(
     snapshot::complete(&origin.vms, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
     let original = origin.session.plan.clone();
     if new_forks > 0
-        && let Some(warning) = blocking(move || Ok(dilation::review_forks(&original, &facts, &seen, new_forks))).await??
+        && let Some(warning) =
+            blocking(move || Ok(dilation::review_concurrent_clusters(&original, &facts, &seen, new_forks))).await??
     {
         origin.session.env.status(&warning);
     }

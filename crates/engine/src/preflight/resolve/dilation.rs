@@ -123,7 +123,12 @@ pub(crate) fn review_growth(plan: &Plan, facts: &HostFacts) -> Result<Option<Str
 ///
 /// # Errors
 /// If the host cannot be measured.
-pub fn review_forks(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, starting: usize) -> Result<Option<String>, OpError> {
+pub fn review_concurrent_clusters(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    starting: usize,
+) -> Result<Option<String>, OpError> {
     let running = seen.domains.iter().filter(|domain| domain.owner.is_some() && domain.state == DomainState::Running).count();
     let clusters = running.div_ceil(plan.nodes.len()) + starting;
     if plan.resolved.accel != Accel::Tcg || clusters < 2 {
@@ -271,7 +276,7 @@ mod tests {
         let (mut plan, host) = (samples::plan("ktcw", 3, 2, Accel::Tcg), FakeHost::new());
         plan.resolved.dilation = Dilation::NONE;
         let (facts, seen) = (host.facts().expect("facts"), host.observe().expect("observed"));
-        assert_eq!(review_forks(&plan, &facts, &seen, 1).expect("reviewed"), None);
+        assert_eq!(review_concurrent_clusters(&plan, &facts, &seen, 1).expect("reviewed"), None);
     }
 
     #[test]
