@@ -14,15 +14,6 @@ const DONE: &str = "/etc/ktcw/debian";
 
 const TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// Installs the packages in the tar archive on standard input. An interrupted run may have left some unconfigured.
-const INSTALL: &str = r#"set -e
-export DEBIAN_FRONTEND=noninteractive
-cd "$(mktemp --directory --tmpdir=/var/tmp)"
-trap 'rm -r "$PWD"' EXIT
-tar --extract
-dpkg --configure --pending || true
-find . -name '*.deb' -exec apt-get -qq --no-remove -o APT::Sandbox::User=root -o Dpkg::Options::=--force-confold install {} +"#;
-
 /// Lists the packages and modules in one line, quoted for the shell.
 fn summary(wanted: &Debian) -> String {
     quote(&format!("packages: {}; modules: {}", wanted.packages.join(" "), wanted.modules.join(" ")))
@@ -44,12 +35,18 @@ pub(super) async fn install(plan: &Plan, guest: &dyn Guest, node: &NodeName) -> 
         let wanted = wanted.clone();
         let download = tokio::task::spawn_blocking(move || packages::download(&cache_dir(), &key, &wanted)).await;
         let archive = download.map_err(|error| failed(node, error))?.map_err(|error| failed(node, error))?;
-        ensure_success(node, &guest.send_file(node, INSTALL, &archive, TIMEOUT).await?)?;
+        ensure_success(node, &guest.send_file(node, &install_command(), &archive, TIMEOUT).await?)?;
     }
     let modules: String = wanted.modules.iter().map(|module| format!("modprobe {} && ", quote(module))).collect();
     let script = format!("{modules}sync && echo {} >{DONE}", summary(wanted));
     ensure_success(node, &guest.run(node, Cmd::new(script, TIMEOUT)).await?)?;
     Ok(true)
+}
+
+/// The command that installs the packages in the tar archive on its standard input. It has no comments, because errors quote it.
+fn install_command() -> String {
+    let lines: Vec<&str> = include_str!("install_packages.sh").lines().filter(|line| !line.starts_with('#')).collect();
+    lines.join("\n")
 }
 
 fn ensure_success(node: &NodeName, output: &Output) -> Result<(), StepError> {

@@ -67,17 +67,13 @@ fn find_member<'a>(members: &'a [Member], node: &NodePlan) -> Option<&'a Member>
     members.iter().find(|member| member.peer_urls.contains(&url))
 }
 
-/// Deletes the data of a former member. On the first boot, systemd has not loaded the units yet and the etcd disk is not mounted.
-const DELETE_OLD_DATA: &str = "set -e\nsystemctl daemon-reload\nsystemctl stop etcd.service\nsystemctl start var-lib-etcd.mount\n\
-                     rm -rf /var/lib/etcd/data\n";
-
 /// Adds the node as a learner, which has no vote. Data of a former member on its disk is deleted first: etcd would start from it.
 pub(super) async fn add(plan: &Plan, node: &NodePlan, world: &World) -> Result<bool, StepError> {
     let (via, members) = list_members(plan, world).await?;
     if find_member(&members, node).is_some() {
         return Ok(false);
     }
-    run_ok(&*world.guest, &node.name, Cmd::script(DELETE_OLD_DATA, plan.timers.probe_deadline())).await?;
+    run_ok(&*world.guest, &node.name, Cmd::script(include_str!("delete_etcd_data.sh"), plan.timers.probe_deadline())).await?;
     let arguments = format!("member add {} --learner --peer-urls={}", node.name, peer_url(node));
     run_etcdctl(plan, world, via, via.ip, &arguments).await?;
     Ok(true)

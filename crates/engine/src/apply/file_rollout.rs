@@ -228,7 +228,7 @@ pub(super) fn restart_others(restarts: &Restarts, control_plane: bool) -> String
 /// if the unit ends again and again, for example because it rejects its arguments or a file. Returns `None` if there is nothing
 /// to wait for.
 pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<String> {
-    let url = match unit {
+    let curl_args = match unit {
         "etcd.service" => "--cert /etc/etcd/pki/client.pem --key /etc/etcd/pki/client-key.pem https://127.0.0.1:2379/health",
         "kube-apiserver.service" => "https://127.0.0.1:6443/readyz",
         "kube-controller-manager.service" => "https://127.0.0.1:10257/healthz",
@@ -238,18 +238,7 @@ pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<St
         "kube-proxy.service" if node.has_kubelet() => "http://127.0.0.1:10256/livez",
         _ => return None,
     };
-    // `--insecure` is harmless, because this only asks whether anything answers.
-    Some(format!(
-        "for _ in $(seq {seconds}); do\n  \
-           if curl --silent --fail --insecure --max-time 5 --output /dev/null {url}; then exit 0; fi\n  \
-           if [ \"$(systemctl show --property NRestarts --value {unit})\" -ge 3 ]; then\n    \
-             journalctl --unit {unit} --lines 100 --output cat --no-pager | grep -E 'err=|Error:|\"error\":' | tail -n 1 >&2\n    \
-             exit 1\n  \
-           fi\n  \
-           sleep 1\n\
-         done\n\
-         echo 'no answer after {seconds} s' >&2\nexit 1\n"
-    ))
+    Some(format!("unit={unit}\nseconds={seconds}\nset -- {curl_args}\n{}", include_str!("await_unit.sh")))
 }
 
 #[cfg(test)]
