@@ -32,7 +32,7 @@ pub use remove::{Kept, Removed, remove, remove_from_member};
 pub(crate) use rollout_effects::ensure_registered;
 pub(crate) use run::mark_finished_steps;
 pub use run::{Applied, ApplyError, FailedStep, run};
-pub use seeds::{seed_documents, update_seeds};
+pub use seeds::{BuildSeedError, seed_documents, update_seeds};
 pub(crate) use step::only;
 pub use step::steps;
 pub use step_error::StepError;

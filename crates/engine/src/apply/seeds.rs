@@ -3,27 +3,42 @@
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
 use ktcw_adapters::libvirt::blocking;
-use ktcw_model::plan::user_data::{self, Seed, SeedKeys};
+use ktcw_image::seed::SeedDiskError;
+use ktcw_model::plan::user_data::{self, Seed, SeedError, SeedKeys};
 use ktcw_model::plan::{DiskKind, NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
 use ktcw_state::SshKeys;
 
+/// Why the cloud-init disk of a node could not be built.
+#[derive(Debug, thiserror::Error)]
+pub enum BuildSeedError {
+    /// The cluster's directory has no SSH host key for the node.
+    #[error("its SSH host key is missing")]
+    NoHostKey,
+    /// A key or certificate is missing, or a document cannot be rendered.
+    #[error(transparent)]
+    Documents(#[from] SeedError),
+    /// The documents cannot be packed into an ISO.
+    #[error(transparent)]
+    Disk(#[from] SeedDiskError),
+}
+
 /// Builds the cloud-init ISO of a node. It contains private keys, so it exists only in memory.
-pub(super) fn iso(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Vec<u8>, String> {
-    ktcw_image::seed::iso(&seed_documents(plan, node, keyring, ssh)?).map_err(|error| error.to_string())
+pub(super) fn iso(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Vec<u8>, BuildSeedError> {
+    Ok(ktcw_image::seed::iso(&seed_documents(plan, node, keyring, ssh)?)?)
 }
 
 /// The documents on a node's cloud-init disk. They contain private keys.
 ///
 /// # Errors
-/// A message if the node's SSH host key or one of its items in `keyring` is missing, or a document cannot be rendered.
-pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Seed, String> {
-    let host = ssh.hosts.get(&node.name).ok_or("its SSH host key is missing")?;
+/// The node's SSH host key or one of its items in `keyring` is missing, or a document cannot be rendered.
+pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Seed, BuildSeedError> {
+    let host = ssh.hosts.get(&node.name).ok_or(BuildSeedError::NoHostKey)?;
     let keys =
         SeedKeys { authorized: ssh.client.public.clone(), host_private: host.private.clone(), host_public: host.public.clone() };
     let secrets = |item: &PkiItem| keyring.item(item).cloned();
-    user_data::seed(node, &plan.network, &plan.pod_routes(node), &secrets, &keys).map_err(|error| error.to_string())
+    Ok(user_data::seed(node, &plan.network, &plan.pod_routes(node), &secrets, &keys)?)
 }
 
 /// Makes the seed of one node, or of all nodes, match `plan`.

@@ -35,6 +35,7 @@ pub struct World {
 impl World {
     /// Builds the node's cloud-init ISO.
     pub(crate) fn seed(&self, plan: &Plan, node: &NodePlan) -> Result<Vec<u8>, StepError> {
-        seeds::iso(plan, node, &self.keyring, &self.ssh).map_err(|reason| StepError::Seed { node: node.name.clone(), reason })
+        seeds::iso(plan, node, &self.keyring, &self.ssh)
+            .map_err(|error| StepError::Seed { node: node.name.clone(), reason: error.to_string() })
     }
 }
