@@ -7,7 +7,7 @@ use ktcw_adapters::ssh::client::{SshGuests, SshTarget};
 use ktcw_adapters::ssh::{clock, keys};
 use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::lab_format::templates::Placeholders;
-use ktcw_engine::records::lab::LabRecords;
+use ktcw_engine::records::lab::{LabRecords, ResetFacts};
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
 use ktcw_health::observed::{HashRound, ObservedNode, SshLink};
@@ -150,7 +150,9 @@ fn snapshot(bytes: &[u8]) {
 /// `labs.json`: any open lab can be queried, give hints and be closed.
 fn book(bytes: &[u8]) {
     let Ok(mut book) = ktcw_state::parse_progress::<LabRecords>(&String::from_utf8_lossy(bytes)) else { return };
-    let _ = (book.may_start("nospace"), book.may_reset(true, false, false), book.may_reset(false, true, true));
+    let _ = book.may_start("nospace");
+    let _ = book.may_reset(ResetFacts { has_snapshot: true, keep: false, mixed: false });
+    let _ = book.may_reset(ResetFacts { has_snapshot: false, keep: true, mixed: true });
     if let Ok(open) = book.running_mut() {
         let _ = open.next_hint();
     }

@@ -9,7 +9,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::records::lab::{LabRecords, Open, Phase, Refused, ResetAction, close_fault_step, load_lab_records};
+use ktcw_engine::records::lab::{LabRecords, Open, Phase, Refused, ResetAction, ResetFacts, close_fault_step, load_lab_records};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot;
@@ -49,7 +49,7 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
         return Err(refused(dir)(Refused::None));
     };
     let mut has_snapshot = has_snapshot(&opened, &lab)?;
-    let rewind = lab_records.may_reset(has_snapshot, keep, is_half_restored).map_err(refused(dir))?;
+    let rewind = lab_records.may_reset(ResetFacts { has_snapshot, keep, mixed: is_half_restored }).map_err(refused(dir))?;
     let name = snapshot_of(&lab)?;
     let mut restored = None;
     match rewind {

@@ -88,6 +88,17 @@ pub enum StartFrom {
     Breaking,
 }
 
+/// What decides how `lab reset` ends a lab, besides the lab's phase.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ResetFacts {
+    /// The lab's snapshot is complete.
+    pub has_snapshot: bool,
+    /// The user wants to keep the cluster as it is.
+    pub keep: bool,
+    /// A restore was interrupted, so VMs may be at different snapshot states.
+    pub mixed: bool,
+}
+
 /// How `lab reset` ends a lab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetAction {
@@ -198,19 +209,19 @@ impl LabRecords {
         self.open.as_mut().ok_or(Refused::None)
     }
 
-    /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and VMs may be
-    /// at different snapshot states.
+    /// Decides how to end the open lab.
     ///
     /// # Errors
     /// [`Refused::None`] without a lab. [`Refused::SnapshotMissing`] if faults may exist, the snapshot is not complete, and `keep` is
     /// false.
-    pub fn may_reset(&self, snapshot_complete: bool, keep: bool, mixed: bool) -> Result<ResetAction, Refused> {
+    pub fn may_reset(&self, facts: ResetFacts) -> Result<ResetAction, Refused> {
+        let ResetFacts { has_snapshot, keep, mixed } = facts;
         let open = self.open.as_ref().ok_or(Refused::None)?;
         match open.phase {
             Phase::Saving => Ok(ResetAction::Nothing { may_be_paused: true }),
             Phase::Closing => Ok(ResetAction::Nothing { may_be_paused: false }),
             // VMs at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
-            Phase::Breaking | Phase::Open | Phase::Rewinding if snapshot_complete && (mixed || !keep) => Ok(ResetAction::Restore),
+            Phase::Breaking | Phase::Open | Phase::Rewinding if has_snapshot && (mixed || !keep) => Ok(ResetAction::Restore),
             Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
             _ => Err(Refused::SnapshotMissing(open.lab.name.clone())),
         }

@@ -4,6 +4,8 @@ use super::*;
 use crate::lab_format::catalogue::{self, labs};
 use crate::samples::with_open_lab;
 
+const RESTORABLE: ResetFacts = ResetFacts { has_snapshot: true, keep: false, mixed: false };
+
 fn at() -> Timestamp {
     Timestamp::from_second(1_795_000_000).expect("a time")
 }
@@ -20,14 +22,22 @@ fn name() -> String {
 }
 
 #[test]
-fn only_one_lab_can_be_open_and_an_interrupted_start_can_be_repeated() {
+fn a_start_continues_where_it_was_interrupted() {
     assert_eq!(LabRecords::default().may_start("nospace"), Ok(StartFrom::Fresh));
     assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
     assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
+}
+
+#[test]
+fn only_one_lab_can_be_open() {
     assert_eq!(sample_records(Phase::Open).may_start(&name()), Err(Refused::Open(name())));
     for phase in [Phase::Saving, Phase::Breaking, Phase::Open] {
         assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Open(name())), "{phase:?}");
     }
+}
+
+#[test]
+fn no_lab_starts_during_a_reset() {
     for phase in [Phase::Rewinding, Phase::Closing] {
         assert_eq!(sample_records(phase).may_start(&name()), Err(Refused::Closing(name())), "{phase:?}");
         assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Closing(name())), "{phase:?}");
@@ -54,15 +64,30 @@ fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
         (Phase::Closing, false, false, nothing(false)),
         (Phase::Closing, true, true, nothing(false)),
     ] {
-        assert_eq!(sample_records(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
+        assert_eq!(
+            sample_records(phase).may_reset(ResetFacts { has_snapshot: whole, keep, mixed: false }),
+            wanted,
+            "{phase:?} {whole} {keep}"
+        );
     }
-    assert_eq!(LabRecords::default().may_reset(true, false, false), Err(Refused::None));
-    // VMs in states from different points in time are always restored, unless the snapshot is missing.
+    assert_eq!(LabRecords::default().may_reset(RESTORABLE), Err(Refused::None));
+}
+
+#[test]
+fn vms_at_different_snapshot_states_are_restored_unless_the_snapshot_is_missing() {
     for phase in [Phase::Breaking, Phase::Open, Phase::Rewinding] {
         for keep in [false, true] {
-            assert_eq!(sample_records(phase).may_reset(true, keep, true), Ok(ResetAction::Restore), "{phase:?} {keep}");
+            assert_eq!(
+                sample_records(phase).may_reset(ResetFacts { keep, mixed: true, ..RESTORABLE }),
+                Ok(ResetAction::Restore),
+                "{phase:?} {keep}"
+            );
         }
-        assert_eq!(sample_records(phase).may_reset(false, true, true), Ok(ResetAction::Keep), "{phase:?}");
+        assert_eq!(
+            sample_records(phase).may_reset(ResetFacts { has_snapshot: false, keep: true, mixed: true }),
+            Ok(ResetAction::Keep),
+            "{phase:?}"
+        );
     }
 }
 
@@ -72,9 +97,9 @@ fn an_unhealthy_rewind_can_be_repeated_or_abandoned() {
     for (healthy, next) in [(true, Ok(ResetAction::Nothing { may_be_paused: false })), (false, Ok(ResetAction::Restore))] {
         let mut lab_records = sample_records(Phase::Rewinding);
         lab_records.open.as_mut().expect("open").rewound(healthy);
-        assert_eq!(lab_records.may_reset(true, false, false), next, "{healthy}");
+        assert_eq!(lab_records.may_reset(RESTORABLE), next, "{healthy}");
     }
-    assert_eq!(sample_records(Phase::Rewinding).may_reset(true, true, false), Ok(ResetAction::Keep));
+    assert_eq!(sample_records(Phase::Rewinding).may_reset(ResetFacts { keep: true, ..RESTORABLE }), Ok(ResetAction::Keep));
 }
 
 #[test]
