@@ -4,7 +4,7 @@ use super::run::Run;
 use crate::apply::{self, Action, ApplyStep, World};
 use crate::error::OpError;
 use crate::observe::health::members;
-use crate::power::{self, Vms};
+use crate::power::{self, QuorumLoss, Vms};
 use crate::preflight::memory::resident_mib;
 use crate::preflight::{Refusal, Subject, hosts};
 use crate::records::unfinished;
@@ -176,7 +176,7 @@ pub(super) async fn allow_pods(worker: &NodeName, world: &World) -> Result<(), O
 async fn check_quorum(plan: &Plan, world: &World, node: &NodeName) -> Result<(), OpError> {
     let (_, silent) = members(plan, &world.keyring, &*world.guest).await;
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    power::check_quorum_without(plan, answers, node).map_err(|(left, needed)| {
+    power::check_quorum_without(plan, answers, node).map_err(|QuorumLoss { left, needed }| {
         OpError::failed(format!("cannot restart {node}: only {left} other etcd members answer, and etcd needs {needed}"))
             .left(format!("{node} keeps its size."))
             .hint(format!("to see why: ktcw-vm verify -c {0}; then: ktcw-vm up -c {0}", plan.cluster))

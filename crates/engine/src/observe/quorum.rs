@@ -40,7 +40,7 @@ pub async fn check_quorum(
 /// Refuses the action if the members that answer would be too few without `node`. `silent` has the other members, with their errors.
 fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], action: PowerAction, node: &NodeName) -> Result<(), OpError> {
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    let Err((left, needed)) = power::check_quorum_without(plan, answers, node) else { return Ok(()) };
+    let Err(power::QuorumLoss { left, needed }) = power::check_quorum_without(plan, answers, node) else { return Ok(()) };
     let errors: Vec<String> = silent.iter().map(|(node, error)| format!("{node}: {error}")).collect();
     let details = if errors.is_empty() { String::new() } else { format!(" ({})", errors.join("; ")) };
     let verb = match action {

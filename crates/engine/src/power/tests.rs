@@ -98,7 +98,7 @@ fn stopping_a_member_is_refused_only_if_that_breaks_quorum() {
     let plan = sample(3, 1);
     let running = |names: &'static [u8]| move |node: &NodeName| names.iter().any(|i| *node == NodeName::controller(*i));
     assert_eq!(check_quorum_without(&plan, running(&[0, 1, 2]), &NodeName::controller(0)), Ok(()));
-    assert_eq!(check_quorum_without(&plan, running(&[0, 1]), &NodeName::controller(0)), Err((1, 2)));
+    assert_eq!(check_quorum_without(&plan, running(&[0, 1]), &NodeName::controller(0)), Err(QuorumLoss { left: 1, needed: 2 }));
     assert_eq!(check_quorum_without(&plan, running(&[0]), &NodeName::controller(0)), Ok(()));
     assert_eq!(check_quorum_without(&plan, running(&[0, 1]), &NodeName::controller(2)), Ok(()), "it is already off");
     assert_eq!(check_quorum_without(&plan, running(&[0, 1, 2]), &NodeName::worker(0)), Ok(()));
