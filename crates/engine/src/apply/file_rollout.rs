@@ -245,6 +245,7 @@ pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<St
 mod tests {
     use super::*;
     use ktcw_model::plan::samples;
+    use std::path::Path;
     use std::process::Command;
 
     fn stale(paths: &[&str]) -> BTreeSet<String> {
@@ -280,17 +281,18 @@ mod tests {
         assert_eq!(needs(worker, "/etc/kubernetes/pki/ca.pem"), None);
     }
 
-    /// Runs the real scripts in a shell.
+    /// Runs a real script in a shell, with `dir` in place of /etc/ktcw. Returns its calls of systemctl.
+    fn run_in(dir: &Path, script: &str) -> String {
+        let script = script.replace("/etc/ktcw", &dir.display().to_string()).replace("systemctl ", "echo systemctl ");
+        let out = Command::new("bash").args(["-c", &script]).output().expect("bash");
+        assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+        String::from_utf8_lossy(&out.stdout).into_owned()
+    }
+
     #[test]
     fn required_restarts_accumulate_until_they_are_done() {
         let dir = tempfile::tempdir().expect("dir");
-        let run = |script: &str| {
-            let place = dir.path().display().to_string();
-            let script = script.replace("/etc/ktcw", &place).replace("systemctl ", "echo systemctl ");
-            let out = Command::new("bash").args(["-c", &script]).output().expect("bash");
-            assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-            String::from_utf8_lossy(&out.stdout).into_owned()
-        };
+        let run = |script: &str| run_in(dir.path(), script);
         let both = Restarts::from(["restart kube-apiserver.service".to_owned(), "reload keepalived.service".to_owned()]);
         run(&store_restarts(&both));
         run(&store_restarts(&Restarts::from(["restart kube-scheduler.service".to_owned()])));
@@ -298,16 +300,36 @@ mod tests {
         let kept = std::fs::read_to_string(dir.path().join("owed")).expect("noted");
         assert_eq!(kept.lines().count(), 3, "{kept}");
         let all: Restarts = kept.lines().map(str::to_owned).collect();
-        let output = run(&restart_apiserver(&all, true).expect("an API server"));
-        assert!(
-            output.find("stop keepalived").expect("first") < output.find("restart kube-apiserver").expect("second"),
-            "{output}"
-        );
-        assert!(!restart_apiserver(&all, false).expect("one").contains("keepalived"), "a single API server keeps the VIP");
         let output = run(&restart_others(&all, true));
         assert!(output.contains("restart kube-scheduler") && output.contains("reload keepalived"), "{output}");
         assert!(dir.path().join("owed").exists(), "until the units work");
         run(&forget_restarts());
         assert!(!dir.path().join("owed").exists());
+    }
+
+    #[test]
+    fn the_vip_is_released_before_an_api_server_restarts_unless_it_is_the_only_one() {
+        let restarts = Restarts::from([RESTART_APISERVER.to_owned()]);
+        let output = run_in(Path::new("/nonexistent"), &restart_apiserver(&restarts, true).expect("an API server"));
+        assert!(
+            output.find("stop keepalived").expect("first") < output.find("restart kube-apiserver").expect("second"),
+            "{output}"
+        );
+        assert!(!restart_apiserver(&restarts, false).expect("one").contains("keepalived"), "a single API server keeps the VIP");
+    }
+
+    #[test]
+    fn the_wait_for_a_unit_ends_when_it_answers_or_keeps_failing() {
+        let plan = samples::plan("ktcw", 1, 0, samples::kvm());
+        let script = await_unit_script(&plan.nodes[0], "kube-apiserver.service", 2).expect("a health endpoint");
+        let run = |fakes: &str| {
+            let output =
+                Command::new("bash").args(["-c", &format!("sleep() {{ :; }}\n{fakes}\n{script}")]).output().expect("bash");
+            (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+        };
+        assert_eq!(run("curl() { [ \"${!#}\" = https://127.0.0.1:6443/readyz ]; }"), (true, String::new()));
+        assert_eq!(run("curl() { false; }; systemctl() { echo 0; }"), (false, "no answer after 2 s\n".to_owned()));
+        let crashing = "curl() { false; }; systemctl() { echo 3; }; journalctl() { echo \"Error: $2\"; }";
+        assert_eq!(run(crashing), (false, "Error: kube-apiserver.service\n".to_owned()));
     }
 }

@@ -108,3 +108,16 @@ pub(super) async fn wait_until_off(vms: &Vms, node: &NodeName, within: Duration)
     };
     until(format!("{node} to power off"), within, Duration::from_millis(200), |_| (), probe).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_ends_only_with_an_empty_list_of_pods() {
+        let mut remaining = RemainingPods { pods: String::new(), answered: Instant::now() };
+        assert!(matches!(remaining.observe(Some("a/x\nb/y\n")), Readiness::NotYet(pods) if pods == "a/x, b/y"));
+        assert!(matches!(remaining.observe(None), Readiness::NotYet(pods) if pods == "a/x, b/y"));
+        assert!(matches!(remaining.observe(Some("")), Readiness::Ready(())));
+    }
+}

@@ -180,7 +180,7 @@ mod tests {
     use ktcw_adapters::libvirt::fake::entry;
 
     #[test]
-    fn entries_are_kept_by_name_and_a_typo_in_the_file_is_an_error() {
+    fn entries_are_kept_by_name() {
         let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(Registry::load(dir.path()).expect("no file"), Registry::default());
         for host in [entry("b", 1), entry("a", 2), entry("b", 3)] {
@@ -188,6 +188,11 @@ mod tests {
         }
         let registry = Registry::load(dir.path()).expect("readable");
         assert_eq!(registry.hosts, [entry("a", 2), entry("b", 3)]);
+    }
+
+    #[test]
+    fn a_typo_in_the_file_is_an_error() {
+        let registry = Registry { hosts: vec![entry("a", 2), entry("b", 3)], ..Registry::default() };
         assert!(Registry::parse(&format!("{}power_off = \"true\"\n", registry.to_text().expect("TOML"))).is_err());
     }
 
