@@ -126,7 +126,7 @@ impl Env {
         self.frontend.status(text);
     }
 
-    /// The same environment for another cluster.
+    /// Returns a copy of this environment that selects another cluster.
     pub fn of(&self, cluster: &ClusterName) -> Env {
         Env { cluster: cluster.clone(), ..self.clone() }
     }

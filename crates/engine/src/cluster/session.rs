@@ -97,8 +97,8 @@ impl Session {
     }
 }
 
-/// For operations that plan the cluster again. Refuses a plan from another version of ktcw-vm, because the new plan would not match the
-/// VMs and their files.
+/// Refuses a plan from another version of ktcw-vm. Operations that plan the cluster again call it, because their new plan would
+/// not match the VMs and their files.
 ///
 /// # Errors
 /// `Reason::Incompatible`, with `hint`, if this program derives another plan from the same inputs.

@@ -22,8 +22,8 @@ pub mod teardown;
 pub(crate) use prepare::CheckedPlan;
 pub use request::{UpRequest, existing, request};
 
-/// Does the work of `up`: creates, updates, restores or recreates the cluster so that it matches the request. `existing` is the cluster that
-/// the request is based on, with its lock.
+/// Does the work of `up`: creates, updates, restores or recreates the cluster so that it matches the request. `existing` is the
+/// cluster that the request is based on, with its lock.
 ///
 /// # Errors
 /// `Reason::CannotChange` for a change that is not possible in place, `Reason::HostUnfit` if the host cannot run the cluster, and errors of
