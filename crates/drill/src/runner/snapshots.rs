@@ -10,7 +10,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
-use ktcw_engine::snapshot::restore::{may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Runner<'_> {
         }
         self.env.status(&format!("restoring snapshot {name}"));
         self.control_writes.clear();
-        let restored = Box::pin(restore_record(&self.cluster, record, false)).await?;
+        let restored = Box::pin(restore_record(&self.cluster, record, Verification::Skip)).await?;
         if !restored.is_healthy() {
             return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
         }

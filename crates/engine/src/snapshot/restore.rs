@@ -28,6 +28,22 @@ use ktcw_model::step::ClusterStep;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Whether a restore ends with the health checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verification {
+    /// Wait for the checks to pass, and return their last round.
+    Run,
+    /// Return without a report.
+    Skip,
+}
+
+impl Verification {
+    /// `Run` if the user has asked for the checks, and otherwise `Skip`.
+    pub fn if_requested(is_requested: bool) -> Verification {
+        if is_requested { Verification::Run } else { Verification::Skip }
+    }
+}
+
 /// Result of a restore.
 pub struct Restored {
     /// The cluster's plan with the snapshot's versions, and without the nodes of lost hosts.
@@ -101,7 +117,11 @@ fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str
 /// `Reason::Incompatible` if a VM does not have the snapshot; then none is reverted. If libvirt or the journal fails, VMs may be paused at
 /// different snapshot states, and most commands are refused until the restore is repeated. `Kind::Interrupted` comes only after all VMs run
 /// again. Failed checks are no error: see [`Restored::is_healthy`].
-pub async fn restore_record(opened: &LockedCluster, record: SnapshotRecord, verify: bool) -> Result<Restored, OpError> {
+pub async fn restore_record(
+    opened: &LockedCluster,
+    record: SnapshotRecord,
+    verification: Verification,
+) -> Result<Restored, OpError> {
     let Session { env, dir, keyring, .. } = &opened.session;
     let begin = host_time::now();
     let plan = Arc::new(record.restored_plan(&opened.session.plan));
@@ -130,6 +150,7 @@ pub async fn restore_record(opened: &LockedCluster, record: SnapshotRecord, veri
     if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
         env.status(&message);
     }
+    let verify = verification == Verification::Run;
     env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });
     let guests = opened.session.guests()?;
     let verifying = async {

@@ -18,6 +18,7 @@ use crate::records::lab::LabRecords;
 use crate::records::restore::open_restore;
 use crate::records::snapshot;
 use crate::records::snapshot::Name;
+use crate::snapshot::restore::Verification;
 use crate::{apply, power};
 use futures::future::try_join_all;
 use jiff::Timestamp;
@@ -53,15 +54,20 @@ const LEFT_HALFWAY: &str = "API servers are stopped, and etcd members may have n
 ///
 /// A later `Kind::Failed` may leave the API servers stopped and members without data; another call finishes the restore. Failed health
 /// checks are no error: the caller must read the report.
-pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
-    restore_for(Command::RestoreEtcd, env, snapshot, verify).await
+pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<Option<Report>, OpError> {
+    restore_for(Command::RestoreEtcd, env, snapshot, verification).await
 }
 
 /// Like `restore`, in the cluster states that allow `command`.
 ///
 /// # Errors
 /// Those of [`restore`].
-pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
+pub async fn restore_for(
+    command: Command,
+    env: &Env,
+    snapshot: &EtcdSnapshot,
+    verification: Verification,
+) -> Result<Option<Report>, OpError> {
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let session = Session { plan: Arc::new(session.plan.without_lost_nodes()), ..session };
@@ -105,7 +111,7 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
     delete_removed_nodes(env, &context).await?;
     update_addons(&context).await?;
     context.settle().await?;
-    if !verify {
+    if verification == Verification::Skip {
         return Ok(None);
     }
     let since = Since::resumed(Timestamp::now());

@@ -11,7 +11,7 @@ use ktcw_commands::state::snapshot::{etcd_only, save};
 use ktcw_engine::power::clocks::fractional_millis;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::snapshot::lookup::{millis, shown_time};
-use ktcw_engine::snapshot::restore::Restored;
+use ktcw_engine::snapshot::restore::{Restored, Verification};
 use ktcw_engine::snapshot::restore_etcd;
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved};
 use ktcw_engine::{Env, OpError};
@@ -107,7 +107,7 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
 async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<u8, OpError> {
     let begin = host_time::now();
     let cluster = &env.cluster;
-    let report = restore_etcd::restore(env, snapshot, verify).await?;
+    let report = restore_etcd::restore(env, snapshot, Verification::if_requested(verify)).await?;
     match global.format {
         Format::Json => {
             let mut value = json!({ "cluster": cluster, "etcd_snapshot": snapshot, "elapsed_ms": millis(begin.elapsed()) });

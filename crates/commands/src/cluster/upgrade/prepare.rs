@@ -16,7 +16,7 @@ use ktcw_engine::faults::DrillContext;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot::lookup::shown_time;
-use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_state::journal::History;
@@ -177,7 +177,7 @@ pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
                 .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
         }
     }
-    restore_record(&cluster, record, true).await
+    restore_record(&cluster, record, Verification::Run).await
 }
 
 /// Connects to the nodes, etcd and the API as a drill does, because an upgrade runs under a drill's load.

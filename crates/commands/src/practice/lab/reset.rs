@@ -14,7 +14,7 @@ use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::context;
-use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
 use ktcw_model::spec::ClusterName;
 use ktcw_state::ClusterDir;
 
@@ -59,7 +59,7 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
             // This check comes first, so that the lab stays open if the restore is refused.
             let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, is_half_restored))?;
             update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Rewinding)?;
-            let outcome = restore_record(&opened, record, verify).await.map_err(|error| {
+            let outcome = restore_record(&opened, record, Verification::if_requested(verify)).await.map_err(|error| {
                 error.hint(format!("retry: ktcw-vm lab reset -c {}; or delete the cluster: ktcw-vm down -c {0}", dir.name()))
             })?;
             let is_healthy = outcome.is_healthy();

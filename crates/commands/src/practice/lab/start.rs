@@ -21,7 +21,7 @@ use ktcw_engine::records::lab::{LabRecords, Open, Phase, StartFrom, load_lab_rec
 use ktcw_engine::records::snapshot::{SnapshotRecord, State};
 use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
-use ktcw_engine::snapshot::restore::{may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved, save_opened};
 use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::{statuses, views};
@@ -71,7 +71,7 @@ pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
         StartFrom::Breaking => {
             env.status("an earlier start was interrupted; restoring the snapshot first");
             let record = may_restore(&opened, &snapshot).await?;
-            let restored = restore_record(&opened, record, false).await.map_err(|error| error.hint(hint.clone()))?;
+            let restored = restore_record(&opened, record, Verification::Skip).await.map_err(|error| error.hint(hint.clone()))?;
             env.status(&restored.line());
             true
         }

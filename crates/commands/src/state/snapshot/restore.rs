@@ -8,7 +8,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::records::etcd_snapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup::named;
-use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
 use ktcw_state::ClusterDir;
 
 /// The snapshot of that name, if it has only etcd's data.
@@ -39,5 +39,5 @@ pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, O
     };
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
-    restore_record(&opened, record, verify).await
+    restore_record(&opened, record, Verification::if_requested(verify)).await
 }

@@ -10,7 +10,7 @@ use ktcw_engine::records::lab::{self, LabRecords};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, State};
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_engine::snapshot::restore::restore_record;
+use ktcw_engine::snapshot::restore::{Verification, restore_record};
 use ktcw_engine::snapshot::{self, lookup, restore_etcd};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::NodeStep;
@@ -52,12 +52,12 @@ pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
     if let Some(name) = &name
         && let Some(saved) = etcd_snapshot::named(&dir, name)?
     {
-        return Box::pin(restore_etcd::restore(env, &saved, false)).await.map(drop);
+        return Box::pin(restore_etcd::restore(env, &saved, Verification::Skip)).await.map(drop);
     }
     let mut cluster = LockedCluster::new(env, "host remove", |_| Ok(()))?;
     cluster.vms.plan = Arc::new(cluster.vms.plan.without_lost_nodes());
     if let Some(name) = &name {
-        Box::pin(restore_record(&cluster, lookup::named(&dir, name)?, false)).await?;
+        Box::pin(restore_record(&cluster, lookup::named(&dir, name)?, Verification::Skip)).await?;
     }
     let (journal, history) = cluster.journal("host remove")?;
     if let Some(open) = lab::load_lab_records(&dir)?.open {

@@ -16,6 +16,7 @@ use ktcw_engine::preflight::settings::SettingsFiles;
 use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::{UpRequest, create_or_update, existing};
 use ktcw_engine::records::restore::open_restore;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::snapshot::restore_etcd::restore_for;
 use ktcw_image::release;
 use ktcw_model::event::Events;
@@ -185,6 +186,6 @@ async fn restore(
         let guests = session.guests()?;
         try_join_all(session.plan.kubelets().map(|worker| volumes::upload(&*guests, &worker.name, session.dir.path()))).await?;
     }
-    restore_for(Command::Import, env, &manifest.etcd, false).await?;
+    restore_for(Command::Import, env, &manifest.etcd, Verification::Skip).await?;
     Ok(changed)
 }
