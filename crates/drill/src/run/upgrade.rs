@@ -23,8 +23,8 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Runs `perform` for each step while test clients use the cluster. `perform` returns evidence of the new version. The first error
-/// ends the run, and is recorded in `Record::aborted`.
+/// Runs `perform` for each step while test clients use the cluster. `perform` returns evidence of the new version. The first
+/// error ends the run, and is recorded in `Record::aborted`.
 ///
 /// # Errors
 /// The cluster is not healthy, so no step was performed; or the user pressed Ctrl-C.
@@ -34,7 +34,7 @@ pub async fn measure<S: Display>(
     injector: &dyn Injector,
     options: &Options,
     steps: &[S],
-    mut perform: impl AsyncFnMut(&S) -> Result<String, String>,
+    perform: impl AsyncFnMut(&S) -> Result<String, String>,
 ) -> Result<Record, RunError> {
     let checked = options.cancel.run_until_cancelled(precheck(drill, etcd_cluster, injector, options)).await;
     let no_faults = MemoryLog::default();
@@ -45,20 +45,7 @@ pub async fn measure<S: Display>(
         watcher.spawn(watch(kube.clone(), state.clock, events));
     }
     let mut finished = Vec::new();
-    let work = async {
-        state.prepare().await?;
-        // The probes compete with starting servers for the host's CPUs.
-        state.cluster_load.iter().flat_map(|cluster_load| &cluster_load.api).for_each(KubeLoad::halve);
-        state.record.marks.inject = Some(state.clock.now());
-        for step in steps {
-            let what = step.to_string();
-            let from = state.clock.now();
-            state.report_progress(&what);
-            let evidence = perform(step).await.map_err(Failure::application)?;
-            finished.push(TimedStep { what, time: Gap { from, to: state.clock.now() }, evidence });
-        }
-        Ok::<(), Failure>(())
-    };
+    let work = perform_steps(&mut state, steps, perform, &mut finished);
     let ended = options.cancel.run_until_cancelled(work).await;
     if let Some(result) = &ended {
         mark_as_over(&mut state.record, &drill.name, state.clock.now());
@@ -74,7 +61,30 @@ pub async fn measure<S: Display>(
     if was_interrupted { Err(RunError::Interrupted) } else { Ok(record) }
 }
 
-/// Records the whole upgrade as the single fault of the run, whose injection has lasted until `end` and whose repair took no time.
+/// Starts the load, and performs the steps one after another. Each is added to `finished` at once, so that the record has it even
+/// if a later one fails or is cancelled.
+async fn perform_steps<S: Display>(
+    state: &mut RunState<'_>,
+    steps: &[S],
+    mut perform: impl AsyncFnMut(&S) -> Result<String, String>,
+    finished: &mut Vec<TimedStep>,
+) -> Result<(), Failure> {
+    state.prepare().await?;
+    // The probes compete with starting servers for the host's CPUs.
+    state.cluster_load.iter().flat_map(|load| &load.api).for_each(KubeLoad::halve);
+    state.record.marks.inject = Some(state.clock.now());
+    for step in steps {
+        let what = step.to_string();
+        let from = state.clock.now();
+        state.report_progress(&what);
+        let evidence = perform(step).await.map_err(Failure::application)?;
+        finished.push(TimedStep { what, time: Gap { from, to: state.clock.now() }, evidence });
+    }
+    Ok(())
+}
+
+/// Records the whole upgrade as the single fault of the run, whose injection has lasted until `end` and whose repair took no
+/// time.
 fn mark_as_over(record: &mut Record, title: &str, end: At) {
     let end = Some(end);
     record.marks = Marks { injected: end, proven: end, repair: end, repaired: end, ..record.marks };
