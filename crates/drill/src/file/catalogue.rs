@@ -78,7 +78,8 @@ pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     Err(CatalogueError::Unknown { name: name.to_owned(), near: suggestions(&all, name) })
 }
 
-/// Returns the end of the message for an unknown name: a drill with a similar spelling, or else those that have a word of the name.
+/// Returns the end of the message for an unknown name: a drill with a similar spelling, or else those that have a word of the
+/// name.
 fn suggestions(all: &[Drill], name: &str) -> String {
     let known = all.iter().map(|drill| drill.name.as_str());
     let similar_spelling = did_you_mean(name, known.clone());
@@ -124,8 +125,8 @@ fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
 /// Parses and validates a drill file.
 ///
 /// # Errors
-/// A message for the user: the first TOML error, or else all problems that the validation finds. A TOML error does not quote a line
-/// that looks like a login or a command.
+/// A message for the user: the first TOML error, or else all problems that the validation finds. A TOML error does not quote a
+/// line that looks like a login or a command.
 pub fn parse(text: &str) -> Result<Drill, String> {
     let drill: Drill = toml::from_str(text).map_err(|error| {
         let hint = match error.span().and_then(|span| text.get(span)) {
@@ -145,8 +146,8 @@ pub fn parse(text: &str) -> Result<Drill, String> {
 /// A line of a drill file with one of these texts may have a login or a command.
 const SIGNS_OF_A_SECRET: [&str; 9] = ["@", "?", "auth", "header", "pass", "token", "key", "command", "url"];
 
-/// Describes a TOML error, but does not quote a line that looks like a login or a command, because the error may end up in the log of a
-/// CI job. JUnit files get only the first line of an error, which never quotes the file.
+/// Describes a TOML error, but does not quote a line that looks like a login or a command, because the error may end up in the
+/// log of a CI job. JUnit files get only the first line of an error, which never quotes the file.
 fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
     let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
     let line = text.lines().nth(number).unwrap_or_default().to_lowercase();

@@ -68,8 +68,8 @@ fn kinds_in(arguments: &[String]) -> Vec<&str> {
     kinds
 }
 
-/// Whether a kind never has this condition. Both are in lower case. Only Kubernetes' own kinds are known. Anyone may add conditions
-/// to them, but nobody adds `Ready` or `Available`.
+/// Whether a kind never has this condition. Both are in lower case. Only Kubernetes' own kinds are known. Anyone may add
+/// conditions to them, but nobody adds `Ready` or `Available`.
 fn never_has(kind: &str, condition: &str) -> bool {
     // A custom resource, such as `services.serving.knative.dev`, keeps its group.
     let kind = kind.trim_end_matches(".apps").trim_end_matches(".batch");

@@ -11,7 +11,8 @@ impl Drill {
         self.clone().commands_mut().into_iter().map(std::mem::take).collect()
     }
 
-    /// Returns the drill as a record has it. Records end up in JUnit files and support bundles, so they have no command and no login.
+    /// Returns the drill as a record has it. Records end up in JUnit files and support bundles, so they have no command and no
+    /// login.
     pub(crate) fn without_secrets(&self) -> Drill {
         let mut drill = self.clone();
         drill.commands_mut().into_iter().for_each(hide);

@@ -1,4 +1,5 @@
-//! References in a drill file: `${NAME}` for an environment variable, and `${secret:NAME/KEY}` for a value in a Kubernetes Secret.
+//! References in a drill file: `${NAME}` for an environment variable, and `${secret:NAME/KEY}` for a value in a Kubernetes
+//! Secret.
 
 use super::drill::Drill;
 use ktcw_engine::cluster::tools;

@@ -1,4 +1,5 @@
-//! The request of an HTTP probe with its login, which may come from the environment or from a Secret, and which no report may show.
+//! The request of an HTTP probe with its login, which may come from the environment or from a Secret, and which no report may
+//! show.
 
 use super::application::Probe;
 use super::probe::Address;
@@ -17,7 +18,8 @@ pub struct ProbeRequest {
 }
 
 impl Probe {
-    /// Builds the request, with the values that `lookup` has for its references. Returns `None` if the probe has no valid `http` or `tcp`.
+    /// Builds the request, with the values that `lookup` has for its references. Returns `None` if the probe has no valid `http`
+    /// or `tcp`.
     ///
     /// # Errors
     /// A reference has no value, or a header or the login is malformed. The message has no value.

@@ -29,8 +29,8 @@ pub enum Action {
         target: FaultTarget,
         /// How long the fault lasts after it is confirmed.
         hold: DurationExpr,
-        /// Leave out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Never set for the first
-        /// fault.
+        /// Leave out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Never set for the
+        /// first fault.
         is_optional: bool,
     },
     /// Runs a shell command of the user on this computer.
@@ -123,8 +123,8 @@ impl Drill {
         })
     }
 
-    /// Returns the same application with another schedule, which is moved so that its earliest step starts at 0 s. That step becomes
-    /// the first fault, unless it is a command. Returns `None` if there is no step.
+    /// Returns the same application with another schedule, which is moved so that its earliest step starts at 0 s. That step
+    /// becomes the first fault, unless it is a command. Returns `None` if there is no step.
     pub(crate) fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
         let mut later = steps.to_vec();
         later.sort_by_key(|step| step.at.of(&Timing::native()));
@@ -172,7 +172,8 @@ impl Drill {
         if events.any(|time| stall.contains(&time)) { Duration::ZERO } else { due - stall.start }
     }
 
-    /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the default.
+    /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the
+    /// default.
     pub(crate) fn derived_stall_ms(&self) -> u32 {
         let own = self.faults().find_map(|(fault, _)| fault.explicit_stall_ms());
         own.unwrap_or(self.default_stall_ms())

@@ -216,7 +216,8 @@ fn encodings(value: &[u8]) -> Vec<String> {
     all.extend([NON_ALPHANUMERIC, RESERVED].map(|escaped| percent_encode(value, escaped).to_string()));
     for engine in [STANDARD, URL_SAFE] {
         all.push(engine.encode(value));
-        // Within longer data, such as `USER:PASSWORD`, a value has one of three alignments. Its ends share a character with their neighbours.
+        // Within longer data, such as `USER:PASSWORD`, a value has one of three alignments. Its ends share a character with their
+        // neighbours.
         for offset in 0..3_usize {
             let encoded = engine.encode([&[0; 2][..offset], value].concat());
             all.push(encoded[(offset * 8).div_ceil(6)..(offset + value.len()) * 8 / 6].to_owned());

@@ -1,7 +1,7 @@
 //! Reduces the load when the cluster is slow to recover after the repair, because a busy host may not manage both.
 //!
-//! Before the repair the load stays constant, because the checks depend on the measured latency. It is never reduced so far that an
-//! outage of a fifth of an election timeout would go unnoticed.
+//! Before the repair the load stays constant, because the checks depend on the measured latency. It is never reduced so far that
+//! an outage of a fifth of an election timeout would go unnoticed.
 
 use crate::run::state::RunState;
 use crate::workload::etcd_load as load;

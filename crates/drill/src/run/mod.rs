@@ -3,8 +3,8 @@
 //! The runner only collects evidence, and never asks for a verdict. Once a fault is in the journal, every outcome (error, panic,
 //! Ctrl-C) ends with a repair.
 //!
-//! The phases are, in this order: `precheck`, `prepare` (with `baseline` and `retarget`), `timeline`, `settle` (with `recovery`), and
-//! `finish`. They share a `RunState`.
+//! The phases are, in this order: `precheck`, `prepare` (with `baseline` and `retarget`), `timeline`, `settle` (with `recovery`),
+//! and `finish`. They share a `RunState`.
 
 mod baseline;
 mod data_targets;
@@ -46,8 +46,8 @@ use std::panic::AssertUnwindSafe;
 /// Runs one drill. Also returns a record if the run ended early.
 ///
 /// # Errors
-/// After [`RunError::NotRepaired`], the fault may still be active. After [`RunError::Interrupted`] and [`RunError::NotCleared`], it is
-/// repaired. With any other variant, this run has injected no fault. A run that fails its checks is not an error.
+/// After [`RunError::NotRepaired`], the fault may still be active. After [`RunError::Interrupted`] and [`RunError::NotCleared`],
+/// it is repaired. With any other variant, this run has injected no fault. A run that fails its checks is not an error.
 pub async fn run(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,

@@ -1,5 +1,5 @@
-//! Which faults can share a node without spoiling each other's proof or repair. A search draws its schedules by these rules, and an
-//! optional step checks them again when it knows where the pods run.
+//! Which faults can share a node without spoiling each other's proof or repair. A search draws its schedules by these rules, and
+//! an optional step checks them again when it knows where the pods run.
 
 use crate::history::step::StepRecord;
 use ktcw_fault::model::fault::Fault;

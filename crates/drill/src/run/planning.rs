@@ -128,7 +128,8 @@ impl RunState<'_> {
         self.plan_with_seed(fault, target, hold, self.options.seed).await
     }
 
-    /// Plans a fault like `plan_now`, but with another seed to choose among several targets. Fails if the fault would have no effect.
+    /// Plans a fault like `plan_now`, but with another seed to choose among several targets. Fails if the fault would have no
+    /// effect.
     pub(super) async fn plan_with_seed(
         &self,
         fault: &Fault,
@@ -157,8 +158,8 @@ impl RunState<'_> {
         }
     }
 
-    /// Returns the view from before the run, with those parts brought up to date that this fault needs. It asks the API for nothing
-    /// else, because an earlier fault may have stopped it.
+    /// Returns the view from before the run, with those parts brought up to date that this fault needs. It asks the API for
+    /// nothing else, because an earlier fault may have stopped it.
     pub(super) async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, FaultError> {
         let mut view = ClusterView { members: self.members_now(), ..self.record.before.clone() };
         if let (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) = (target_role(target), &self.options.kube) {

@@ -29,8 +29,8 @@ use ktcw_model::wait::{self, Readiness, TimedOut};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
-/// and must then start again and win an election.
+/// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds
+/// later, and must then start again and win an election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What the checks before a drill have found.
@@ -78,7 +78,8 @@ struct Precheck<'a> {
 }
 
 impl Precheck<'_> {
-    /// Reads the state of the cluster. Fails if an earlier drill has left something behind, or else if the cluster is not healthy.
+    /// Reads the state of the cluster. Fails if an earlier drill has left something behind, or else if the cluster is not
+    /// healthy.
     async fn check_cluster(&self) -> Result<ClusterView, RunError> {
         let hosts = self.injector.hosts();
         // The search for leftovers waits up to a boot timeout for VMs that do not respond, so the health is checked and reported
@@ -114,7 +115,8 @@ impl Precheck<'_> {
         Ok(kube_view.complete(view))
     }
 
-    /// Waits until the application works, and returns its pods. After an earlier run, it may need as long as it would after a fault.
+    /// Waits until the application works, and returns its pods. After an earlier run, it may need as long as it would after a
+    /// fault.
     async fn await_application(&self, application: &dyn Application) -> Result<Frame, RunError> {
         let Precheck { drill, options, .. } = *self;
         let timing = &self.etcd_cluster.environment.timing;
@@ -134,8 +136,8 @@ impl Precheck<'_> {
 
     /// Restarts the kubelets that would delay the next restart of a container, and returns their nodes.
     ///
-    /// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without this reset, each run
-    /// of a series would be slower than the one before.
+    /// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without this reset,
+    /// each run of a series would be slower than the one before.
     async fn reset_back_off(&self, application: &dyn Application, frame: &Frame) -> Result<Vec<NodeName>, RunError> {
         // A run with rounds restarts all kubelets anyway.
         if self.options.is_control || self.drill.rounds != 1 {
@@ -156,8 +158,8 @@ impl Precheck<'_> {
         Ok(nodes)
     }
 
-    /// Checks that each optional fault fits the healthy application. It may be left out because of an earlier fault, but not because
-    /// of a mistake in its target.
+    /// Checks that each optional fault fits the healthy application. It may be left out because of an earlier fault, but not
+    /// because of a mistake in its target.
     async fn check_optional_steps(&self, application: &dyn Application, view: &ClusterView) -> Result<(), RunError> {
         for step in self.drill.then.iter().filter(|step| step.optional) {
             let (Some(fault), Some(target)) = (&step.fault, &step.target) else { continue };
@@ -190,8 +192,8 @@ impl Precheck<'_> {
         Ok(self.drill.check_size(view.members.len(), view.control_planes.len(), view.workers.len())?)
     }
 
-    /// Plans the first fault, if there is one, and checks that the disks have room for it. If it would have no effect, the step has
-    /// that as its failure.
+    /// Plans the first fault, if there is one, and checks that the disks have room for it. If it would have no effect, the step
+    /// has that as its failure.
     async fn plan_first_fault(&self, view: &ClusterView) -> Result<Option<StepRecord>, RunError> {
         let Precheck { drill, etcd_cluster, injector, options } = *self;
         let Some((fault, target, hold)) = drill.first_fault() else { return Ok(None) };
@@ -220,8 +222,8 @@ impl Precheck<'_> {
     }
 }
 
-/// Returns the nodes of ready pods that have restarted before. Returns none if all faults are power cuts or crashes, which reset the
-/// back-off by themselves.
+/// Returns the nodes of ready pods that have restarted before. Returns none if all faults are power cuts or crashes, which reset
+/// the back-off by themselves.
 fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> BTreeSet<NodeName> {
     if drill.faults().all(|(fault, _)| fault.kind().profile().is_some_and(|profile| profile.cuts_power)) {
         return BTreeSet::new();

@@ -89,7 +89,8 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Starts the probes and the client. Returns when each probe has passed, and each copy of the client has written its first value.
+    /// Starts the probes and the client. Returns when each probe has passed, and each copy of the client has written its first
+    /// value.
     async fn start_application(&mut self) -> Result<(), Failure> {
         let (Some(application), Some(history)) = (&self.options.application, &self.record.application) else { return Ok(()) };
         application.avoid(&self.record.first_step().disturbed_nodes(&self.record.before));
@@ -151,8 +152,8 @@ impl RunState<'_> {
         }
     }
 
-    /// Starts to observe Kubernetes, if the cluster has it. This measures how fast the API can be probed, so the load on etcd must
-    /// already be running.
+    /// Starts to observe Kubernetes, if the cluster has it. This measures how fast the API can be probed, so the load on etcd
+    /// must already be running.
     async fn start_api_load(&mut self) {
         let (Some(kube), Some(cluster_load)) = (&self.options.kube, &mut self.cluster_load) else { return };
         sleep(self.record.baseline.interval * WRITES_BEFORE_API_PROBES).await;
@@ -167,14 +168,16 @@ impl RunState<'_> {
     }
 }
 
-/// Returns a delay of less than a second for the first fault. Without it, every run would meet a periodic flush at the same phase.
+/// Returns a delay of less than a second for the first fault. Without it, every run would meet a periodic flush at the same
+/// phase.
 fn jitter(seed: u64) -> Duration {
     /// The golden ratio spreads consecutive seeds evenly.
     const GOLDEN_RATIO_MS: u64 = 618;
     Duration::from_millis(seed.wrapping_mul(GOLDEN_RATIO_MS) % 1000)
 }
 
-/// Returns how long the client may need for its first read, its trial writes to the `endpoints` of its URL, and its first real write.
+/// Returns how long the client may need for its first read, its trial writes to the `endpoints` of its URL, and its first real
+/// write.
 fn first_write_timeout(client: &Client, endpoints: usize, timing: &Timing) -> Duration {
     client.start_timeout(timing) * 2 + trial_writes_limit(endpoints, client, timing) + client.timeout.of(timing)
 }

@@ -57,8 +57,8 @@ impl RunState<'_> {
         load.history().observation = Some(Gap { from: start, to: self.clock.now() });
     }
 
-    /// Waits after the last fault, first for the probes and the client, and then for the pods. Records in the history how these two
-    /// waits have ended.
+    /// Waits after the last fault, first for the probes and the client, and then for the pods. Records in the history how these
+    /// two waits have ended.
     async fn await_recovery(&self, load: &ApplicationLoad) {
         let timing = &self.record.environment.timing;
         let waiter = Waiter { state: self, load, record: &self.record, poll_interval: POLL_INTERVAL };
@@ -98,8 +98,8 @@ impl RunState<'_> {
         }
     }
 
-    /// Waits until the application works after a round, lets the client write for the time `writing`, and checks that the application
-    /// has kept working. `record` must have the steps so far.
+    /// Waits until the application works after a round, lets the client write for the time `writing`, and checks that the
+    /// application has kept working. `record` must have the steps so far.
     ///
     /// Returns false if no further round may follow. The history then says how the waits have ended.
     pub(super) async fn await_next_round(&self, load: &ApplicationLoad, record: &Record, writing: Duration) -> bool {
@@ -127,8 +127,9 @@ impl RunState<'_> {
         confirmation.await && load.history().writes.failure.is_none()
     }
 
-    /// Waits until `series_rule` holds for each series of attempts, and then until `pods_rule` holds. The limit of the first wait counts
-    /// from `start`. Returns whether the pods have recovered in time. If not, records in the history how the waits have ended.
+    /// Waits until `series_rule` holds for each series of attempts, and then until `pods_rule` holds. The limit of the first wait
+    /// counts from `start`. Returns whether the pods have recovered in time. If not, records in the history how the waits have
+    /// ended.
     async fn await_series_and_pods(
         &self,
         waiter: &Waiter<'_>,

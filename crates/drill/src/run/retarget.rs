@@ -56,8 +56,8 @@ impl RunState<'_> {
     }
 }
 
-/// Updates the part of `view` that the drill's targeting rule depends on: the etcd members from `members`, or the leases and the VIP
-/// from Kubernetes. Waits for an election that is in progress.
+/// Updates the part of `view` that the drill's targeting rule depends on: the etcd members from `members`, or the leases and the
+/// VIP from Kubernetes. Waits for an election that is in progress.
 async fn recheck(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,

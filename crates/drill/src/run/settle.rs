@@ -1,4 +1,5 @@
-//! Waits after the repair until etcd has one leader, every member accepts writes, and Kubernetes and the application have recovered.
+//! Waits after the repair until etcd has one leader, every member accepts writes, and Kubernetes and the application have
+//! recovered.
 //!
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
@@ -36,7 +37,8 @@ pub(super) fn kube_timeout(etcd_cluster: &EtcdCluster) -> Duration {
     recovery_timeout(etcd_cluster).max(MIN_KUBE_TIMEOUT)
 }
 
-/// Returns the first election whose lease is unchanged. A lease keeps the name of a dead holder, so only a renewal proves that there is a leader.
+/// Returns the first election whose lease is unchanged. A lease keeps the name of a dead holder, so only a renewal proves that
+/// there is a leader.
 fn unrenewed(before: &BTreeMap<String, Lease>, now: &BTreeMap<String, Lease>) -> Option<&'static str> {
     ELECTIONS.into_iter().find(|name| now.get(*name).is_none_or(|lease| before.get(*name) == Some(lease)))
 }

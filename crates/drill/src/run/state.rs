@@ -151,7 +151,8 @@ impl<'a> RunState<'a> {
     }
 }
 
-/// Returns the record of a run that has passed the checks before it. It is already aborted if the first fault would have no effect.
+/// Returns the record of a run that has passed the checks before it. It is already aborted if the first fault would have no
+/// effect.
 fn initial_record(drill: &Drill, etcd_cluster: &EtcdCluster, options: &Options, found: Prechecked) -> Record {
     let Prechecked { view, first, data_turns, back_off_reset } = found;
     let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);

@@ -1,7 +1,7 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 //!
-//! This file decides when each step begins. `inject.rs` and `repair.rs` have the life of one fault. All steps run in one task, and share
-//! two lists: the records of the steps (`steps.rs`), and the repairs that are still due (`outstanding.rs`).
+//! This file decides when each step begins. `inject.rs` and `repair.rs` have the life of one fault. All steps run in one task,
+//! and share two lists: the records of the steps (`steps.rs`), and the repairs that are still due (`outstanding.rs`).
 
 mod inject;
 mod outstanding;
@@ -129,8 +129,8 @@ impl<'a> Timeline<'a> {
         &self.state.record.environment.timing
     }
 
-    /// Performs the schedule, and stops at the first error. A step that the application may have made impossible is no error: it records
-    /// its failure, and the active faults run to their end.
+    /// Performs the schedule, and stops at the first error. A step that the application may have made impossible is no error: it
+    /// records its failure, and the active faults run to their end.
     pub(crate) async fn run(&self) -> Result<(), Stop> {
         let RunState { drill, record, .. } = self.state;
         if record.is_control {
@@ -181,7 +181,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Waits for the time of a step of `[[then]]`, and performs it. A power cut begins early, so that its stall ends when it is due.
+    /// Waits for the time of a step of `[[then]]`, and performs it. A power cut begins early, so that its stall ends when it is
+    /// due.
     async fn run_later_step(&self, step: Step) -> Result<(), Stop> {
         let lead_time = self.state.drill.lead_time(&step, self.timing());
         let Step { at, action } = step;
@@ -233,7 +234,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Plans a fault for those of its replicas that the steps so far leave within reach. Returns `None` if it would have no effect.
+    /// Plans a fault for those of its replicas that the steps so far leave within reach. Returns `None` if it would have no
+    /// effect.
     async fn plan_optional(
         &self,
         fault: &Fault,

@@ -1,8 +1,8 @@
-//! Draws the schedule with a given number. The first few make sure that the search hits the data. Of the others, two of three follow a
-//! pattern, and the third is random.
+//! Draws the schedule with a given number. The first few make sure that the search hits the data. Of the others, two of three
+//! follow a pattern, and the third is random.
 //!
-//! A schedule depends on the seed, the drill file, the roles and the pod that takes the writes, but not on where the pods run. So all
-//! shards of a search agree on it.
+//! A schedule depends on the seed, the drill file, the roles and the pod that takes the writes, but not on where the pods run. So
+//! all shards of a search agree on it.
 
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
@@ -144,8 +144,8 @@ fn random_replica_count(role: &PodRole, random: &mut StdRng) -> Option<usize> {
 }
 
 impl Space {
-    /// Makes the space of the [`PRESETS`] with the names in `only`, or of all if that is empty. Leaves out those that `search.at_most`
-    /// forbids.
+    /// Makes the space of the [`PRESETS`] with the names in `only`, or of all if that is empty. Leaves out those that
+    /// `search.at_most` forbids.
     pub fn new(drill: Drill, layout: Layout, only: &[String]) -> Space {
         let mut faults = Vec::new();
         for (name, fault) in PRESETS {
@@ -172,8 +172,8 @@ impl Space {
         names.iter().filter_map(|name| self.faults.iter().find(|preset| preset.name == *name)).collect()
     }
 
-    /// Draws the schedule with this number, which starts at 1. Returns `None` if that schedule does not fit the application, or exceeds
-    /// what it promises to survive.
+    /// Draws the schedule with this number, which starts at 1. Returns `None` if that schedule does not fit the application, or
+    /// exceeds what it promises to survive.
     pub(crate) fn draw(&self, seed: u64, number: u64) -> Option<Schedule> {
         let data_replicas = self.layout.data_replicas();
         // With a single claim, the first pattern hits the data anyway.
@@ -186,13 +186,15 @@ impl Space {
         Some(Schedule { number, suffix: format!("schedule-{number}"), origin: origin.to_owned(), steps })
     }
 
-    /// Returns one of the first schedules: a single fault on the pod that takes the writes, or else on each pod with a claim. Chance alone
-    /// could miss them for long. `index` counts from 0. If one run is enough, there is no schedule for the other indices.
+    /// Returns one of the first schedules: a single fault on the pod that takes the writes, or else on each pod with a claim.
+    /// Chance alone could miss them for long. `index` counts from 0. If one run is enough, there is no schedule for the other
+    /// indices.
     fn opening(&self, data_replicas: &[Replica], index: usize) -> Option<Drawn> {
         let (origin, step) = if let Some(replica) = self.write_replica() {
             ("the pod that takes the writes is hit", self.first_fault_on(&[replica])?.aimed_at(FaultTarget::PodTakingWrites))
         } else if let Some(step) = self.first_fault_on(data_replicas) {
-            // Each run creates the client's queue or stream again, maybe on another broker. So one run hits them all, if `at_most` allows.
+            // Each run creates the client's queue or stream again, maybe on another broker. So one run hits them all, if
+            // `at_most` allows.
             ("each pod with a claim is hit in turn", step.aimed_at(FaultTarget::EachDataNode))
         } else {
             let step = self.first_fault_on(&[*data_replicas.get(index)?])?;
@@ -201,8 +203,8 @@ impl Space {
         (index == 0).then(|| Drawn { origin, steps: vec![step] })
     }
 
-    /// Finds the most telling fault that fits any one of these replicas, and returns it as a step for the first. Returns `None` if there
-    /// is none, or if `search.at_most` does not let it hit them all.
+    /// Finds the most telling fault that fits any one of these replicas, and returns it as a step for the first. Returns `None`
+    /// if there is none, or if `search.at_most` does not let it hit them all.
     fn first_fault_on(&self, replicas: &[Replica]) -> Option<Step> {
         let presets = self.presets_named(FIRST_FAULTS).into_iter().chain(&self.faults);
         let mut candidates = presets.map(|preset| self.step_for_each(preset, replicas));
@@ -221,7 +223,8 @@ impl Space {
         self.layout.replicas().find(|replica| Some(self.drill.name_of(&replica.view.pod)) == self.write_pod)
     }
 
-    /// Draws a schedule after the openings. `number` counts these from 1. Every third is random, and the others take the patterns in turn.
+    /// Draws a schedule after the openings. `number` counts these from 1. Every third is random, and the others take the patterns
+    /// in turn.
     fn pattern_or_random(&self, seed: u64, number: u64) -> Option<Drawn> {
         let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(SEED_SPREAD));
         let drawn = if number.is_multiple_of(3) {
@@ -247,8 +250,8 @@ impl Space {
         })
     }
 
-    /// Turns a pattern into steps, by choosing a role, an order of its replicas, and a fault for each move. `round` says how often the
-    /// pattern has been drawn before. Returns `None` if the application has no role or fault that fits.
+    /// Turns a pattern into steps, by choosing a role, an order of its replicas, and a fault for each move. `round` says how
+    /// often the pattern has been drawn before. Returns `None` if the application has no role or fault that fits.
     fn pattern_steps(&self, pattern: &Pattern, round: usize, random: &mut StdRng) -> Option<Vec<Step>> {
         // The first two rounds use the first role and the first faults that fit, because one run often misses a race.
         let is_plain = round < 2;
@@ -283,8 +286,8 @@ impl Space {
         Some(steps)
     }
 
-    /// Draws up to four faults, each of which starts while an earlier one is active, or right after it. One of three schedules also gets
-    /// an action of the user. The order of the draws must not change, or a seed would mean other schedules.
+    /// Draws up to four faults, each of which starts while an earlier one is active, or right after it. One of three schedules
+    /// also gets an action of the user. The order of the draws must not change, or a seed would mean other schedules.
     fn random_steps(&self, random: &mut StdRng) -> Option<Vec<Step>> {
         let wanted = *FAULT_COUNTS.choose(random)?;
         let mut schedule = RandomSchedule::default();

@@ -74,8 +74,8 @@ fn shorten<'a>(pods: &[Pod], mut terms: Vec<&'a str>) -> Vec<&'a str> {
     terms
 }
 
-/// Returns the shortest selector such as `role in (primary,standby)` for exactly the pods with volumes, and those pods. Returns `None` if
-/// there is no such selector, or fewer than two such pods.
+/// Returns the shortest selector such as `role in (primary,standby)` for exactly the pods with volumes, and those pods. Returns
+/// `None` if there is no such selector, or fewer than two such pods.
 fn all_with_volumes(pods: &[Pod]) -> Option<(String, Vec<&Pod>)> {
     let (with_volumes, others): (Vec<&Pod>, Vec<&Pod>) = select(pods, &[]).into_iter().partition(|pod| has_volumes(&[pod]));
     // The key must be on all of these pods, so any of them has it. Asking the second also makes sure that there are two.
@@ -105,8 +105,9 @@ fn selectors_of_owners<'a>(pods: &[Pod], roles: &'a BTreeMap<String, Vec<&Pod>>)
 }
 
 impl Layout {
-    /// Finds the roles among `pods`, which are those of the drill's namespaces. If the pods of one owner have several roles, such as
-    /// primary and standby, they are also one role together. So are all pods with volumes, if each of them would otherwise be alone.
+    /// Finds the roles among `pods`, which are those of the drill's namespaces. If the pods of one owner have several roles, such
+    /// as primary and standby, they are also one role together. So are all pods with volumes, if each of them would otherwise be
+    /// alone.
     pub fn of(pods: &[Pod], cluster: &ClusterView) -> Layout {
         let by_labels = roles(pods);
         let mut selectors: Vec<Vec<&str>> = by_labels.keys().map(|selector| selector.split(',').collect()).collect();

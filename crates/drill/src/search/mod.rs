@@ -1,5 +1,6 @@
-//! A search tries schedules of overlapping faults, and a shrinker reduces one that has failed. Both only produce schedules and count
-//! results: the caller asks for the `next` schedule, runs it like any drill, and gives the result to `record`. They do no I/O.
+//! A search tries schedules of overlapping faults, and a shrinker reduces one that has failed. Both only produce schedules and
+//! count results: the caller asks for the `next` schedule, runs it like any drill, and gives the result to `record`. They do no
+//! I/O.
 //!
 //! Every run starts from the snapshot, so one history covers everything that has happened to the application.
 

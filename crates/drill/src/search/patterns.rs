@@ -81,8 +81,8 @@ pub(crate) const PATTERNS: [Pattern; 22] = [
             Move { start: 10, faults: IS_AWAY, victims: Nth(2), hold: 75 },
         ],
     ),
-    // The kernel of a paused program still receives, so that replica may catch up from its sockets. This one cannot. The longer lag leaves
-    // time for an election, in case it was the leader.
+    // The kernel of a paused program still receives, so that replica may catch up from its sockets. This one cannot. The longer
+    // lag leaves time for an election, in case it was the leader.
     pattern(
         "one misses writes, one forgets, one is cut off",
         3,

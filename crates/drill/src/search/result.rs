@@ -152,7 +152,8 @@ impl RunResult {
     }
 }
 
-/// Returns the name under which a step counts as tested: that of its fault, if it got as far as its proof, or the title of its command.
+/// Returns the name under which a step counts as tested: that of its fault, if it got as far as its proof, or the title of its
+/// command.
 fn tested_name(step: &StepRecord) -> Option<String> {
     match &step.fault {
         Some(fault) if step.proven.is_some() => fault.preset_name().map(str::to_owned),
@@ -171,7 +172,8 @@ fn target_chosen_by_seed(record: &Record) -> Option<FaultTarget> {
     }
 }
 
-/// What these runs together leave open: the pods that they have not hit, and the warnings about the installation. One sentence each.
+/// What these runs together leave open: the pods that they have not hit, and the warnings about the installation. One sentence
+/// each.
 pub fn limits<'a>(runs: impl Iterator<Item = &'a RunResult> + Clone) -> Vec<String> {
     let coverage = Coverage::together(runs.clone().flat_map(|run| &run.coverage));
     let warnings: BTreeSet<&String> = runs.flat_map(|run| &run.warnings).collect();

@@ -1,7 +1,8 @@
-//! Reduces a drill that fails: it drops rounds and steps, then shortens faults, then uses fewer targets, while the same check still fails.
+//! Reduces a drill that fails: it drops rounds and steps, then shortens faults, then uses fewer targets, while the same check
+//! still fails.
 //!
-//! Runs are random. So one failure accepts a smaller drill, but only several passes reject it. The candidates take turns, because the
-//! first failure of any of them saves the remaining runs of all.
+//! Runs are random. So one failure accepts a smaller drill, but only several passes reject it. The candidates take turns, because
+//! the first failure of any of them saves the remaining runs of all.
 
 use crate::file::drill::{Drill, Expect};
 use crate::file::schedule::{Action, Step};
@@ -133,8 +134,8 @@ impl Shrinker {
         }
     }
 
-    /// Takes the result of the drill from `next`. A candidate that has failed the check becomes the best drill, and a phase without
-    /// further candidates ends. Returns whether `best` has changed, or has failed for the first time.
+    /// Takes the result of the drill from `next`. A candidate that has failed the check becomes the best drill, and a phase
+    /// without further candidates ends. Returns whether `best` has changed, or has failed for the first time.
     pub fn record(&mut self, result: &RunResult) -> bool {
         // Without a candidate, it was the turn of `best` itself.
         let turn = self.turn();

@@ -182,8 +182,8 @@ impl Summary {
         self.render().map_err(|error| ReportError::Page(error.to_string()))
     }
 
-    /// Returns the summary for the terminal: the failures, the runs that proved nothing, and what was tried. `options` are added to the
-    /// commands that it suggests.
+    /// Returns the summary for the terminal: the failures, the runs that proved nothing, and what was tried. `options` are added
+    /// to the commands that it suggests.
     pub fn text(&self, options: &str) -> String {
         let mut out = format!("{}, {}\n{}\n", self.drill, self.options(), self.headline);
         for failure in &self.failures {

@@ -1,4 +1,5 @@
-//! Which rows a fault gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only copy.
+//! Which rows a fault gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only
+//! copy.
 
 use crate::access::pods::{view, view_among};
 use crate::file::drill::Drill;

@@ -93,8 +93,8 @@ pub(crate) struct KubeLoad {
 }
 
 impl KubeLoad {
-    /// Lists the pods, for at most `timeout`, and starts to probe every endpoint if `probing` is on. Call it while the etcd load is
-    /// running, because it measures the API's response time.
+    /// Lists the pods, for at most `timeout`, and starts to probe every endpoint if `probing` is on. Call it while the etcd load
+    /// is running, because it measures the API's response time.
     pub(crate) async fn start(kube: Arc<dyn Kube>, clock: Clock, probing: ApiProbing, timeout: Duration) -> KubeLoad {
         let pods = list_pods(kube.as_ref(), timeout).await;
         let record = Arc::new(Mutex::new(KubeRecord { pods_before: Some(pods), ..KubeRecord::default() }));
@@ -157,8 +157,8 @@ struct Prober {
 }
 
 impl Prober {
-    /// Measures how fast the first endpoint responds, and then starts a task for each endpoint and kind of probe, and one that takes
-    /// samples. Starts nothing if there is no endpoint.
+    /// Measures how fast the first endpoint responds, and then starts a task for each endpoint and kind of probe, and one that
+    /// takes samples. Starts nothing if there is no endpoint.
     async fn spawn_all(self, endpoints: &[ApiEndpoint]) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         let Some(first) = endpoints.first() else { return tasks };

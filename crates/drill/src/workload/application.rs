@@ -153,7 +153,8 @@ impl LoadContext {
             if observation.is_some_and(|observation| observation.to <= self.clock.now()) {
                 return;
             }
-            // A probe without an address starts a process. A command hurries all the same during the observation, to make enough attempts.
+            // A probe without an address starts a process. A command hurries all the same during the observation, to make enough
+            // attempts.
             let is_frequent = probe.address().is_some() || (observation.is_some() && probe.command.is_some());
             sleep(if is_frequent { PROBE_PAUSE } else { PROCESS_PAUSE }).await;
         }
@@ -271,8 +272,8 @@ fn exits_without_log(history: &ApplicationHistory) -> Vec<(String, Exit)> {
 
 /// Waits until all probes pass and no owner lacks replicas. Calls `on_problem` as soon as there is one, and when it changes.
 ///
-/// A run does not judge what is broken at its start. So this also waits for what is known to have worked: everything after a setup,
-/// and otherwise the names in `healthy`.
+/// A run does not judge what is broken at its start. So this also waits for what is known to have worked: everything after a
+/// setup, and otherwise the names in `healthy`.
 ///
 /// # Errors
 /// The last problem after `deadline`. A mistake in the drill file ends the wait at once.

@@ -24,8 +24,8 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// After a failed write, a copy waits at least this long times the number of copies. A client usually reconnects then, and thousands
-/// of connections a second starve the API server of the controller that carries them.
+/// After a failed write, a copy waits at least this long times the number of copies. A client usually reconnects then, and
+/// thousands of connections a second starve the API server of the controller that carries them.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The conversation with one copy of the client, which is one process.
@@ -79,8 +79,8 @@ fn last_lines(printed: &[u8]) -> String {
     Failure::user("").with_output(printed).output
 }
 
-/// Reads the existing values, lets all copies add and read values until `stop`, and then does the final reads. The first copy does
-/// the first and the final reads.
+/// Reads the existing values, lets all copies add and read values until `stop`, and then does the final reads. The first copy
+/// does the first and the final reads.
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), CopyFailure> {
     copies[0].begin().await.map_err(|failure| CopyFailure { number: 0, failure })?;
     let mut working = Vec::new();

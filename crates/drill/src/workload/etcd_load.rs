@@ -26,8 +26,8 @@ pub(crate) struct LoadPlan {
     pub keys: Keys,
     /// Request timeout. It must be longer than etcd's own (5 s and two election timeouts), to receive etcd's final response.
     pub timeout: Duration,
-    /// Without a response after this time, the failover client turns to the next member. `EtcdLoad::set_failover_baseline` can raise
-    /// it.
+    /// Without a response after this time, the failover client turns to the next member. `EtcdLoad::set_failover_baseline` can
+    /// raise it.
     pub failover_after: Duration,
     /// The first member that the failover client uses.
     pub first: Member,
@@ -372,7 +372,8 @@ pub(crate) struct WriteStats {
     pub writes: usize,
     /// How many of them have succeeded.
     pub acked: usize,
-    /// Open writes count with their duration so far, because leaving them out would hide the slowest. Failed writes have no latency.
+    /// Open writes count with their duration so far, because leaving them out would hide the slowest. Failed writes have no
+    /// latency.
     pub latencies: Vec<Duration>,
 }
 
@@ -391,7 +392,8 @@ const MAX_P99: f64 = 0.25;
 /// outages.
 const MAX_INTERVAL: f64 = 0.2;
 
-/// Returns a longer interval for an overloaded cluster, or `None` if it is not overloaded, or if a longer interval could not detect outages.
+/// Returns a longer interval for an overloaded cluster, or `None` if it is not overloaded, or if a longer interval could not
+/// detect outages.
 ///
 /// The latency of single writes is no guide: with three VMs on two slow cores, one write takes 20 ms, but at a hundred per
 /// second each takes 200 ms, and elections happen without a fault.

@@ -36,8 +36,8 @@ pub(crate) async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &
     }
 }
 
-/// Reads the log from the best source that there is: the keys themselves if each was written once, or else a replay of etcd's history,
-/// or else, if that was compacted, the watches of the run. The error says why there is none.
+/// Reads the log from the best source that there is: the keys themselves if each was written once, or else a replay of etcd's
+/// history, or else, if that was compacted, the watches of the run. The error says why there is none.
 async fn try_read_log(
     etcd_cluster: &EtcdCluster,
     prefix: &str,
@@ -138,8 +138,8 @@ pub(crate) async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Inje
     after.processes = injector.processes().await.map_err(|error| error.to_string());
 }
 
-/// Reads the ID of each member, and its hash of the history up to a revision that all of them have. Tries again for a few seconds if
-/// the hashes differ or one is missing, and keeps the last result.
+/// Reads the ID of each member, and its hash of the history up to a revision that all of them have. Tries again for a few seconds
+/// if the hashes differ or one is missing, and keeps the last result.
 async fn read_hashes(etcd_cluster: &EtcdCluster, after: &mut FinalState) {
     for round in 0..HASH_ROUNDS {
         if round > 0 {

@@ -26,6 +26,8 @@ pub(crate) struct HostMeter {
 }
 
 impl HostMeter {
+    /// Starts a task that wakes at every beat. It records a stall if it wakes late, and otherwise any overload that `contention`
+    /// reports.
     pub(crate) fn start(contention: Contention, clock: Clock) -> HostMeter {
         let history = Arc::new(Mutex::new(HostHistory::default()));
         let mut task = JoinSet::new();
@@ -52,8 +54,8 @@ impl HostMeter {
     }
 }
 
-/// Measures the contention on this computer, from `/proc/stat`. It is 0 where that cannot be read. `workers` are the names that the VMs
-/// of the workers have in libvirt.
+/// Measures the contention on this computer, from `/proc/stat`. It is 0 where that cannot be read. `workers` are the names that
+/// the VMs of the workers have in libvirt.
 pub fn of_this_computer(workers: Vec<String>) -> Contention {
     let meter =
         Mutex::new(ContentionMeter { workers, last: Processors::read(), overloaded_beats: 0, worker_threads: Vec::new() });
@@ -70,7 +72,8 @@ struct ContentionMeter {
 }
 
 impl ContentionMeter {
-    /// Returns the percentage of time that threads have waited since the last call, and the part of it that the workers have caused.
+    /// Returns the percentage of time that threads have waited since the last call, and the part of it that the workers have
+    /// caused.
     fn measure(&mut self, now: Processors) -> (u8, u8) {
         let earlier = std::mem::replace(&mut self.last, now);
         let waiting = now.waiting_percent(earlier);

@@ -168,8 +168,8 @@ async fn next_message(stream: &mut WatchStream) -> Result<Option<WatchResponse>,
     stream.message().await
 }
 
-/// The revision of a progress notification: etcd has delivered all changes up to it. The confirmation of a new watch has no events
-/// either, but older changes may still follow it.
+/// The revision of a progress notification: etcd has delivered all changes up to it. The confirmation of a new watch has no
+/// events either, but older changes may still follow it.
 fn progress(message: &WatchResponse) -> Option<i64> {
     let is_notification = message.events().is_empty() && !message.created();
     message.header().filter(|_| is_notification).map(|header| header.revision())

@@ -37,10 +37,11 @@ pub trait Application: Send + Sync {
     /// Starts one copy of the user's client. `number` counts the copies from 0.
     ///
     /// # Errors
-    /// `Blame::User` if its URL names a missing Secret or a host outside the cluster. `Blame::KtcwVm` if no process can be started. A mistake in the command shows only later, when its pipes close.
+    /// `Blame::User` if its URL names a missing Secret or a host outside the cluster. `Blame::KtcwVm` if no process can be
+    /// started. A mistake in the command shows only later, when its pipes close.
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
-    /// Reads the Secrets that the drill refers to, and returns the keys with a new value. Probes and new copies of the client then
-    /// use that value. A Secret that is missing, or cannot be read, keeps its last one.
+    /// Reads the Secrets that the drill refers to, and returns the keys with a new value. Probes and new copies of the client
+    /// then use that value. A Secret that is missing, or cannot be read, keeps its last one.
     fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {
         Box::pin(async { Vec::new() })
     }

@@ -49,7 +49,8 @@ impl<'a> FinalRecovery<'a> {
         (0..self.usual.len()).any(|series| !history.usable(series, period).iter().any(|attempt| attempt.is_ok()))
     }
 
-    /// Whether the pods have had no problem and no restart in the last `STEADY` that the API has shown, all of it after the faults.
+    /// Whether the pods have had no problem and no restart in the last `STEADY` that the API has shown, all of it after the
+    /// faults.
     pub(super) fn pods_are_steady(&self, history: &ApplicationHistory) -> bool {
         let Some(last_frame_at) = history.last_frame_at else { return false };
         let period = Gap::since(last_frame_at.minus(STEADY));
@@ -74,8 +75,8 @@ pub(super) fn has_its_pods(history: &ApplicationHistory, record: &Record, now: A
     history.last_frame_at >= repaired && record.pod_history(&history.frames).problems(Gap::since(now)).is_empty()
 }
 
-/// The rules for the pause between two rounds, in which the client writes. The application must work throughout that pause, or settle
-/// afterwards. Otherwise the next fault would hide that it hangs, fails often or crashes.
+/// The rules for the pause between two rounds, in which the client writes. The application must work throughout that pause, or
+/// settle afterwards. Otherwise the next fault would hide that it hangs, fails often or crashes.
 pub(super) struct WritingPause<'a> {
     /// The record with the steps so far.
     pub record: &'a Record,

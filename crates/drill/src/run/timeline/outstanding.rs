@@ -1,4 +1,5 @@
-//! The acts that must still be performed to undo the faults of a run. The journal and the timers on the nodes are written from them.
+//! The acts that must still be performed to undo the faults of a run. The journal and the timers on the nodes are written from
+//! them.
 //!
 //! Overlapping steps share this list. Nothing in this file is async, so a borrow never lasts across an `.await`.
 

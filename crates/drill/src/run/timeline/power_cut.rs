@@ -1,5 +1,5 @@
-//! The parts of an injection that only power cuts and crashes have: the stall of the disks before them, and the real power cut after a
-//! crash that cannot be proven.
+//! The parts of an injection that only power cuts and crashes have: the stall of the disks before them, and the real power cut
+//! after a crash that cannot be proven.
 
 use super::inject::ProofTime;
 use super::steps::StepHandle;
@@ -19,8 +19,8 @@ use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
 impl Timeline<'_> {
-    /// Stalls the disks that the step has planned, all at once, so that the cut loses what was not flushed. Returns when it is time
-    /// for the cut. Afterwards, the step's plan has only the disks that really have stalled.
+    /// Stalls the disks that the step has planned, all at once, so that the cut loses what was not flushed. Returns when it is
+    /// time for the cut. Afterwards, the step's plan has only the disks that really have stalled.
     pub(super) async fn stall_disks(&self, step: StepHandle<'_>, script: &Script) -> Result<(), Failure> {
         let Some(mut stall) = step.read(|step| step.stall.clone()) else { return Ok(()) };
         if self.state.injector.skips_injection() {
@@ -50,7 +50,8 @@ impl Timeline<'_> {
         Ok(())
     }
 
-    /// Stalls one disk for `length`, and returns whether it has stalled. A failure is an error, unless an earlier fault explains it.
+    /// Stalls one disk for `length`, and returns whether it has stalled. A failure is an error, unless an earlier fault explains
+    /// it.
     async fn stall_disk(
         &self,
         step: StepHandle<'_>,
@@ -68,8 +69,8 @@ impl Timeline<'_> {
         Ok(matches!(stalled, Ok(Ok(()))))
     }
 
-    /// Records what the application has not flushed to this disk, if the step has planned such a sample. After an error, the sample
-    /// stays incomplete.
+    /// Records what the application has not flushed to this disk, if the step has planned such a sample. After an error, the
+    /// sample stays incomplete.
     async fn sample_disk(&self, step: StepHandle<'_>, node: &NodeName, disk: DataDisk, length: Duration) {
         if disk != DataDisk::Volumes {
             return;

@@ -26,7 +26,8 @@ const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 /// They also wait for at least this many election timeouts.
 const DEAD_MAN_ELECTIONS: u32 = 30;
 
-/// Returns the time from arming until the timers inside the targets repair the fault by themselves. They only fire if this program has died.
+/// Returns the time from arming until the timers inside the targets repair the fault by themselves. They only fire if this
+/// program has died.
 pub(crate) fn dead_man_timeout(hold: &DurationExpr, script: &Script, timing: &Timing) -> Duration {
     let margin = DEAD_MAN_MARGIN.max(timing.election() * DEAD_MAN_ELECTIONS);
     hold.of(timing) + margin + PROOF_TIMEOUT * 2 + script.allowance(timing)
@@ -40,8 +41,8 @@ struct FinalRepair {
 }
 
 impl Timeline<'_> {
-    /// Journals the repair of a script, and starts timers on its nodes that perform it after `timeout`, in case this process is killed.
-    /// Refuses a fault that would share its repair with an active one, because the first repair would end both.
+    /// Journals the repair of a script, and starts timers on its nodes that perform it after `timeout`, in case this process is
+    /// killed. Refuses a fault that would share its repair with an active one, because the first repair would end both.
     pub(crate) async fn ensure_repair(&self, script: &Script, timeout: Duration) -> Result<(), Failure> {
         let _only_step_that_arms = self.arming.lock().await;
         let now = self.state.clock.now();
@@ -57,7 +58,8 @@ impl Timeline<'_> {
         self.state.injector.arm(&timers.acts, delay).await.map_err(Failure::ours)
     }
 
-    /// Undoes the fault of one step. An act that fails stays outstanding for the final repair, and the step stays active until then.
+    /// Undoes the fault of one step. An act that fails stays outstanding for the final repair, and the step stays active until
+    /// then.
     pub(super) async fn repair_step(&self, step: StepHandle<'_>) {
         step.mark(Milestone::RepairStarted);
         let repair = step.script().repair;
@@ -98,8 +100,8 @@ impl Timeline<'_> {
         (result, record)
     }
 
-    /// Undoes whatever is left, and waits until the targets have booted. If that fails, the timers on the nodes stay armed, and the
-    /// result lists what is still there.
+    /// Undoes whatever is left, and waits until the targets have booted. If that fails, the timers on the nodes stay armed, and
+    /// the result lists what is still there.
     async fn repair_everything(&self) -> FinalRepair {
         let RunState { injector, .. } = *self.state;
         // An act whose step has panicked panics again here, and that must not prevent the repair.

@@ -1,7 +1,7 @@
 //! The records of the steps of a run, while those steps are in progress.
 //!
-//! Steps overlap, and each must see what the others have done so far, so they share one list. Only this file borrows that list, and
-//! nothing in it is async. A borrow therefore never lasts across an `.await`.
+//! Steps overlap, and each must see what the others have done so far, so they share one list. Only this file borrows that list,
+//! and nothing in it is async. A borrow therefore never lasts across an `.await`.
 
 use crate::history::step::{StepRecord, injected_acts};
 use ktcw_fault::active::is_needless_after_power_cut;

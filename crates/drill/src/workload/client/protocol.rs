@@ -81,8 +81,8 @@ impl Conversation<'_> {
         self.ask(request, &fields, timeout + TIME_TO_GIVE_UP).await
     }
 
-    /// Sends a request with these JSON fields, and returns its reply, or `None` if that does not come in time. Late replies to earlier
-    /// requests are recorded on the way.
+    /// Sends a request with these JSON fields, and returns its reply, or `None` if that does not come in time. Late replies to
+    /// earlier requests are recorded on the way.
     async fn ask(&mut self, request: Request, fields: &str, timeout: Duration) -> Result<Option<Reply>, Failure> {
         let id = self.requests.len();
         self.requests.push(request);

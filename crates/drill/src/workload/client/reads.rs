@@ -52,8 +52,8 @@ impl Conversation<'_> {
         Ok(())
     }
 
-    /// Makes one pass of final reads that should reach every replica: first repeatedly with this process, and then once through each
-    /// endpoint with a new one.
+    /// Makes one pass of final reads that should reach every replica: first repeatedly with this process, and then once through
+    /// each endpoint with a new one.
     async fn final_reads(&mut self, replicas: Replicas) -> Result<ReadProgress, Failure> {
         let LoadContext { timing, clock, .. } = self.context;
         let settle = self.client.settle.of(timing);
@@ -87,7 +87,8 @@ impl Conversation<'_> {
         (1..=count).map(|number| format!("endpoint {number} of {count} of a sticky or headless Service")).collect()
     }
 
-    /// Describes each endpoint behind the URL. A node may have returned as a cluster of its own, which the others know nothing about.
+    /// Describes each endpoint behind the URL. A node may have returned as a cluster of its own, which the others know nothing
+    /// about.
     fn endpoints_of_url(&self) -> Vec<String> {
         self.context.application.url_endpoints().iter().map(|endpoint| format!("a new client at {endpoint}")).collect()
     }
@@ -149,7 +150,8 @@ impl Conversation<'_> {
         }
     }
 
-    /// Records that reads have failed throughout `tried`, and returns the failure. It becomes ours if our connection was down meanwhile.
+    /// Records that reads have failed throughout `tried`, and returns the failure. It becomes ours if our connection was down
+    /// meanwhile.
     fn give_up_reading(&self, tried: Gap, failure: Failure) -> Failure {
         let mut history = self.context.history();
         history.writes.failed_read = Some(tried);
