@@ -17,33 +17,39 @@ pub(crate) const INSTANCE_LABELS: [&str; 5] = [
 /// Labels that Kubernetes copies from a node to its pods. Each of our workers is a zone, so they would give each replica a role of its own.
 pub(crate) const PLACEMENT_LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
-/// The labels that a pod shares with the other pods of its role.
-fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
+type Labels<'a> = BTreeMap<&'a String, &'a String>;
+
+/// The labels that a pod shares with the other pods of its role. A pod without such labels is a role of its own.
+fn role_labels(pod: &Pod) -> Labels<'_> {
+    let all: Labels = pod.metadata.labels.iter().flatten().filter(|(key, _)| !PLACEMENT_LABELS.contains(&key.as_str())).collect();
+    let mut shared = all.clone();
     // Operators often repeat the name of a pod in a label.
-    let is_shared = |(key, value): &(&String, &String)| {
-        !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref()
-    };
-    let all = || pod.metadata.labels.iter().flatten().filter(|(key, _)| !PLACEMENT_LABELS.contains(&key.as_str()));
-    if all().any(|label| is_shared(&label)) { all().filter(is_shared).collect() } else { all().collect() }
+    shared.retain(|key, value| !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref());
+    if shared.is_empty() { all } else { shared }
 }
 
-/// Running pods with the same labels have the same role, except those of Jobs. Each role is named by a selector that matches only its own
-/// pods: `app=db,!primary` if there are also pods with the labels `app=db,primary=yes`.
+/// Groups the running pods by their labels, except those of Jobs. Each role is named by a selector that matches only its own pods.
 pub(crate) fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
-    let permanent = || pods.iter().filter(|pod| view(pod, false).is_some_and(|pod| pod.owner.is_some()));
+    let permanent: Vec<&Pod> = pods.iter().filter(|pod| view(pod, false).is_some_and(|pod| pod.owner.is_some())).collect();
+    let all_labels: Vec<Labels> = permanent.iter().map(|pod| role_labels(pod)).collect();
     let mut roles: BTreeMap<String, Vec<&Pod>> = BTreeMap::new();
-    for pod in permanent() {
-        let own = role_labels(pod);
-        let with_more = permanent().map(role_labels).filter(|other| own.iter().all(|(key, value)| other.get(key) == Some(value)));
-        let excluded: BTreeSet<&String> =
-            with_more.filter_map(|other| other.into_keys().find(|key| !own.contains_key(key))).collect();
-        let terms = own.iter().map(|(key, value)| format!("{key}={value}")).chain(excluded.iter().map(|key| format!("!{key}")));
-        let selector = terms.collect::<Vec<_>>().join(",");
+    for (pod, labels) in permanent.iter().zip(&all_labels) {
+        let selector = exclusive_selector(labels, &all_labels);
         if !selector.is_empty() {
             roles.entry(selector).or_default().push(pod);
         }
     }
     roles
+}
+
+/// A selector for the pods with exactly these labels: `app=db,!primary` if there are also pods with the labels `app=db,primary=yes`.
+fn exclusive_selector(labels: &Labels, all_labels: &[Labels]) -> String {
+    let supersets = all_labels.iter().filter(|other| labels.iter().all(|(key, value)| other.get(key) == Some(value)));
+    let excluded: BTreeSet<&String> =
+        supersets.filter_map(|other| other.keys().copied().find(|key| !labels.contains_key(key))).collect();
+    let mut terms: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    terms.extend(excluded.iter().map(|key| format!("!{key}")));
+    terms.join(",")
 }
 
 /// Whether one of the pods has a claim or a host path.

@@ -19,13 +19,13 @@ use tokio_util::sync::CancellationToken;
 
 /// Receives each result as soon as it is known.
 pub trait RunObserver {
-    /// Called first, with the whole report, before it is shortened and saved.
+    /// Receives the whole report first, before it is shortened and saved.
     fn judged(&mut self, report: &Report);
-    /// The report as it is about to be saved.
+    /// Receives the report as it is about to be saved.
     fn json(&mut self, json: &str);
-    /// `page`: the HTML page, which only runs with an application get at once. `logs`: the file with the logs of that application.
+    /// Is called after the report has been saved. Only a run with an application has an HTML `page` and a file with its `logs`.
     fn saved(&mut self, run: &str, page: Option<PathBuf>, logs: Option<PathBuf>, hint: Option<String>);
-    /// Called instead of `saved`. The verdict stays valid.
+    /// Is called instead of `saved` if the report could not be saved. The verdict stays valid.
     fn save_failed(&mut self, why: &OpError);
 }
 
@@ -62,7 +62,7 @@ pub fn cancel_on_interrupt(mut interrupted: Stop) -> CancellationToken {
     let cancel = CancellationToken::new();
     let token = cancel.clone();
     tokio::spawn(async move {
-        if interrupted.wait_for(|yes| *yes).await.is_ok() {
+        if interrupted.wait_for(|is_interrupted| *is_interrupted).await.is_ok() {
             token.cancel();
         }
         // Keep the receiver: without one, the next Ctrl-C would end the process.
@@ -75,16 +75,22 @@ pub fn cancel_on_interrupt(mut interrupted: Stop) -> CancellationToken {
 pub fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: &Report) -> RunSummary {
     observer.judged(report);
     let run = &report.record.run;
-    let not_saved =
-        |error: OpError| OpError { message: format!("could not save the report of {run}: {}", error.message), ..error };
-    let path = save_report(env, observer, dir, report.clone()).map_err(|error| observer.save_failed(&not_saved(error)));
-    RunSummary::of(&report.record, &report.judgement, path.ok())
+    let path = match save_report(env, observer, dir, report.clone()) {
+        Ok(path) => Some(path),
+        Err(error) => {
+            observer.save_failed(&OpError { message: format!("could not save the report of {run}: {}", error.message), ..error });
+            None
+        }
+    };
+    RunSummary::of(&report.record, &report.judgement, path)
 }
 
-/// Returns the path of the JSON file.
+/// Saves the report as JSON, with a page and the logs if the run had an application. Returns the path of the JSON file.
 fn save_report(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: Report) -> Result<String, OpError> {
     let Shortened { report, json, left_out } = shortened(report, MAX_REPORT_BYTES).map_err(OpError::failed)?;
-    left_out.iter().for_each(|left_out| env.status(left_out));
+    if let Some(left_out) = &left_out {
+        env.status(left_out);
+    }
     observer.json(&json);
     let run = &report.record.run;
     let path = dir.save_report(&format!("{run}.json"), json.as_bytes())?.display().to_string();
@@ -92,13 +98,13 @@ fn save_report(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, repo
         Some(_) => Some(dir.save_report(&format!("{run}.html"), html(&report).map_err(OpError::failed)?.as_bytes())?),
         None => None,
     };
-    let logs = Some(report.logs()).filter(|logs| !logs.is_empty());
-    let logs = logs.map(|logs| dir.save_report(&format!("{run}.log"), logs.as_bytes())).transpose()?;
+    let log_text = report.logs();
+    let logs = if log_text.is_empty() { None } else { Some(dir.save_report(&format!("{run}.log"), log_text.as_bytes())?) };
     observer.saved(run, page, logs, hint(&report, &path));
     Ok(path)
 }
 
-/// Ctrl-C gives the same exit code before and during a fault.
+/// Chooses the exit code of an error. Ctrl-C gives the same exit code before and during a fault.
 fn kind(error: &RunError) -> Kind {
     match error {
         RunError::NoTarget(_) | RunError::Unusable(Failure { blame: Blame::User, .. }) => Kind::Usage,
@@ -107,6 +113,7 @@ fn kind(error: &RunError) -> Kind {
     }
 }
 
+/// The machine-readable reason of an error, if it has one.
 fn reason(error: &RunError) -> Option<Reason> {
     match error {
         RunError::NoTarget(NoTarget::Members { .. } | NoTarget::ControlPlanes { .. }) => Some(Reason::TooFewControllers),
