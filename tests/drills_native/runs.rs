@@ -1,7 +1,7 @@
 //! Runs single drills for the tests of this suite, and prints one line for each.
 
 use crate::cluster::Cluster;
-use ktcw_drill::check::limit::{OVERLOADED, STALLED};
+use ktcw_drill::check::excuse::{OVERLOADED, STALLED};
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::record::Record;

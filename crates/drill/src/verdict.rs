@@ -11,12 +11,15 @@ use crate::check::availability::Availability;
 use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::etcd::EtcdResults;
 use crate::check::etcd::upgrade::v1_versions_changed;
+use crate::check::excuse::Excuse;
 use crate::check::fault;
 use crate::check::id::CheckId;
 use crate::check::restarts::Restart;
 use crate::check::result::{Check, Weight};
+use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::record::Record;
+use crate::history::step::StepRecord;
 use crate::history::writes::Findings;
 use ktcw_fault::model::clock::At;
 use ktcw_model::event::Verdict;
@@ -81,7 +84,7 @@ impl Judgement {
         self.deciding_checks().map(|check| check.id.as_str()).collect()
     }
 
-    /// Why a PASS says nothing about lost writes. `None`: it does, or the run has not passed.
+    /// Why a PASS says nothing about lost writes. Returns `None` if it does say something, or if the run has not passed.
     pub fn caveat(&self) -> Option<MissedClaims> {
         self.coverage.as_ref()?.missed_claims.filter(|_| self.result == DrillOutcome::Pass)
     }
@@ -92,92 +95,160 @@ impl Judgement {
     }
 }
 
-/// The same record always gives the same judgement.
+/// Runs all checks that apply to a run, and decides its verdict. The same record always gives the same judgement.
 pub fn judge(record: &Record) -> Judgement {
-    let repaired = fault::repaired(record);
-    let (mut checks, mut availability, mut data, mut etcd) = (Vec::new(), Vec::new(), None, None);
-    if !record.is_control {
-        checks.extend(
-            record
-                .upgrade
-                .as_ref()
-                .map_or_else(|| fault::proven(record), |upgrade| Some(v1_versions_changed(upgrade).weighing(Weight::Premise))),
-        );
-    }
-    checks.extend(record.steps.iter().filter_map(|step| fault::failed_step(record, step)));
-    let restarts = record.application.as_ref().map(|application| check::restarts::find(record, application)).unwrap_or_default();
-    if record.watches_etcd() {
-        let (own, results) = check::etcd::check(record, checks.iter().all(|proof| proof.verdict == Verdict::Pass));
-        checks.extend(own);
-        etcd = Some(results);
-    }
-    if let Some(application) = &record.application {
-        if let Some(client) = &record.drill.client {
-            let (own, findings) = check::data::check(record, &application.writes, repaired.verdict == Verdict::Pass);
-            checks.extend(own);
-            let since = if record.is_control { At::ZERO } else { record.marks.fault().from };
-            checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
-            checks.extend(check::data::all_replicas(record, application, &client.may_leave));
-            checks.extend(check::data::other_server(record, application));
-            data = findings;
-        }
-        checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(record, application)));
-        let (own, figures) = check::availability::check(record, application);
-        checks.extend(own.into_iter().chain(check::pods::check(record, application)));
-        checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject.is_some()));
-        checks.extend(check::restarts::check(record, &restarts));
-        checks.extend(fault::rounds(record, application, &checks));
-        availability = figures;
-    }
-    checks.extend((!record.is_control).then_some(repaired));
-    checks.push(check::host::check(record));
+    let mut evidence = Evidence::gather(record);
     // A run that never started has nothing to show but the reason.
     if record.aborted.is_some() && record.marks.end.is_none() {
-        checks.clear();
+        evidence.checks.clear();
     }
-    // A failed command may have been what should end the outage, such as a promotion. And a drain may have had no room for its pods.
-    let excuse = record
-        .steps
-        .iter()
-        .find(|step| step.fault.is_none() && step.failure.is_some() || step.not_applicable().is_some() && step.has_begun());
-    for check in &mut checks {
-        if check.too_slow || check.id == CheckId::Failures {
-            *check = check.clone().unless_explained(excuse.map(|step| format!("{} has failed", step.title)));
-        }
-        check.waived |= record.drill.expect.waive.iter().any(|id| id == check.id.as_str());
-        check.blame = match check.verdict {
-            Verdict::Pass => None,
-            Verdict::Fail => check.blame.or(Some(Blame::Application)),
-            _ => check.blame.or(Some(Blame::KtcwVm)),
-        };
+    let Evidence { checks, availability, data, restarts, etcd } = evidence;
+    let mut checks: Vec<Check> = checks.into_iter().map(|check| finalized(record, check)).collect();
+    let (result, reasons) = decide(record, &mut checks);
+    Judgement {
+        result,
+        blame: reasons.first().and_then(|reason| reason.blame),
+        reasons: reasons.into_iter().map(|reason| reason.text).collect(),
+        checks,
+        availability,
+        data,
+        coverage: record.application.as_ref().and_then(|application| Coverage::of(record, application)),
+        restarts,
+        etcd,
     }
-    let (result, causes) = decide(record, &mut checks);
-    let (blame, reasons) = (causes.first().and_then(|(blame, _)| *blame), causes.into_iter().map(|(_, reason)| reason).collect());
-    let coverage = record.application.as_ref().and_then(|application| Coverage::of(record, application));
-    Judgement { result, reasons, blame, checks, availability, data, coverage, restarts, etcd }
 }
 
-/// Returns the verdict, and its reasons with their blames. Marks the checks behind them.
-fn decide(record: &Record, checks: &mut [Check]) -> (DrillOutcome, Vec<(Option<Blame>, String)>) {
-    let prefix = if record.is_control { "without any fault: " } else { "" };
-    let mut those = |applies: fn(&Check) -> bool| {
-        checks.iter_mut().for_each(|check| check.decides = !check.waived && check.verdict != Verdict::Pass && applies(check));
-        let deciding = checks.iter().filter(|check| check.decides);
-        deciding.map(|check| (check.blame, format!("{prefix}{}", check.reason()))).collect::<Vec<_>>()
+/// The checks of a run in the order of its report, and the figures that were computed for them.
+#[derive(Default)]
+struct Evidence {
+    checks: Vec<Check>,
+    availability: Vec<Availability>,
+    data: Option<Findings>,
+    restarts: Vec<Restart>,
+    etcd: Option<EtcdResults>,
+}
+
+impl Evidence {
+    /// Checks the faults, then etcd and the application if the run has watched them, and finally the repair and the host.
+    fn gather(record: &Record) -> Evidence {
+        let mut evidence = Evidence::default();
+        if !record.is_control {
+            evidence.checks.extend(match &record.upgrade {
+                Some(upgrade) => Some(v1_versions_changed(upgrade).weighing(Weight::Premise)),
+                None => fault::proven(record),
+            });
+        }
+        evidence.checks.extend(record.steps.iter().filter_map(|step| fault::failed_step(record, step)));
+        if record.watches_etcd() {
+            let (checks, results) = check::etcd::check(record, &evidence.checks);
+            evidence.checks.extend(checks);
+            evidence.etcd = Some(results);
+        }
+        if let Some(application) = &record.application {
+            evidence.add_client(record, application);
+            evidence.add_application(record, application);
+        }
+        if !record.is_control {
+            evidence.checks.push(fault::repaired(record));
+        }
+        evidence.checks.push(check::host::check(record));
+        evidence
+    }
+
+    /// Adds the checks of what the client has written and read, if the drill has a client.
+    fn add_client(&mut self, record: &Record, application: &ApplicationHistory) {
+        let Some(client) = &record.drill.client else { return };
+        let (checks, findings) = check::data::check(record, &application.writes);
+        self.checks.extend(checks);
+        self.data = findings;
+        if let Some(consistency) = client.reads {
+            let since = if record.is_control { At::ZERO } else { record.marks.fault().from };
+            self.checks.push(check::data::interim_reads(&application.writes, consistency, since));
+        }
+        self.checks.extend(check::data::all_replicas(record, application, &client.may_leave));
+        self.checks.extend(check::data::other_server(record, application));
+    }
+
+    /// Adds the user's own check, and the checks of the application's availability and pods.
+    fn add_application(&mut self, record: &Record, application: &ApplicationHistory) {
+        if record.drill.check.is_some() {
+            self.checks.push(check::data::final_check(record, application));
+        }
+        let (checks, figures) = check::availability::check(record, application);
+        self.checks.extend(checks);
+        self.availability = figures;
+        self.checks.extend(check::pods::check(record, application));
+        if record.marks.inject.is_some() {
+            self.checks.extend(fault::missed_the_application(record, application));
+        }
+        self.restarts = check::restarts::find(record, application);
+        self.checks.extend(check::restarts::check(record, &self.restarts));
+        self.checks.extend(fault::rounds(record, application, &self.checks));
+    }
+}
+
+/// Applies what all checks have in common: the excuse of a failed step, the drill's waivers, and the default blame.
+fn finalized(record: &Record, mut check: Check) -> Check {
+    if check.too_slow || check.id == CheckId::Failures {
+        let failed_step = record.steps.iter().find(|step| may_have_prolonged_outage(step));
+        check = check.unless_explained(failed_step.map(|step| Excuse::other(format!("{} has failed", step.title))));
+    }
+    check.waived |= record.drill.expect.waive.iter().any(|id| id == check.id.as_str());
+    check.blame = match check.verdict {
+        Verdict::Pass => None,
+        Verdict::Fail => check.blame.or(Some(Blame::Application)),
+        Verdict::Unknown => check.blame.or(Some(Blame::KtcwVm)),
     };
-    let violated = those(|check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail);
+    check
+}
+
+/// A failed command may have been what should end the outage, such as a promotion. And a drain may have had no room for its pods.
+fn may_have_prolonged_outage(step: &StepRecord) -> bool {
+    let is_failed_command = step.fault.is_none() && step.failure.is_some();
+    let was_abandoned = step.not_applicable().is_some() && step.has_begun();
+    is_failed_command || was_abandoned
+}
+
+/// One reason why a run has not passed.
+struct Reason {
+    blame: Option<Blame>,
+    text: String,
+}
+
+/// Applies the rule at the top of this file. Returns the verdict with its reasons, and marks the checks behind them.
+fn decide(record: &Record, checks: &mut [Check]) -> (DrillOutcome, Vec<Reason>) {
+    let violated = mark_deciding(record, checks, Check::violates_guarantee);
     if !violated.is_empty() {
         return (DrillOutcome::Fail, violated);
     }
-    let aborted = record.aborted.iter().map(|why| (Some(why.blame), format!("the run ended early: {why}")));
-    let unfounded: Vec<_> = aborted.chain(those(|check| check.weight == Weight::Premise)).collect();
+
+    let mut unfounded = Vec::new();
+    if let Some(why) = &record.aborted {
+        unfounded.push(Reason { blame: Some(why.blame), text: format!("the run ended early: {why}") });
+    }
+    unfounded.extend(mark_deciding(record, checks, |check| check.weight == Weight::Premise));
     if !unfounded.is_empty() {
         return (DrillOutcome::Invalid, unfounded);
     }
-    let failed = those(|check| check.verdict == Verdict::Fail);
+
+    let failed = mark_deciding(record, checks, |check| check.verdict == Verdict::Fail);
     if !failed.is_empty() {
         return (if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail }, failed);
     }
-    let unknown = those(|_| true);
+
+    let unknown = mark_deciding(record, checks, |_| true);
     (if unknown.is_empty() { DrillOutcome::Pass } else { DrillOutcome::Invalid }, unknown)
+}
+
+/// Marks exactly those checks as deciding that have not passed, are not waived, and satisfy `applies`. Returns a reason for each.
+fn mark_deciding(record: &Record, checks: &mut [Check], applies: fn(&Check) -> bool) -> Vec<Reason> {
+    let prefix = if record.is_control { "without any fault: " } else { "" };
+    let mut reasons = Vec::new();
+    for check in checks {
+        check.decides = !check.waived && check.verdict != Verdict::Pass && applies(check);
+        if check.decides {
+            reasons.push(Reason { blame: check.blame, text: format!("{prefix}{}", check.reason()) });
+        }
+    }
+    reasons
 }

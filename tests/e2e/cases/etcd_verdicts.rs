@@ -2,7 +2,7 @@
 
 use crate::support::application::{Application, reasons, report_of};
 use crate::support::rig::{Rig, virsh};
-use ktcw_drill::check::limit::OVERLOADED;
+use ktcw_drill::check::excuse::OVERLOADED;
 use ktcw_drill::history::failure::Blame;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use std::sync::atomic::{AtomicBool, Ordering};

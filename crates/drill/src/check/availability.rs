@@ -1,9 +1,10 @@
 //! Judges each probe, and the client's writes like one more probe: how long they were down, and whether they have recovered.
 
 use crate::check::etcd::gaps::gaps;
+use crate::check::excuse::Excuse;
 use crate::check::id::CheckId;
-use crate::check::limit::{DISCONNECTED, Limit, OVERLOADED, TOO_SLOW};
-use crate::check::result::{Check, Weight};
+use crate::check::limit::Limit;
+use crate::check::result::{Check, Question, Weight};
 use crate::file::application::SeriesLimits;
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::{Attempt, Tally, is_unreliable, is_worse, recovered_at, within};
@@ -14,12 +15,9 @@ use crate::history::step::StepRecord;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap, human};
 use ktcw_fault::model::time_bounds::DurationExpr;
-use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-
-const ALWAYS: Gap = Gap { from: At::ZERO, to: At(u64::MAX) };
 
 /// The figures of one probe, or of the client's writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,225 +36,300 @@ pub struct Availability {
     pub(crate) after: Tally,
 }
 
-/// Each client is judged by itself, but only the worst results of all clients are returned.
+/// Judges each probe, and the client's writes. Each copy of the client is judged by itself, but only their worst results are returned.
 pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, Vec<Availability>) {
-    let (mut checks, mut figures): (Vec<Check>, Vec<Availability>) = Default::default();
-    for (index, limits) in record.drill.series().into_iter().enumerate() {
-        let (attempts, usual) = (application.usable(index, ALWAYS), application.usual(index, record.first_fault()));
-        let blind_spots = if had_blackout(record) { Vec::new() } else { application.blind_spots(index) };
-        let series = Series { record, application, index, limits, attempts, usual, blind_spots };
-        let mut own = vec![series.without_a_fault()];
-        if let Some(observation) = application.observation {
-            own.extend((!record.is_control).then(|| series.recovery(observation)));
-            own.push(series.gap(observation));
-            let in_each_round =
-                |most| record.round_periods().into_iter().map(|round| series.failures(most, round)).collect::<Vec<_>>();
-            own.extend(series.limits.max_failures.into_iter().flat_map(in_each_round).max_by_key(Check::severity));
-        }
-        let mut own_figures = application.observation.map(|observation| series.figures(observation));
-        if index > record.drill.probes.len() {
-            let so_far = checks.split_off(checks.len() - own.len());
-            own = own.into_iter().zip(so_far).map(|(own, other)| std::cmp::max_by_key(own, other, Check::severity)).collect();
-            own_figures =
-                own_figures.into_iter().chain(figures.pop()).max_by_key(|one| (one.recovery.is_none(), one.outage.length()));
-        }
-        checks.extend(own);
-        figures.extend(own_figures);
+    let all_limits = record.drill.series().into_iter().enumerate();
+    let mut results: Vec<SeriesResult> =
+        all_limits.map(|(index, limits)| Series::new(record, application, index, limits).judge()).collect();
+    let clients = results.split_off(record.drill.probes.len());
+    results.extend(clients.into_iter().reduce(SeriesResult::worst));
+
+    let mut checks = Vec::new();
+    let mut figures = Vec::new();
+    for result in results {
+        checks.extend(result.checks);
+        figures.extend(result.figures);
     }
     (checks, figures)
 }
 
-/// Without power on any node, the application is down as surely as our connection.
-fn had_blackout(record: &Record) -> bool {
-    let mut off = record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
-    off.any(|off| record.nodes.iter().all(|node| off.contains(node)))
+/// The checks and figures of one series.
+struct SeriesResult {
+    checks: Vec<Check>,
+    /// The figures are `None` if the run ended before its observation.
+    figures: Option<Availability>,
 }
 
+impl SeriesResult {
+    /// Takes the worse result of each check from two clients, which have the same checks in the same order.
+    fn worst(earlier: SeriesResult, later: SeriesResult) -> SeriesResult {
+        // Of two equal results, both `max_by_key` return the second, which is that of the earlier client.
+        let pairs = later.checks.into_iter().zip(earlier.checks);
+        let both_figures = later.figures.into_iter().chain(earlier.figures);
+        SeriesResult {
+            checks: pairs.map(|(later, earlier)| std::cmp::max_by_key(later, earlier, Check::severity)).collect(),
+            figures: both_figures.max_by_key(|figures| (figures.recovery.is_none(), figures.outage.length())),
+        }
+    }
+}
+
+/// Whether a fault has cut the power of all nodes. The application is then down as surely as our connection.
+fn had_blackout(record: &Record) -> bool {
+    let mut power_cuts = record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
+    power_cuts.any(|off| record.nodes.iter().all(|node| off.contains(node)))
+}
+
+/// The attempts of one probe, or the writes of one client, with their limits.
 struct Series<'a> {
     record: &'a Record,
     application: &'a ApplicationHistory,
+    /// The position of the series in the drill and in the history.
     index: usize,
     limits: SeriesLimits,
+    /// All attempts, except those for which we are to blame.
     attempts: Vec<&'a Attempt>,
+    /// How often the series fails without a fault.
     usual: Tally,
+    /// The periods in which a failure of ours kept the series from seeing the application.
     blind_spots: Vec<Gap>,
 }
 
-impl Series<'_> {
-    fn title(&self, what: &str) -> String {
-        format!("{what} of {}", self.limits.name)
+impl<'a> Series<'a> {
+    fn new(record: &'a Record, application: &'a ApplicationHistory, index: usize, limits: SeriesLimits) -> Series<'a> {
+        Series {
+            record,
+            application,
+            index,
+            limits,
+            attempts: application.usable(index, Gap::since(At::ZERO)),
+            usual: application.usual(index, record.first_fault()),
+            blind_spots: if had_blackout(record) { Vec::new() } else { application.blind_spots(index) },
+        }
+    }
+
+    fn judge(&self) -> SeriesResult {
+        let mut checks = vec![self.without_a_fault()];
+        let Some(observation) = self.application.observation else { return SeriesResult { checks, figures: None } };
+        if !self.record.is_control {
+            checks.push(self.recovery(observation));
+        }
+        checks.push(self.longest_outage(observation));
+        if let Some(max_failures) = self.limits.max_failures {
+            let rounds = self.record.round_periods().into_iter();
+            checks.extend(rounds.map(|round| self.failures(max_failures, round)).max_by_key(Check::severity));
+        }
+        SeriesResult { checks, figures: Some(self.figures(observation)) }
+    }
+
+    fn question(&self, id: CheckId, what: &str) -> Question {
+        Question::new(id, format!("{what} of {}", self.limits.name))
     }
 
     fn limit(&self, bound: &DurationExpr) -> Limit<'_> {
         Limit::of(bound, self.record).disconnected_during(&self.blind_spots)
     }
 
-    /// The premise that it worked in the control run, or before the first fault.
-    fn without_a_fault(&self) -> Check {
-        let period = Gap { from: At::ZERO, to: self.record.first_fault() };
-        let attempts = &self.application.baseline(self.index, period.to);
-        let is_broken = match self.application.control.get(self.index) {
-            Some(control) => is_worse(attempts, *control) || !attempts.iter().any(|attempt| attempt.is_ok()),
-            None => is_unreliable(attempts),
-        };
-        let verdict = if is_broken { Verdict::Unknown } else { Verdict::Pass };
-        let check = Check::new(CheckId::Baseline, &self.title("failures without a fault"), verdict, describe(attempts));
-        let is_ours = attempts.is_empty() && !self.blind_spots.is_empty()
-            || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.measured().to), ..period });
-        check.weighing(Weight::Premise).blaming(if is_ours { Blame::KtcwVm } else { Blame::Application })
+    /// When the limits begin to apply: with the first fault, or with the load in a control run.
+    fn judged_from(&self) -> At {
+        if self.record.is_control { self.record.marks.measured().from } else { self.record.first_fault() }
     }
 
-    /// For each pause of the schedule, how long it needed to recover, at most until the next fault. `None`: it was still down at the
-    /// end of the run.
-    fn recoveries(&self, observation: Gap) -> Option<Vec<Gap>> {
-        let recovered = |pause: Gap| recovered_at(&self.attempts, pause, self.usual);
-        let has_fault = |from: At, to: At| self.record.fault_starts().any(|began| (from..=to).contains(&began));
-        let (mut recoveries, mut pauses) = (Vec::new(), self.record.pauses(observation.to).into_iter().peekable());
+    /// Whether the host's delay of an attempt is too short to explain a timeout. A slow host explains no other failure.
+    fn is_harmless(&self, delay: Duration) -> bool {
+        delay * 2 < self.limits.timeout.of(&self.record.environment.timing)
+    }
+
+    /// Checks the premise that the series worked in the control run, or before the first fault.
+    fn without_a_fault(&self) -> Check {
+        let first_fault = self.record.first_fault();
+        let attempts = self.application.baseline(self.index, first_fault);
+        let is_broken = match self.application.control.get(self.index) {
+            Some(control) => is_down(&attempts, *control),
+            None => is_unreliable(&attempts),
+        };
+        let question = self.question(CheckId::Baseline, "failures without a fault");
+        let check = if is_broken { question.unknown(describe(&attempts)) } else { question.pass(describe(&attempts)) };
+        let was_blind = attempts.is_empty() && !self.blind_spots.is_empty();
+        let period = Gap { from: At::ZERO, to: first_fault.min(self.record.marks.measured().to) };
+        let blame = if was_blind || self.record.host.was_starved(period) { Blame::KtcwVm } else { Blame::Application };
+        check.weighing(Weight::Premise).blaming(blame)
+    }
+
+    /// For each pause of the schedule, how long the series needed to recover, at most until the next fault. The last pause lasts
+    /// until `end`. Returns `None` if the series was still down then.
+    fn recoveries(&self, end: At) -> Option<Vec<Gap>> {
+        let mut recoveries = Vec::new();
+        let mut pauses = self.record.pauses(end).into_iter().peekable();
         while let Some(mut pause) = pauses.next() {
             // A command does not restart the clock of an outage that is already going on.
-            while recovered(pause).is_none()
-                && let Some(next) = pauses.next_if(|next| !has_fault(pause.to, next.from))
+            while recovered_at(&self.attempts, pause, self.usual).is_none()
+                && let Some(next) = pauses.next_if(|next| !self.has_fault_begun(pause.to, next.from))
             {
                 pause.to = next.to;
             }
-            recoveries.push(Gap { to: recovered(pause).or(pauses.peek().map(|_| pause.to))?, ..pause });
+            let recovered = match recovered_at(&self.attempts, pause, self.usual) {
+                Some(moment) => moment,
+                None if pauses.peek().is_some() => pause.to,
+                None => return None,
+            };
+            recoveries.push(Gap { from: pause.from, to: recovered });
         }
         Some(recoveries)
     }
 
+    fn has_fault_begun(&self, from: At, to: At) -> bool {
+        self.record.fault_starts().any(|began| (from..=to).contains(&began))
+    }
+
+    /// Checks that the series works during the observation, and that each of its recoveries was quick enough.
     fn recovery(&self, observation: Gap) -> Check {
-        let (title, limit) = (self.title("recovery"), self.limit(&self.limits.recover));
+        let question = self.question(CheckId::Recovery, "recovery");
+        let limit = self.limit(&self.limits.recover);
         let observed = within(&self.attempts, observation);
-        let disconnected = &self.application.disconnected;
-        let is_cut_short = disconnected.iter().any(|gap| gap.from < observation.to && gap.to >= observation.to);
-        if observed.is_empty() || is_cut_short || overlap(observation, disconnected) * 2 > observation.length() {
-            return Check::new(CheckId::Recovery, &title, Verdict::Unknown, format!("it was not observed: {DISCONNECTED}"));
+        if observed.is_empty() || self.has_connection_spoiled(observation) {
+            let excuse = Excuse::disconnected();
+            return question.unknown(format!("it was not observed: {excuse}")).because_of(&excuse);
         }
-        let has_not_recovered = |attempts: &[&Attempt]| is_worse(attempts, self.usual) || !attempts.iter().any(|one| one.is_ok());
-        if !has_not_recovered(observed) {
-            // Failures in the observation have just been found to be chance.
-            let until_first_success = observed.iter().find(|attempt| attempt.is_ok()).map_or(observation.to, |first| first.ended);
-            let recoveries = self.recoveries(Gap { to: until_first_success.plus(Duration::from_micros(1)), ..observation });
-            return limit.check(CheckId::Recovery, &title, &recoveries.unwrap_or_default());
+        if !is_down(observed, self.usual) {
+            // Failures in the observation have just been found to be chance, so the search ends with its first success.
+            let first_success = observed.iter().find(|attempt| attempt.is_ok()).map_or(observation.to, |first| first.ended);
+            let recoveries = self.recoveries(first_success.plus(Duration::from_micros(1)));
+            return limit.check(&question, &recoveries.unwrap_or_default());
         }
         let waited = Gap { from: self.record.faults_ended(), to: observation.from };
-        let (after, usual) = (human(waited.length()), self.usual);
-        let seen =
-            format!("it has not recovered {after} after the fault: {}; without a fault, {usual} failed", describe(observed));
-        let timeout = self.limits.timeout.of(&self.record.environment.timing);
+        let seen = format!(
+            "it has not recovered {} after the fault: {}; without a fault, {} failed",
+            human(waited.length()),
+            describe(observed),
+            self.usual
+        );
+        question.fail(seen).expecting(limit.expected()).unless_explained(self.excuse_for_no_recovery(waited, observed))
+    }
+
+    /// Whether our connection was down at the end of the observation, or for most of it.
+    fn has_connection_spoiled(&self, observation: Gap) -> bool {
+        let disconnected = &self.application.disconnected;
+        let is_cut_short = disconnected.iter().any(|gap| gap.from < observation.to && gap.to >= observation.to);
+        is_cut_short || overlap(observation, disconnected) * 2 > observation.length()
+    }
+
+    /// Blames the host or our connection, if they have taken most of the wait, or if the `observed` attempts fail only on a busy host.
+    fn excuse_for_no_recovery(&self, waited: Gap, observed: &[&Attempt]) -> Option<Excuse> {
+        let host = &self.record.host;
+        let wait = self.application.probes_wait;
+        if wait == Wait::Starved {
+            return Some(if overlap(waited, &self.application.disconnected) > host.delay(waited) {
+                Excuse::disconnected_for("most of that time")
+            } else {
+                Excuse::overloaded("for most of that time")
+            });
+        }
         // An application that is still down after the whole wait may keep its workers busy by itself.
-        let delay = if self.application.probes_wait == Wait::TimedOut { HostHistory::foreign_delay } else { HostHistory::delay };
+        let delay = if wait == Wait::TimedOut { HostHistory::foreign_delay } else { HostHistory::delay };
         let on_a_quiet_host: Vec<&Attempt> =
-            observed.iter().copied().filter(|attempt| delay(&self.record.host, attempt.time()) * 2 < timeout).collect();
-        let explanation = match self.application.probes_wait {
-            Wait::Starved if overlap(waited, disconnected) > self.record.host.delay(waited) => {
-                Some(format!("{DISCONNECTED} for most of that time"))
-            }
-            Wait::Starved => Some(format!("{OVERLOADED} for most of that time: {TOO_SLOW}")),
-            _ if on_a_quiet_host.is_empty() || !has_not_recovered(&on_a_quiet_host) => {
-                Some(format!("{OVERLOADED} during these attempts: {TOO_SLOW}"))
-            }
-            _ => None,
-        };
-        Check { expected: limit.expected(), ..Check::new(CheckId::Recovery, &title, Verdict::Fail, seen) }
-            .unless_explained(explanation)
+            observed.iter().copied().filter(|attempt| self.is_harmless(delay(host, attempt.time()))).collect();
+        (on_a_quiet_host.is_empty() || !is_down(&on_a_quiet_host, self.usual))
+            .then(|| Excuse::overloaded("during these attempts"))
     }
 
     /// The times between two successes. The stall before a power cut does not count: a correct program must wait for its disk.
     fn gaps(&self, observation: Gap) -> Vec<Gap> {
         let all = self.application.attempts.get(self.index).into_iter().flatten();
         let successes: Vec<At> = all.filter(|attempt| attempt.is_ok()).map(|attempt| attempt.ended).collect();
-        let from = if self.record.is_control { self.record.marks.measured().from } else { self.record.first_fault() };
         let stalls = merged(self.record.steps.iter().filter_map(StepRecord::stalled).collect());
-        let without_stalls = |gap: Gap| Gap { from: gap.from.plus(overlap(gap, &stalls)), ..gap };
-        gaps(&successes, from, observation.to).into_iter().map(without_stalls).collect()
+        let with_stalls = gaps(&successes, self.judged_from(), observation.to);
+        with_stalls.into_iter().map(|gap| Gap { from: gap.from.plus(overlap(gap, &stalls)), ..gap }).collect()
     }
 
+    /// The longest gap, after each has been shortened by the time in which we could not see the application.
     fn outage(&self, observation: Gap) -> Gap {
-        let seen = |gap: Gap| Gap { to: gap.to.minus(overlap(gap, &self.blind_spots)), ..gap };
-        self.gaps(observation).into_iter().map(seen).max_by_key(|gap| gap.length()).unwrap_or(observation)
+        let seen = self.gaps(observation).into_iter().map(|gap| Gap { to: gap.to.minus(overlap(gap, &self.blind_spots)), ..gap });
+        seen.max_by_key(|gap| gap.length()).unwrap_or(observation)
     }
 
     /// From when on a gap is the result of a fault that lets a correct program stop. Only the limit for its recovery applies then.
     fn excused_from(&self, gap: Gap) -> Option<At> {
-        // The repair is a power cut, whose effects last until the recovery. A later fault is judged as usual.
-        let end = |step: Gap| self.record.fault_starts().filter(|began| *began > step.to).min().unwrap_or(At(u64::MAX));
-        let steps = self.record.steps.iter().filter(|step| step.may_stop_programs());
-        steps
-            .filter_map(StepRecord::span)
-            .filter(|step| step.from < gap.to && (gap.from < step.to || gap.to <= end(*step)))
-            .map(|step| step.from.max(gap.from))
-            .min()
+        let faults = self.record.steps.iter().filter(|step| step.may_stop_programs()).filter_map(StepRecord::span);
+        faults.filter(|fault| self.may_have_caused(*fault, gap)).map(|fault| fault.from.max(gap.from)).min()
     }
 
-    fn gap(&self, observation: Gap) -> Check {
-        let title = self.title("longest outage");
-        match &self.limits.max_gap {
-            Some(bound) => {
-                let counted = |gap: Gap| Gap { to: self.excused_from(gap).unwrap_or(gap.to), ..gap };
-                self.limit(bound).check(
-                    CheckId::Gap,
-                    &title,
-                    &self.gaps(observation).into_iter().map(counted).collect::<Vec<_>>(),
-                )
-            }
-            None => Check::new(CheckId::Gap, &title, Verdict::Pass, human(self.outage(observation).length())),
+    /// Whether a gap overlaps a fault, or lies between it and the next one. The repair of these faults is a power cut, whose effects
+    /// last until the recovery.
+    fn may_have_caused(&self, fault: Gap, gap: Gap) -> bool {
+        let next_fault = self.record.fault_starts().filter(|began| *began > fault.to).min();
+        fault.from < gap.to && (gap.from < fault.to || next_fault.is_none_or(|next| gap.to <= next))
+    }
+
+    /// Checks the gaps against `max_gap`. Without that limit, it only reports the longest one.
+    fn longest_outage(&self, observation: Gap) -> Check {
+        let question = self.question(CheckId::Gap, "longest outage");
+        let Some(bound) = &self.limits.max_gap else { return question.pass(human(self.outage(observation).length())) };
+        let counted: Vec<Gap> =
+            self.gaps(observation).into_iter().map(|gap| Gap { to: self.excused_from(gap).unwrap_or(gap.to), ..gap }).collect();
+        self.limit(bound).check(&question, &counted)
+    }
+
+    /// Whether a correct program may fail this attempt, because its disk was stalled or a fault has let it stop.
+    fn may_fail(&self, attempt: &Attempt) -> bool {
+        let mut stalls = self.record.steps.iter().filter_map(StepRecord::stalled);
+        stalls.any(|stall| (stall.from..stall.to).contains(&attempt.ended)) || self.excused_from(attempt.time()).is_some()
+    }
+
+    /// Checks `max_failures` for one round. Every failure from the first step on counts, even a single hiccup, unless a correct
+    /// program may fail at that time.
+    fn failures(&self, max_failures: usize, round: Gap) -> Check {
+        let period = Gap { from: self.judged_from().max(round.from), to: self.record.marks.measured().to.min(round.to) };
+        let attempts: Vec<&Attempt> =
+            self.attempts.iter().copied().filter(|attempt| (period.from..round.to).contains(&attempt.ended)).collect();
+        let failed: Vec<&Attempt> =
+            attempts.iter().copied().filter(|attempt| !attempt.is_ok() && !self.may_fail(attempt)).collect();
+
+        let mut seen = format!("{} of {}{}", failed.len(), attempts.len(), self.record.in_round(round.to));
+        if let Some(Attempt { sent, failure: Some(why), .. }) = failed.first() {
+            seen += &format!(", first at {:.1} s: {why}", sent.seconds());
         }
-    }
-
-    /// Counts every failure of a round from the first step on, even a single hiccup. The exceptions are those of `max_gap`.
-    fn failures(&self, most: usize, round: Gap) -> Check {
-        let Record { steps, host, environment, is_control, marks, .. } = self.record;
-        let period = if *is_control { marks.measured() } else { Gap { from: self.record.first_fault(), ..marks.measured() } };
-        let period = Gap { from: period.from.max(round.from), to: period.to.min(round.to) };
-        let is_excused = |attempt: &Attempt| {
-            steps.iter().filter_map(StepRecord::stalled).any(|stall| (stall.from..stall.to).contains(&attempt.ended))
-                || self.excused_from(attempt.time()).is_some()
-        };
-        let attempts = || self.attempts.iter().filter(|attempt| (period.from..round.to).contains(&attempt.ended));
-        let failed: Vec<_> =
-            attempts().filter(|attempt| !is_excused(attempt)).filter_map(|it| Some((it.time(), it.failure.as_ref()?))).collect();
-        let first =
-            failed.first().map(|(time, why)| format!(", first at {:.1} s: {why}", time.from.seconds())).unwrap_or_default();
-        let seen = format!("{} of {}{}{first}", failed.len(), attempts().count(), self.record.in_round(round.to));
-        let check = |verdict, seen: &str| Check {
-            expected: Some(format!("≤ {most}")),
-            ..Check::new(CheckId::Failures, &self.title("failed attempts"), verdict, seen)
-        };
-        if failed.len() > most {
-            // A slow host explains only timeouts.
-            let timeout = self.limits.timeout.of(&environment.timing);
-            let on_a_quiet_host = failed.iter().filter(|(time, _)| host.delay(*time) * 2 < timeout).count();
-            check(Verdict::Fail, &seen)
-                .unless_explained((on_a_quiet_host <= most).then(|| format!("{OVERLOADED} during these attempts: {TOO_SLOW}")))
+        let question = self.question(CheckId::Failures, "failed attempts");
+        let expected = format!("≤ {max_failures}");
+        if failed.len() > max_failures {
+            let on_a_quiet_host =
+                failed.iter().filter(|attempt| self.is_harmless(self.record.host.delay(attempt.time()))).count();
+            let excuse = (on_a_quiet_host <= max_failures).then(|| Excuse::overloaded("during these attempts"));
+            question.fail(seen).expecting(expected).unless_explained(excuse)
         } else if overlap(period, &self.blind_spots).is_zero() {
-            check(Verdict::Pass, &seen)
+            question.pass(seen).expecting(expected)
         } else {
-            check(Verdict::Unknown, &format!("{seen}, but {DISCONNECTED} for a part of the run"))
+            let excuse = Excuse::disconnected_for("a part of the run");
+            question.unknown(format!("{seen}, but {excuse}")).expecting(expected).because_of(&excuse)
         }
     }
 
     fn figures(&self, observation: Gap) -> Availability {
         let is_back = !is_worse(within(&self.attempts, observation), self.usual);
-        let recoveries = self.recoveries(observation).filter(|_| is_back).unwrap_or_default();
-        let inject = self.record.first_fault();
-        let recovered = recoveries.last().map_or(observation.to, |last| last.to).max(inject);
+        let recoveries = self.recoveries(observation.to).filter(|_| is_back).unwrap_or_default();
+        let first_fault = self.record.first_fault();
+        let recovered = recoveries.last().map_or(observation.to, |last| last.to).max(first_fault);
         Availability {
             name: self.limits.name.clone(),
             outage: self.outage(observation),
-            recovery: recoveries.into_iter().max_by_key(|one| one.length()),
+            recovery: recoveries.into_iter().max_by_key(|recovery| recovery.length()),
             usual: self.usual,
-            during: Tally::of(within(&self.attempts, Gap { from: inject, to: recovered })),
+            during: Tally::of(within(&self.attempts, Gap { from: first_fault, to: recovered })),
             after: Tally::of(within(&self.attempts, Gap { from: recovered, to: observation.to })),
         }
     }
 }
 
-/// `40 of 200 attempts failed (HTTP 500)`.
+/// Whether the attempts fail more often than `usual`, or none of them succeeds.
+fn is_down(attempts: &[&Attempt], usual: Tally) -> bool {
+    is_worse(attempts, usual) || !attempts.iter().any(|attempt| attempt.is_ok())
+}
+
+/// Returns a phrase such as `40 of 200 attempts failed (HTTP 500)`, with the message of the last failure.
 fn describe(attempts: &[&Attempt]) -> String {
-    let last_failure = attempts.iter().rev().find_map(|attempt| attempt.failure.as_ref());
-    match last_failure {
-        _ if attempts.is_empty() => "there was no attempt".to_owned(),
+    if attempts.is_empty() {
+        return "there was no attempt".to_owned();
+    }
+    match attempts.iter().rev().find_map(|attempt| attempt.failure.as_ref()) {
         Some(failure) => format!("{} attempts failed ({failure})", Tally::of(attempts)),
         None => format!("none of {} attempts failed", attempts.len()),
     }

@@ -55,11 +55,11 @@ struct Strike<'a> {
 }
 
 impl Coverage {
-    /// `None`: no fault has begun.
+    /// Computes the coverage of one run. Returns `None` if no fault has begun.
     pub(crate) fn of(record: &Record, application: &ApplicationHistory) -> Option<Coverage> {
         let strikes: Vec<Strike> = record.steps.iter().filter_map(|step| Strike::of(step, application)).collect();
-        let first = strikes.first()?.step.began()?;
-        let data_pods: Vec<&PodState> = application.pods_at(first).iter().filter(|pod| pod.keeps_data()).collect();
+        let first_fault = strikes.first()?.step.began()?;
+        let data_pods: Vec<&PodState> = application.pods_at(first_fault).iter().filter(|pod| pod.keeps_data()).collect();
         let never_hit = data_pods.iter().filter(|pod| !strikes.iter().any(|strike| strike.reaches_claims_of(pod)));
         Some(Coverage {
             hit: merged(strikes.iter().flat_map(Strike::hit_pods)),
@@ -71,7 +71,7 @@ impl Coverage {
         })
     }
 
-    /// What several runs from the same snapshot have covered together. `None`: there is no run.
+    /// What several runs from the same snapshot have covered together. Returns `None` if there is no run.
     pub fn together<'a>(runs: impl IntoIterator<Item = &'a Coverage>) -> Option<Coverage> {
         runs.into_iter().cloned().reduce(|earlier, later| Coverage {
             hit: merged(earlier.hit.into_iter().chain(later.hit)),
@@ -82,7 +82,7 @@ impl Coverage {
         })
     }
 
-    /// Such as "db-1 (not taking the writes)", or "db-0 (taking the writes), db-1".
+    /// Lists the pods that were hit, such as "db-1 (not taking the writes)", or "db-0 (taking the writes), db-1".
     pub fn describe_hit(&self) -> String {
         let has_write_pod = self.hit.iter().any(|pod| pod.takes_writes == Some(true));
         let describe = |pod: &HitPod| match pod.takes_writes {
@@ -108,7 +108,7 @@ impl Coverage {
 }
 
 impl<'a> Strike<'a> {
-    /// `None`: the step is a command, or has not taken effect.
+    /// Returns `None` if the step is a command, or has not taken effect.
     fn of(step: &'a StepRecord, application: &'a ApplicationHistory) -> Option<Strike<'a>> {
         let fault = step.fault.as_ref().filter(|_| step.failure.is_none())?;
         let pods = application.pods_at(step.began()?).iter().filter(|pod| pod.active && is_hit(pod, fault, step));
@@ -119,13 +119,13 @@ impl<'a> Strike<'a> {
         self.pods.iter().any(|pod| pod.keeps_data())
     }
 
-    /// A pod's successor has the same claims, but maybe another name.
+    /// Whether the fault has reached all claims of this pod. It may have hit the pod's successor, which has the same claims.
     fn reaches_claims_of(&self, pod: &PodState) -> bool {
         let reached: BTreeSet<&String> = self.pods.iter().filter(|hit| hit.keeps_data()).flat_map(|hit| &hit.claims).collect();
         pod.claims.iter().all(|claim| reached.contains(claim))
     }
 
-    /// Leaves out the bystanders on a node, unless there is nothing else.
+    /// The pods that the report names. It leaves out the bystanders on a node, unless the fault has hit nothing else.
     fn hit_pods(&self) -> Vec<HitPod> {
         let write_pod = self.step.write_pod.as_ref().and_then(|found| found.as_ref().ok());
         let matters = |pod: &PodState| pod.keeps_data() || is_chosen(pod, self.step) || write_pod == Some(&pod.name);
@@ -139,16 +139,17 @@ fn is_chosen(pod: &PodState, step: &StepRecord) -> bool {
     step.chosen.pods.iter().any(|chosen| chosen.uid == pod.uid)
 }
 
+/// Whether the fault was aimed at this pod, or has reached it through its node.
 fn is_hit(pod: &PodState, fault: &Fault, step: &StepRecord) -> bool {
     if !fault.hits_nodes() {
         return is_chosen(pod, step);
     }
     // A crash spares the pods without a volume on its disk.
     let is_spared = step.crash.as_ref().is_some_and(|crash| !pod.containers.iter().any(|id| crash.containers.contains(id)));
-    !is_spared && step.chosen.nodes.iter().any(|node| node.to_string() == pod.node)
+    !is_spared && pod.is_on_any(&step.chosen.nodes)
 }
 
-/// Names each pod once. It was taking the writes if it was at any of its faults.
+/// Names each pod once. A pod counts as taking the writes if it did so at any of its faults.
 fn merged(pods: impl Iterator<Item = HitPod>) -> Vec<HitPod> {
     let mut merged: Vec<HitPod> = Vec::new();
     for pod in pods {
@@ -160,8 +161,9 @@ fn merged(pods: impl Iterator<Item = HitPod>) -> Vec<HitPod> {
     merged
 }
 
+/// Says why the run has reached no claim. If it has power cuts, only those count, because only they lose unflushed data.
 fn missed_claims(record: &Record, strikes: &[Strike], data_pods: &[&PodState]) -> Option<MissedClaims> {
-    let cuts: Vec<&Strike> = strikes.iter().filter(|strike| strike.step.fault.as_ref().is_some_and(Fault::is_cut)).collect();
+    let cuts: Vec<&Strike> = strikes.iter().filter(|strike| strike.step.is_cut()).collect();
     // Without a client, the drill is about an outage, and the application may store nothing.
     let has_client = record.drill.client.is_some();
     if cuts.is_empty() {

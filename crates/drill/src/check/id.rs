@@ -28,11 +28,11 @@ pub enum CheckId {
     Effect,
     /// A probe, or the client, works without a fault.
     Baseline,
-    /// It works again in time.
+    /// A probe, or the client, works again in time.
     Recovery,
-    /// Its longest outage.
+    /// The longest outage of a probe, or of the client.
     Gap,
-    /// Its number of failed attempts.
+    /// The number of failed attempts of a probe, or of the client.
     Failures,
     /// The pods are as they should be after the fault.
     Pods,
@@ -54,7 +54,7 @@ pub enum CheckId {
     Absent,
     /// A read during the run has succeeded.
     Reads,
-    /// Such a read lacked an acknowledged write.
+    /// A read during the run lacked an acknowledged write.
     Stale,
     /// The user's own check.
     Check,
@@ -124,7 +124,7 @@ pub enum CheckId {
 }
 
 impl CheckId {
-    /// As in reports.
+    /// Returns the ID as reports spell it.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -132,6 +132,11 @@ impl CheckId {
     /// Whether it is one of etcd's invariants, I1 to I11.
     pub(crate) fn is_invariant(self) -> bool {
         (CheckId::I1..=CheckId::I11).contains(&self)
+    }
+
+    /// Whether a run has one such check for each probe, and one for the client's writes.
+    pub(crate) fn is_per_probe(self) -> bool {
+        matches!(self, CheckId::Baseline | CheckId::Recovery | CheckId::Gap | CheckId::Failures)
     }
 }
 

@@ -1,63 +1,78 @@
 //! Whether each owner of pods has its replicas again, and keeps them. One replica may answer all probes while another is broken.
 
+use crate::check::excuse::{Excuse, SLOW_BOOT};
 use crate::check::host::starved;
 use crate::check::id::CheckId;
-use crate::check::limit::{OVERLOADED, SLOW_BOOT, TOO_SLOW};
-use crate::check::result::Check;
+use crate::check::result::{Check, Question};
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::STEADY;
-use crate::history::pods::Exit;
+use crate::history::pods::{Exit, PodHistory};
 use crate::history::record::Record;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 
-/// `None`: the run ended before its observation.
+/// Checks that no replica is missing and no pod restarts, from the start of the observation to the end of the run.
+/// Returns `None` if the run ended before its observation.
 pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
     let observation = application.observation?;
-    let check = |verdict, seen: String| Check::new(CheckId::Pods, "ready replicas", verdict, seen);
+    let question = Question::new(CheckId::Pods, "ready replicas");
     let Some(last_frame_at) = application.last_frame_at.filter(|at| *at >= observation.to) else {
-        return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
+        return Some(question.unknown("the API did not answer at the end of the observation"));
     };
     let pods = record.pod_history(&application.frames);
     // The final reads and the check belong to the run, so the frames after the observation count too.
-    let period = Gap { from: if record.is_control { record.marks.measured().from } else { observation.from }, to: At(u64::MAX) };
-    let (mut problems, restarted) = (pods.problems(period), pods.restarted(period));
+    let period = Gap::since(if record.is_control { record.marks.measured().from } else { observation.from });
+    let restarted = pods.restarted(period);
+    let mut problems = pods.problems(period);
     problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
     if problems.is_empty() && application.pods_wait == Wait::RecoveredLate {
-        let seen = format!("they needed more than {}, but {SLOW_BOOT}: {TOO_SLOW}", record.drill.recovery.pods);
-        return Some(check(Verdict::Unknown, seen));
+        let excuse = Excuse::slow_host(SLOW_BOOT);
+        let seen = format!("they needed more than {}, but {excuse}", record.drill.recovery.pods);
+        return Some(question.unknown(seen).because_of(&excuse));
     }
     if problems.is_empty() {
-        let all = pods.replicas(period.to).into_iter().map(|one| format!("{} of {} of {}", one.ready, one.wanted, one.owner));
-        let ignored = pods.ignored().into_iter().map(|owner| format!("not counting {owner}, which had none before"));
-        let incomplete =
-            pods.incomplete_before().map(|name| format!("not counting the state of {name}, which was incomplete before"));
-        let seen: Vec<String> = all.chain(ignored).chain(incomplete).collect();
-        return Some(check(
-            Verdict::Pass,
-            if seen.is_empty() { "the namespace has no pods".to_owned() } else { seen.join(", ") },
-        ));
+        return Some(question.pass(describe_replicas(&pods, period.to)));
     }
+
+    let failure = question.fail(examples(&problems));
+    if application.pods_wait == Wait::TimedOut {
+        return Some(failure.expecting(format!("all within {}, from recovery.pods", record.drill.recovery.pods)));
+    }
+    // A slow host can get a container killed by its liveness probe, but it does not make one crash.
     let has_crashed = restarted.iter().any(|pod| !pod.exits.iter().any(Exit::was_killed));
-    let was_observed = !pods.problems(observation).is_empty() || !pods.restarted(observation).is_empty();
-    let troubled = if was_observed { observation } else { Gap { from: observation.to.minus(STEADY), to: last_frame_at } };
-    let explanation = match application.pods_wait {
-        _ if has_crashed => None,
-        Wait::TimedOut => None,
+    if has_crashed {
+        return Some(failure);
+    }
+    let began_in_observation = !pods.problems(observation).is_empty() || !pods.restarted(observation).is_empty();
+    let trouble = if began_in_observation { observation } else { Gap { from: observation.to.minus(STEADY), to: last_frame_at } };
+    let excuse = match application.pods_wait {
         Wait::Skipped if !record.is_control => {
-            Some("the run did not wait for pods, because a probe had not recovered".to_owned())
+            Some(Excuse::other("the run did not wait for pods, because a probe had not recovered"))
         }
-        Wait::Starved => Some(format!("{OVERLOADED} for most of the wait: {TOO_SLOW}")),
+        Wait::Starved => Some(Excuse::overloaded("for most of the wait")),
         // Kubernetes' own probes time out on a starved host.
-        Wait::Skipped | Wait::Recovered | Wait::RecoveredLate => starved(record, troubled).or_else(|| {
-            // Kubernetes may notice a silent node only after the repair.
-            let mut not_ready =
-                application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);
-            not_ready.next().map(|node| format!("{node} itself became NotReady during the observation"))
-        }),
+        _ => starved(record, trouble).or_else(|| node_became_not_ready(application, period.from)),
     };
-    let expected = (application.pods_wait == Wait::TimedOut)
-        .then(|| format!("all within {}, from recovery.pods", record.drill.recovery.pods));
-    Some(Check { expected, ..check(Verdict::Fail, examples(&problems)) }.unless_explained(explanation))
+    Some(failure.unless_explained(excuse))
+}
+
+/// Lists the ready replicas of each owner at one moment, and the owners of which nothing is expected.
+fn describe_replicas(pods: &PodHistory, moment: At) -> String {
+    let mut parts = Vec::new();
+    for replicas in pods.replicas(moment) {
+        parts.push(format!("{} of {} of {}", replicas.ready, replicas.wanted, replicas.owner));
+    }
+    for owner in pods.ignored() {
+        parts.push(format!("not counting {owner}, which had none before"));
+    }
+    for name in pods.incomplete_before() {
+        parts.push(format!("not counting the state of {name}, which was incomplete before"));
+    }
+    if parts.is_empty() { "the namespace has no pods".to_owned() } else { parts.join(", ") }
+}
+
+/// Kubernetes may notice a silent node only after the repair, and then calls its pods not ready.
+fn node_became_not_ready(application: &ApplicationHistory, since: At) -> Option<Excuse> {
+    let node = application.frames.iter().filter(|frame| frame.at >= since).find_map(|frame| frame.not_ready_nodes.first())?;
+    Some(Excuse::other(format!("{node} itself became NotReady during the observation")))
 }

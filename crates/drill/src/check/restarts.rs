@@ -1,18 +1,17 @@
 //! Finds the containers that have ended although no fault has ended them, such as a replica that crashes when it loses its peer.
 
+use crate::check::excuse::Excuse;
 use crate::check::host::starved;
 use crate::check::id::CheckId;
-use crate::check::result::Check;
+use crate::check::result::{Check, Question};
 use crate::history::application::ApplicationHistory;
 use crate::history::log::shape;
-use crate::history::pods::{Exit, PodState, new_exits};
+use crate::history::pods::{Exit, NewExit, PodHistory, new_exits};
 use crate::history::record::Record;
 use crate::history::step::{StepRecord, injected_acts};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_model::event::Verdict;
 use ktcw_model::plural::{counted, examples};
-use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -40,79 +39,90 @@ impl fmt::Display for Restart {
     }
 }
 
-/// A sentence for each way in which a container has ended, with its last lines below it, indented. No line is shown twice.
+/// Returns a sentence for each way in which a container has ended, with its last log lines indented below it. No line is shown twice.
 pub fn describe<'a>(restarts: impl IntoIterator<Item = &'a Restart>) -> Vec<String> {
     let mut groups: Vec<Vec<&Restart>> = Vec::new();
-    let kind = |Restart { exit, .. }: &Restart| (exit.container.clone(), exit.code, exit.reason.clone());
     for restart in restarts {
-        match groups.iter_mut().find(|group| kind(group[0]) == kind(restart)) {
+        match groups.iter_mut().find(|group| group[0].exit.is_like(&restart.exit)) {
             Some(group) => group.push(restart),
             None => groups.push(vec![restart]),
         }
     }
     let mut shown = BTreeSet::new();
-    let describe_group = |group: Vec<&Restart>| {
-        let others = if group.len() > 1 {
-            format!(", and {} like that", counted(group.len() - 1, "other restart"))
-        } else {
-            String::new()
-        };
-        let log = group.iter().map(|restart| &restart.log).find(|log| !log.is_empty()).into_iter().flatten();
-        log.filter(|line| shown.insert(shape(line)))
-            .fold(format!("{}{others}", group[0]), |text, line| format!("{text}\n    {line}"))
-    };
-    groups.into_iter().map(describe_group).collect()
+    groups.iter().map(|group| describe_group(group, &mut shown)).collect()
 }
 
-/// In the order of their times. Leaves out the owners that were down before the first fault.
+/// Describes similar restarts by the first of them. It quotes only the log lines whose shapes are not yet in `shown`.
+fn describe_group(group: &[&Restart], shown: &mut BTreeSet<String>) -> String {
+    let mut text = group[0].to_string();
+    if group.len() > 1 {
+        text += &format!(", and {} like that", counted(group.len() - 1, "other restart"));
+    }
+    let first_log = group.iter().map(|restart| &restart.log).find(|log| !log.is_empty());
+    for line in first_log.into_iter().flatten() {
+        if shown.insert(shape(line)) {
+            text += &format!("\n    {line}");
+        }
+    }
+    text
+}
+
+/// Finds the restarts that no fault has caused, in the order of their times. Leaves out the owners that were down before the first fault.
 pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
-    let (pods, acts) = (record.pod_history(&application.frames), injected_acts(&record.steps));
-    let is_explained = |(at, pod, exit): &(At, &PodState, &Exit)| {
-        let is_on = |nodes: &[NodeName]| nodes.iter().any(|node| node.to_string() == pod.node);
-        let has_ended_it = |act: &Act| match act {
-            // By its liveness probe. It may handle that SIGTERM after the repair.
-            Act::PausePod { pod } => pod.containers.contains(&exit.id) && (exit.was_killed() || exit.code == 0),
-            _ => exit.ended_with_its_node() && is_on(act.powers_off()),
-        };
-        let lets_it_stop = |step: &StepRecord| {
-            let was_active = step.span().is_some_and(|span| (span.from..=span.to).contains(at));
-            step.may_stop_programs() && is_on(&step.chosen.nodes) && was_active
-        };
-        pods.has_ended(std::slice::from_ref(&exit.id))
-            || acts.iter().any(|(_, act)| has_ended_it(act))
-            || record.steps.iter().any(lets_it_stop)
-            || pod.owner.as_deref().is_some_and(|owner| pods.ignored().contains(&owner))
-    };
-    let describe = |(at, pod, exit): (At, &PodState, &Exit)| Restart {
-        at,
-        pod: pod.name.clone(),
-        exit: exit.clone(),
-        log: application.exit_logs.get(&exit.id).cloned().unwrap_or_default(),
-    };
-    new_exits(&application.frames).into_iter().filter(|exit| !is_explained(exit)).map(describe).collect()
+    let pods = record.pod_history(&application.frames);
+    let unexplained = new_exits(&application.frames).into_iter().filter(|new| !is_explained(record, &pods, new));
+    unexplained
+        .map(|NewExit { at, pod, exit }| Restart {
+            at,
+            pod: pod.name.clone(),
+            exit: exit.clone(),
+            log: application.exit_logs.get(&exit.id).cloned().unwrap_or_default(),
+        })
+        .collect()
 }
 
-/// `None`: the drill sets no limit.
+/// Whether a fault has ended the container or allowed it to exit, or nothing is expected of its owner.
+fn is_explained(record: &Record, pods: &PodHistory, new: &NewExit) -> bool {
+    pods.has_ended(std::slice::from_ref(&new.exit.id))
+        || injected_acts(&record.steps).iter().any(|(_, act)| has_caused(act, new))
+        || record.steps.iter().any(|step| has_allowed(step, new))
+        || new.pod.owner.as_deref().is_some_and(|owner| pods.ignored().contains(&owner))
+}
+
+/// Whether an act has ended the container indirectly, through a liveness probe or with its node.
+fn has_caused(act: &Act, NewExit { pod, exit, .. }: &NewExit) -> bool {
+    match act {
+        // A paused container fails its liveness probe. It may handle that SIGTERM after the repair, and then exit with 0.
+        Act::PausePod { pod: paused } => paused.containers.contains(&exit.id) && (exit.was_killed() || exit.code == 0),
+        _ => exit.ended_with_its_node() && pod.is_on_any(act.powers_off()),
+    }
+}
+
+/// Whether the container has exited on a target of this step, while the fault allowed a correct program to do that.
+fn has_allowed(step: &StepRecord, NewExit { at, pod, .. }: &NewExit) -> bool {
+    let was_active = step.span().is_some_and(|span| (span.from..=span.to).contains(at));
+    step.may_stop_programs() && pod.is_on_any(&step.chosen.nodes) && was_active
+}
+
+/// Checks `recovery.max_restarts` in each round, and returns the worst result. Returns `None` if the drill sets no limit.
 pub(crate) fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
-    let most = record.drill.recovery.max_restarts?;
-    let of_round = |round: Gap| {
-        let own: Vec<&Restart> = restarts.iter().filter(|restart| (round.from..round.to).contains(&restart.at)).collect();
-        check_round(record, &own, most)
-    };
-    record.round_periods().into_iter().map(of_round).max_by_key(Check::severity)
+    let max_restarts = record.drill.recovery.max_restarts?;
+    let rounds = record.round_periods().into_iter();
+    rounds.map(|round| check_round(record, restarts, round, max_restarts)).max_by_key(Check::severity)
 }
 
-fn check_round(record: &Record, restarts: &[&Restart], most: usize) -> Check {
-    let verdict = if restarts.len() <= most { Verdict::Pass } else { Verdict::Fail };
-    let seen = if restarts.is_empty() { "none".to_owned() } else { examples(restarts) };
+fn check_round(record: &Record, all: &[Restart], round: Gap, max_restarts: usize) -> Check {
+    let restarts: Vec<&Restart> = all.iter().filter(|restart| (round.from..round.to).contains(&restart.at)).collect();
+    let seen = if restarts.is_empty() { "none".to_owned() } else { examples(&restarts) };
+    // A liveness probe times out on a starved host.
     let killed = restarts.iter().filter(|restart| restart.exit.was_killed());
-    let excuses: Vec<String> =
+    let excuses: Vec<Excuse> =
         killed.filter_map(|restart| starved(record, Gap { from: restart.at.minus(LIVENESS), to: restart.at })).collect();
-    let check = Check {
-        expected: Some(format!("≤ {most}")),
-        ..Check::new(CheckId::Restarts, "restarts that no fault caused", verdict, seen)
-    };
-    check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most))
+    let unexcused = restarts.len() - excuses.len();
+    Question::new(CheckId::Restarts, "restarts that no fault caused")
+        .pass_if(restarts.len() <= max_restarts, seen)
+        .expecting(format!("≤ {max_restarts}"))
+        .unless_explained(excuses.into_iter().next().filter(|_| unexcused <= max_restarts))
 }
 
 #[cfg(test)]

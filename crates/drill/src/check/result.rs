@@ -1,5 +1,6 @@
 //! The result of one check, and how much it weighs in the verdict.
 
+use crate::check::excuse::{Excuse, ExcuseKind};
 use crate::check::id::CheckId;
 use crate::history::failure::Blame;
 use ktcw_model::event::Verdict;
@@ -46,48 +47,111 @@ pub struct Check {
     /// It is among the reasons of the verdict.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub decides: bool,
+    /// The kind of excuse that has made the check `unknown`. A saved report has the excuse only as text, in `seen`.
+    #[serde(skip)]
+    pub(crate) excuse: Unsaved<Option<ExcuseKind>>,
 }
 
-impl Check {
-    /// An expectation.
-    pub(crate) fn new(id: CheckId, title: &str, verdict: Verdict, seen: impl Display) -> Check {
-        let (title, seen) = (title.to_owned(), seen.to_string());
+/// A value that is not saved with a report. Comparisons ignore it, so that a report equals its saved copy.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Unsaved<T>(pub T);
+
+impl<T> PartialEq for Unsaved<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Eq for Unsaved<T> {}
+
+/// A check that has no result yet. Each method answers the question, with `seen` as the evidence.
+pub(crate) struct Question {
+    id: CheckId,
+    title: String,
+}
+
+impl Question {
+    pub(crate) fn new(id: CheckId, title: impl Into<String>) -> Question {
+        Question { id, title: title.into() }
+    }
+
+    /// Returns a check with this verdict, and the weight of an expectation.
+    pub(crate) fn answer(&self, verdict: Verdict, seen: impl Display) -> Check {
         Check {
-            id,
-            title,
+            id: self.id,
+            title: self.title.clone(),
             verdict,
             weight: Weight::Expectation,
             blame: None,
-            seen,
+            seen: seen.to_string(),
             expected: None,
             waived: false,
             too_slow: false,
             decides: false,
+            excuse: Unsaved(None),
         }
     }
 
+    pub(crate) fn pass(&self, seen: impl Display) -> Check {
+        self.answer(Verdict::Pass, seen)
+    }
+
+    pub(crate) fn fail(&self, seen: impl Display) -> Check {
+        self.answer(Verdict::Fail, seen)
+    }
+
+    pub(crate) fn unknown(&self, seen: impl Display) -> Check {
+        self.answer(Verdict::Unknown, seen)
+    }
+
+    /// Passes if the condition holds, and fails otherwise.
+    pub(crate) fn pass_if(&self, condition: bool, seen: impl Display) -> Check {
+        if condition { self.pass(seen) } else { self.fail(seen) }
+    }
+}
+
+impl Check {
     pub(crate) fn weighing(self, weight: Weight) -> Check {
         Check { weight, ..self }
     }
 
-    /// Without this, a failure is the application's, and missing evidence is ours.
+    pub(crate) fn expecting(self, expected: impl Display) -> Check {
+        Check { expected: Some(expected.to_string()), ..self }
+    }
+
+    /// Overrides the default, which blames the application for a failure, and ktcw-vm for missing evidence.
     pub(crate) fn blaming(self, blame: Blame) -> Check {
         Check { blame: Some(blame), ..self }
     }
 
-    /// Turns a failure into `unknown`, if the host or our connection can explain it.
-    pub(crate) fn unless_explained(self, explanation: Option<impl Display>) -> Check {
-        match explanation.filter(|_| self.verdict == Verdict::Fail) {
-            Some(why) => {
-                Check { verdict: Verdict::Unknown, too_slow: false, seen: format!("{}, but {why}", self.finding()), ..self }
+    /// Notes why the check is `unknown`. Its message must already mention the excuse.
+    pub(crate) fn because_of(self, excuse: &Excuse) -> Check {
+        Check { excuse: Unsaved(Some(excuse.kind)), ..self }
+    }
+
+    /// Turns a failure into `unknown`, if there is an excuse for it.
+    pub(crate) fn unless_explained(self, excuse: Option<Excuse>) -> Check {
+        match excuse {
+            Some(excuse) if self.verdict == Verdict::Fail => {
+                let seen = format!("{}, but {excuse}", self.finding());
+                Check { verdict: Verdict::Unknown, too_slow: false, seen, ..self }.because_of(&excuse)
             }
-            None => self,
+            _ => self,
         }
     }
 
+    /// Whether the check has proved wrong data, regardless of a waiver.
+    pub(crate) fn violates_guarantee(&self) -> bool {
+        self.weight == Weight::Guarantee && self.verdict == Verdict::Fail
+    }
+
     /// Orders the results of one question: a failure is the worst, and then missing evidence.
-    pub(crate) fn severity(&self) -> (bool, bool) {
-        (self.verdict == Verdict::Fail, self.verdict != Verdict::Pass)
+    pub(crate) fn severity(&self) -> u8 {
+        match self.verdict {
+            Verdict::Pass => 0,
+            Verdict::Unknown => 1,
+            Verdict::Fail => 2,
+        }
     }
 
     /// What was observed and, for a failed check, what was expected instead.

@@ -116,14 +116,20 @@ pub struct Note {
 }
 
 impl ApplicationHistory {
+    fn all_attempts(&self, series: usize) -> &[Attempt] {
+        self.attempts.get(series).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether an attempt has failed through our fault, or was on its way while our connection was down.
+    fn is_spoiled(&self, attempt: &Attempt) -> bool {
+        attempt.is_our_failure() || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
+    }
+
     /// The attempts of one series that began in `period`, without those for which we are to blame.
     pub(crate) fn usable(&self, series: usize, period: Gap) -> Vec<&Attempt> {
-        let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
-        let is_ours = |attempt: &Attempt| {
-            attempt.is_our_failure() || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
-        };
+        let all = self.all_attempts(series);
         let later = all[all.partition_point(|attempt| attempt.sent < period.from)..].iter();
-        later.take_while(|attempt| attempt.sent < period.to).filter(|attempt| !is_ours(attempt)).collect()
+        later.take_while(|attempt| attempt.sent < period.to).filter(|attempt| !self.is_spoiled(attempt)).collect()
     }
 
     /// How often a series fails without a fault: in the control run, and in this run until `first_fault`.
@@ -137,38 +143,32 @@ impl ApplicationHistory {
         begun.into_iter().filter(|attempt| attempt.ended <= first_fault).collect()
     }
 
-    /// When a series could not see the application through a fault of ours. In order, and without overlaps.
+    /// The periods in which a failure of ours kept a series from seeing the application. They are in order, and do not overlap.
     pub(crate) fn blind_spots(&self, series: usize) -> Vec<Gap> {
-        let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
-        let ours =
-            all.windows(2).filter(|pair| pair[1].is_our_failure()).map(|pair| Gap { from: pair[0].ended, to: pair[1].ended });
+        let before_our_failures = self.all_attempts(series).windows(2).filter(|pair| pair[1].is_our_failure());
+        let ours = before_our_failures.map(|pair| Gap { from: pair[0].ended, to: pair[1].ended });
         merged(ours.chain(self.disconnected.iter().copied()).collect())
     }
 
-    /// The replicas of the first read that no final read names, although they should still exist. `may_leave`: see [`Client`].
-    ///
-    /// [`Client`]: crate::file::application::Client
+    /// The replicas of the first read that no final read names, although they should still exist. Those in the drill's `may_leave`
+    /// need not, and neither need those that were promoted, renamed or scaled away.
     pub(crate) fn absent_replicas(&self, may_leave: &[String]) -> Vec<&str> {
         let Writes { first_replicas, reads, promoted, .. } = &self.writes;
-        // A replica that was behind in an early read must not get away by vanishing.
+        // A replica that was behind in an early read must not get away by vanishing, so only the settled reads count if there are any.
         let has_settled = reads.iter().any(|read| read.is_settled);
         let named: BTreeSet<&String> =
             reads.iter().filter(|read| read.is_settled == has_settled).flat_map(|read| read.replicas.keys()).collect();
-        let [before, after] = [self.frames.first(), self.frames.last()].map(|frame| {
-            frame.iter().flat_map(|frame| &frame.pods).filter(|pod| pod.active && pod.owner.is_some()).collect::<Vec<&PodState>>()
-        });
-        // Such as `db-0`, or `db-0.db:5432`.
-        let is_a_pod = |replica: &&str| after.iter().any(|pod| replica.split(['.', ':']).next() == pod.name.split('.').next());
-        let absent =
+        let unnamed =
             first_replicas.iter().filter(|name| !named.contains(name) && !may_leave.contains(name) && !promoted.contains(*name));
-        let (mut absent, others): (Vec<&str>, Vec<&str>) = absent.map(String::as_str).partition(is_a_pod);
-        // The others may have been scaled away, or have returned with another name or address.
+
+        let pods_before = permanent_pods(self.frames.first());
+        let pods_after = permanent_pods(self.frames.last());
+        let (mut absent, without_pod): (Vec<&str>, Vec<&str>) =
+            unnamed.map(String::as_str).partition(|replica| pods_after.iter().any(|pod| is_named_after(replica, pod)));
+        // Those without a pod may have been scaled away, or have returned with another name or address.
         let successors = named.iter().filter(|name| !name.is_empty() && !first_replicas.contains(**name)).count();
-        let owners: BTreeSet<_> = before.iter().map(|pod| &pod.owner).collect();
-        let size = |pods: &[&PodState], owner: &Option<String>| pods.iter().filter(|pod| pod.owner == *owner).count();
-        let scaled_away: usize = owners.iter().map(|owner| size(&before, owner).saturating_sub(size(&after, owner))).sum();
-        if others.len() > successors + scaled_away {
-            absent.extend(others);
+        if without_pod.len() > successors + scaled_away(&pods_before, &pods_after) {
+            absent.extend(without_pod);
         }
         absent
     }
@@ -184,10 +184,27 @@ impl ApplicationHistory {
         self.secret_changes.iter().filter(|change| change.is_in_url).count()
     }
 
-    /// All series of a control run, to which the runs with faults are compared.
+    /// The tally of each series of a control run, to which the runs with faults are compared.
     pub(crate) fn tallies(&self) -> Vec<Tally> {
         (0..self.attempts.len()).map(|series| self.usual(series, At(u64::MAX))).collect()
     }
+}
+
+/// The pods of a frame that are neither ending nor part of a Job.
+fn permanent_pods(frame: Option<&Frame>) -> Vec<&PodState> {
+    frame.into_iter().flat_map(|frame| &frame.pods).filter(|pod| pod.is_permanent()).collect()
+}
+
+/// Whether the client's name for a replica, such as `db-0` or `db-0.db:5432`, refers to this pod.
+fn is_named_after(replica: &str, pod: &PodState) -> bool {
+    replica.split(['.', ':']).next() == pod.name.split('.').next()
+}
+
+/// By how many pods the owners have shrunk. An owner that has grown does not make up for another.
+fn scaled_away(before: &[&PodState], after: &[&PodState]) -> usize {
+    let owners: BTreeSet<&Option<String>> = before.iter().map(|pod| &pod.owner).collect();
+    let size = |pods: &[&PodState], owner: &Option<String>| pods.iter().filter(|pod| pod.owner == *owner).count();
+    owners.into_iter().map(|owner| size(before, owner).saturating_sub(size(after, owner))).sum()
 }
 
 #[cfg(test)]

@@ -14,6 +14,15 @@ pub(crate) const STEADY: Duration = Duration::from_secs(3);
 /// With this many attempts, or this many failures, 20 % can be told from a few percent.
 const CONCLUSIVE_ATTEMPTS: usize = 200;
 const CONCLUSIVE_FAILURES: usize = 30;
+/// An observation may end during failures once there are this many in a row, unless they are a hiccup.
+const CONCLUSIVE_IN_A_ROW: usize = 8;
+/// What chance produces with a lower probability than this is not put down to chance.
+const STRONG_EVIDENCE: f64 = 1e-4;
+/// This weaker bound is enough if the share of failures has risen by `LARGE_EXCESS`.
+const FAIR_EVIDENCE: f64 = 1e-2;
+const LARGE_EXCESS: f64 = 0.1;
+/// A series that fails more often than this without any fault is useless for a comparison.
+const MAX_USUAL_SHARE: f64 = 0.15;
 
 /// One try of a probe, one write of the client, or the user's final check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -60,8 +69,11 @@ impl Tally {
     }
 
     pub(crate) fn plus(self, other: Tally) -> Tally {
-        let (attempts, failures) = (self.attempts + other.attempts, self.failures + other.failures);
-        Tally { attempts, failures, episodes: self.episodes + other.episodes }
+        Tally {
+            attempts: self.attempts + other.attempts,
+            failures: self.failures + other.failures,
+            episodes: self.episodes + other.episodes,
+        }
     }
 
     /// The share of attempts that have failed, 0 to 1.
@@ -80,12 +92,13 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Those of these ordered attempts that began in `period`.
+/// Returns the attempts that began in `period`. They must be in the order of time.
 pub(crate) fn within<'a, 'b>(attempts: &'a [&'b Attempt], period: Gap) -> &'a [&'b Attempt] {
     let rest = &attempts[attempts.partition_point(|attempt| attempt.sent < period.from)..];
     &rest[..rest.partition_point(|attempt| attempt.sent < period.to)]
 }
 
+/// Splits off each series of failures in a row.
 fn episodes<'a, 'b>(attempts: &'a [&'b Attempt]) -> impl Iterator<Item = &'a [&'b Attempt]> {
     attempts.chunk_by(|a, b| a.is_ok() == b.is_ok()).filter(|chunk| !chunk[0].is_ok())
 }
@@ -103,7 +116,7 @@ fn are_outages<'a>(episodes: impl IntoIterator<Item = &'a [&'a Attempt]>, attemp
     // Laplace's rule of succession: a rate that was never seen is small, but not zero.
     let rate = (usual.failures + 1) as f64 / (usual.attempts + 2) as f64;
     let chance = |episode: &[&Attempt]| (attempts as f64 * rate.powf(episode.len() as f64)).min(1.0);
-    episodes.into_iter().filter(|episode| !is_hiccup(episode)).map(chance).product::<f64>() < 1e-4
+    episodes.into_iter().filter(|episode| !is_hiccup(episode)).map(chance).product::<f64>() < STRONG_EVIDENCE
 }
 
 /// Whether these attempts fail more often than `usual`, beyond chance. One hiccup is always forgiven.
@@ -111,27 +124,35 @@ pub(crate) fn is_worse(attempts: &[&Attempt], usual: Tally) -> bool {
     if are_outages(episodes(attempts), attempts.len(), usual) {
         return true;
     }
-    let forgiven = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
-    let seen = forgiven.into_iter().fold(Tally::of(attempts), Tally::without);
-    let chance = |count: fn(Tally) -> usize| fisher((count(seen), seen.attempts), (count(usual), usual.attempts));
+    let seen = without_longest_hiccup(attempts);
+    let has_large_excess = seen.share() >= usual.share() + LARGE_EXCESS;
+    if has_large_excess && fisher((seen.failures, seen.attempts), (usual.failures, usual.attempts)) < FAIR_EVIDENCE {
+        return true;
+    }
     // A small excess needs strong evidence. It is counted in episodes, because failures that come in bursts are not independent.
-    seen.share() >= usual.share() + 0.1 && chance(|tally| tally.failures) < 1e-2 || chance(|tally| tally.episodes) < 1e-4
+    fisher((seen.episodes, seen.attempts), (usual.episodes, usual.attempts)) < STRONG_EVIDENCE
 }
 
-/// Whether attempts without any fault are too unreliable to compare others with.
+fn without_longest_hiccup(attempts: &[&Attempt]) -> Tally {
+    let all = Tally::of(attempts);
+    let longest = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
+    longest.map_or(all, |hiccup| all.without(hiccup))
+}
+
+/// Whether attempts without any fault are too unreliable to compare others with: they fail always or often, or have an outage.
 pub(crate) fn is_unreliable(attempts: &[&Attempt]) -> bool {
     let all = Tally::of(attempts);
-    let forgiven = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
     all.failures == all.attempts
-        || forgiven.into_iter().fold(all, Tally::without).share() > 0.15
+        || without_longest_hiccup(attempts).share() > MAX_USUAL_SHARE
         || episodes(attempts).any(|episode| are_outages([episode], all.attempts, all.without(episode)))
 }
 
 /// Fisher's exact test, one-sided: the probability that at least this many of all failures are in the first sample, if both samples
 /// fail at the same rate. Each sample is (failures, attempts).
 fn fisher((seen, size): (usize, usize), (other_failures, other_size): (usize, usize)) -> f64 {
-    let (failures, all) = (seen + other_failures, size + other_size);
-    let ln_choose = |n: usize, k: usize| (0..k).map(|i| ((n - i) as f64 / (k - i) as f64).ln()).sum::<f64>();
+    let failures = seen + other_failures;
+    let all = size + other_size;
+    // Each term is the probability that exactly `here` failures are in the first sample. It follows from the previous term.
     let mut ln_term = ln_choose(size, seen) + ln_choose(other_size, other_failures) - ln_choose(all, failures);
     let mut sum = ln_term.exp();
     for here in seen..failures.min(size) {
@@ -142,6 +163,11 @@ fn fisher((seen, size): (usize, usize), (other_failures, other_size): (usize, us
     sum
 }
 
+/// The logarithm of the binomial coefficient, which would overflow by itself.
+fn ln_choose(n: usize, k: usize) -> f64 {
+    (0..k).map(|i| ((n - i) as f64 / (k - i) as f64).ln()).sum()
+}
+
 /// The last attempts of a series: those of `STEADY`, but at least `least`.
 fn tail<'a, 'b>(attempts: &'a [&'b Attempt], least: usize) -> &'a [&'b Attempt] {
     let from = attempts.last().map_or(At::ZERO, |last| last.sent.minus(STEADY));
@@ -150,39 +176,45 @@ fn tail<'a, 'b>(attempts: &'a [&'b Attempt], least: usize) -> &'a [&'b Attempt] 
 
 /// Whether these attempts have lasted for `STEADY`, and end as well as `usual`.
 pub(crate) fn is_steady(attempts: &[&Attempt], usual: Tally) -> bool {
-    let (Some(first), Some(last)) = (attempts.first(), attempts.last()) else { return false };
+    let Some((first, last)) = attempts.first().zip(attempts.last()) else { return false };
     last.is_ok() && last.ended.since(first.sent) >= STEADY && Tally::of(tail(attempts, 5)).share() <= usual.share() * 2.0
 }
 
 /// Whether an observation has enough attempts for `is_worse`. A slow probe needs more time for that, and so does one that fails now
 /// and then.
 pub(crate) fn is_conclusive(attempts: &[&Attempt], min_attempts: usize) -> bool {
-    let Tally { attempts: count, failures, .. } = Tally::of(attempts);
-    let failing = &attempts[attempts.iter().rposition(|attempt| attempt.is_ok()).map_or(0, |last| last + 1)..];
-    match failing.len() {
-        0 if count < min_attempts => false,
-        0 => {
-            failures <= 1 || failures >= CONCLUSIVE_FAILURES || count >= CONCLUSIVE_ATTEMPTS && episodes(attempts).all(is_hiccup)
-        }
-        // It must end, or become an outage.
-        in_a_row => in_a_row >= 8 && !is_hiccup(failing),
+    let after_last_success = attempts.iter().rposition(|attempt| attempt.is_ok()).map_or(0, |last| last + 1);
+    let still_failing = &attempts[after_last_success..];
+    if !still_failing.is_empty() {
+        // These failures must end, or become an outage.
+        return still_failing.len() >= CONCLUSIVE_IN_A_ROW && !is_hiccup(still_failing);
     }
+    if attempts.len() < min_attempts {
+        return false;
+    }
+    let failures = Tally::of(attempts).failures;
+    let has_only_noise = attempts.len() >= CONCLUSIVE_ATTEMPTS && episodes(attempts).all(is_hiccup);
+    failures <= 1 || failures >= CONCLUSIVE_FAILURES || has_only_noise
 }
 
 /// When the attempts of `period` began to work for good: after the failures with which it starts, and after the last trouble that
-/// is not mere chance. `None`: not within the period.
+/// is not mere chance. Returns `None` if that was not within the period.
 pub(crate) fn recovered_at(attempts: &[&Attempt], period: Gap, usual: Tally) -> Option<At> {
-    let own = within(attempts, period);
-    let first_success = own.iter().position(|attempt| attempt.is_ok())?;
-    let later = &own[first_success..];
-    let is_trouble = |at: &usize| !later[*at].is_ok() && is_worse(tail(&later[..=*at], 10), usual);
-    // An attempt that was on its way at the start of the period counts too.
-    let was_down =
-        first_success > 0 || attempts.iter().rfind(|attempt| attempt.sent < period.from).is_some_and(|before| !before.is_ok());
-    match (0..later.len()).rfind(is_trouble) {
-        Some(at) => later[at..].iter().find(|attempt| attempt.is_ok()).map(|attempt| attempt.ended),
-        None => Some(if was_down { later[0].ended } else { period.from }),
+    let in_period = within(attempts, period);
+    let first_success = in_period.iter().position(|attempt| attempt.is_ok())?;
+    let later = &in_period[first_success..];
+    if let Some(last_trouble) = (0..later.len()).rfind(|index| ends_in_trouble(&later[..=*index], usual)) {
+        return later[last_trouble..].iter().find(|attempt| attempt.is_ok()).map(|attempt| attempt.ended);
     }
+    // An attempt that was on its way at the start of the period counts too.
+    let previous = attempts.iter().rfind(|attempt| attempt.sent < period.from);
+    let was_down = first_success > 0 || previous.is_some_and(|attempt| !attempt.is_ok());
+    Some(if was_down { later[0].ended } else { period.from })
+}
+
+/// Whether the last attempt has failed, and the recent ones together fail more often than chance explains.
+fn ends_in_trouble(attempts: &[&Attempt], usual: Tally) -> bool {
+    attempts.last().is_some_and(|last| !last.is_ok()) && is_worse(tail(attempts, 10), usual)
 }
 
 #[cfg(test)]
@@ -222,7 +254,7 @@ mod tests {
 
     #[test]
     fn the_recovery_ends_with_the_last_real_trouble() {
-        let whole = Gap { from: At::ZERO, to: At(u64::MAX) };
+        let whole = Gap::since(At::ZERO);
         let seconds = |fails: &dyn Fn(u64) -> bool| {
             recovered_at(&series(200, fails).iter().collect::<Vec<_>>(), whole, CLEAN).map(At::seconds)
         };

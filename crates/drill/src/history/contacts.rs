@@ -21,7 +21,7 @@ pub struct Contacts {
 }
 
 impl Contacts {
-    /// Explains the refused connections, which a driver reports like any closed port. `None`: there were none.
+    /// Explains the refused connections, which a driver reports like any closed port. Returns `None` if there were none.
     pub(crate) fn refusal(&self) -> Option<String> {
         (!self.refused.is_empty()).then(|| {
             format!(
@@ -32,21 +32,23 @@ impl Contacts {
         })
     }
 
-    /// `through_api`: the drill says that the client reaches the application through the API.
+    /// Checks that the client has reached the application. The API counts only if the drill sets `through_api`.
     ///
     /// # Errors
-    /// The user's, if nothing shows that the client has reached the application.
+    /// The user is to blame if nothing shows that the client has reached the application.
     pub(crate) fn check(&self, through_api: bool) -> Result<(), Failure> {
-        let outside = examples(&Vec::from_iter(&self.outside));
-        Err(Failure::user(match (self.api, self.outside.is_empty()) {
-            _ if self.application || self.api && through_api => return Ok(()),
-            (_, false) => {
-                format!("it has reached no pod, but {outside} outside the cluster; connect to the name of a Service instead")
-            }
-            (true, true) => {
-                "it has reached only the API server; if it works with kubectl exec, set client.through_api = true".to_owned()
-            }
-            (false, true) => "it has answered without a connection to the cluster; connect to the name of a Service".to_owned(),
-        }))
+        if self.application || (self.api && through_api) {
+            return Ok(());
+        }
+        Err(if !self.outside.is_empty() {
+            let outside = examples(&Vec::from_iter(&self.outside));
+            Failure::user(format!(
+                "it has reached no pod, but {outside} outside the cluster; connect to the name of a Service instead"
+            ))
+        } else if self.api {
+            Failure::user("it has reached only the API server; if it works with kubectl exec, set client.through_api = true")
+        } else {
+            Failure::user("it has answered without a connection to the cluster; connect to the name of a Service")
+        })
     }
 }

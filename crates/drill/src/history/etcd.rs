@@ -111,22 +111,34 @@ pub struct FinalState {
     pub(crate) processes: Result<Vec<ObservedProcess>, String>,
 }
 
+impl FinalState {
+    /// Whether the final log of changes could be read. Without it, nothing proves that no write was lost.
+    pub(crate) fn has_log(&self) -> bool {
+        !matches!(self.log_source, LogSource::Missing(_))
+    }
+
+    /// Whether it is known that nothing is left of the faults.
+    pub(crate) fn is_repaired(&self) -> bool {
+        self.leftovers.as_ref().is_ok_and(Vec::is_empty)
+    }
+}
+
 impl Default for FinalState {
     fn default() -> FinalState {
-        let not = || "not checked".to_owned();
+        const NOT_CHECKED: &str = "not checked";
         FinalState {
             hash_revision: 0,
             hashes: vec![],
             lists: vec![],
-            alarms: Err(not()),
-            alarming_logs: Err(not()),
-            leftovers: Err(not()),
+            alarms: Err(NOT_CHECKED.to_owned()),
+            alarming_logs: Err(NOT_CHECKED.to_owned()),
+            leftovers: Err(NOT_CHECKED.to_owned()),
             log: vec![],
-            log_source: LogSource::Missing(not()),
+            log_source: LogSource::Missing(NOT_CHECKED.to_owned()),
             log_revision: 0,
             ids: vec![],
             incarnations: vec![],
-            processes: Err(not()),
+            processes: Err(NOT_CHECKED.to_owned()),
         }
     }
 }

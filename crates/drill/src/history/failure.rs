@@ -57,7 +57,7 @@ impl Failure {
         Failure { blame: Blame::User, ..Failure::application(message) }
     }
 
-    /// The same failure, with words that say where it happened.
+    /// Returns the same failure, with words that say where it happened.
     pub fn during(self, what: impl Display) -> Failure {
         Failure { message: format!("{what}: {}", self.message), ..self }
     }
@@ -68,7 +68,7 @@ impl Failure {
         Failure { output: lines.iter().rev().map(|line| format!("\n    {line}")).collect(), ..self }
     }
 
-    /// For the terminal only.
+    /// The message, followed by the command's output. That may have secrets, so this is only for the terminal.
     pub fn with_its_output(&self) -> String {
         format!("{}{}", self.message, self.output)
     }

@@ -34,6 +34,7 @@ impl HostHistory {
         self.sum(period, |overload| overload.waiting_percent.saturating_sub(overload.workers_percent))
     }
 
+    /// Adds up the stalls in `period`, and the given percentage of each overload in it.
     fn sum(&self, period: Gap, percent: fn(&Overload) -> u8) -> Duration {
         let first = self.overload.partition_point(|overload| overload.time.to <= period.from);
         let within = self.overload[first..].iter().take_while(|overload| overload.time.from < period.to);
@@ -52,7 +53,7 @@ pub(crate) fn overlap(gap: Gap, others: &[Gap]) -> Duration {
     others.iter().map(|other| other.to.min(gap.to).since(other.from.max(gap.from))).sum()
 }
 
-/// The same times in order, and without overlaps.
+/// Returns the same times in order, and without overlaps.
 pub(crate) fn merged(mut periods: Vec<Gap>) -> Vec<Gap> {
     periods.sort_by_key(|period| period.from);
     periods.dedup_by(|next, period| {

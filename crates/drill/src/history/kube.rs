@@ -31,3 +31,23 @@ pub struct KubeRecord {
     /// Interval between two probes of one kind through the virtual address, in microseconds; 0 if there were no probes.
     pub(crate) every_us: u64,
 }
+
+/// The message for a run that has not tried to list the pods.
+pub(crate) const PODS_NOT_CHECKED: &str = "the pods were not checked";
+
+/// The pods of the cluster before the first fault, and after the run.
+pub(crate) struct PodLists<'a> {
+    pub before: &'a [ObservedPod],
+    pub after: &'a [ObservedPod],
+}
+
+impl KubeRecord {
+    /// Returns both lists of pods, or the message that a report shows instead.
+    pub(crate) fn pod_lists(&self) -> Result<PodLists<'_>, &str> {
+        match (&self.pods_before, &self.pods_after) {
+            (Some(Ok(before)), Some(Ok(after))) => Ok(PodLists { before, after }),
+            (Some(Err(error)), _) | (_, Some(Err(error))) => Err(error),
+            _ => Err(PODS_NOT_CHECKED),
+        }
+    }
+}

@@ -8,9 +8,9 @@ use std::fmt;
 pub struct LogLine {
     /// When it reached us. The lines from before the run arrive at its start.
     pub at: At,
-    /// `POD/CONTAINER`
+    /// Its origin, as `POD/CONTAINER`.
     pub source: String,
-    /// Without secrets and control characters.
+    /// The line itself, without secrets and control characters.
     pub text: String,
 }
 
@@ -21,7 +21,7 @@ impl fmt::Display for LogLine {
 }
 
 impl LogLine {
-    /// The reverse of `to_string`, with the time in whole milliseconds.
+    /// Reverses `to_string`. The time is then in whole milliseconds.
     pub(crate) fn parse(line: &str) -> Option<LogLine> {
         let (seconds, rest) = line.split_once(" s ")?;
         let (source, text) = rest.split_once(": ")?;

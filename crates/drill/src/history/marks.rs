@@ -32,7 +32,7 @@ impl Marks {
         period(self.baseline, self.end)
     }
 
-    /// From the start of the injection to the start of the repair. Without a fault, it is an empty period at the start of the run,
+    /// The period from the start of the injection to the start of the repair. Without a fault, it is empty and at the start of the run,
     /// so all measurements come after it.
     pub(crate) fn fault(self) -> Gap {
         period(self.inject, self.repair)
@@ -43,7 +43,7 @@ impl Marks {
         period(self.injected, self.repair)
     }
 
-    /// From the start of the injection to the end of the load. Without a fault, it is the whole run.
+    /// The period from the start of the injection to the end of the load. Without a fault, it is the whole run.
     pub(crate) fn since_fault(self) -> Gap {
         period(self.inject, self.end)
     }

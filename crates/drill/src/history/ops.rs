@@ -80,10 +80,12 @@ impl Op {
     pub(crate) fn acked(&self) -> bool {
         self.outcome == Outcome::Ok
     }
+
     pub(crate) fn is_write(&self) -> bool {
         self.kind == OpKind::Write
     }
-    /// Time from the request to the response.
+
+    /// The time from the request to the response.
     pub(crate) fn latency(&self) -> std::time::Duration {
         self.ret.since(self.inv)
     }

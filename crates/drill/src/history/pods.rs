@@ -66,7 +66,35 @@ pub struct PodState {
 impl PodState {
     /// Whether it has a claim, and is neither ending nor part of a Job.
     pub(crate) fn keeps_data(&self) -> bool {
-        self.active && self.owner.is_some() && !self.claims.is_empty()
+        self.is_permanent() && !self.claims.is_empty()
+    }
+
+    /// Whether it is neither ending nor part of a Job.
+    pub(crate) fn is_permanent(&self) -> bool {
+        self.active && self.owner.is_some()
+    }
+
+    pub(crate) fn is_on(&self, node: &NodeName) -> bool {
+        self.node == node.to_string()
+    }
+
+    pub(crate) fn is_on_any(&self, nodes: &[NodeName]) -> bool {
+        nodes.iter().any(|node| self.is_on(node))
+    }
+
+    pub(crate) fn is_of_daemon_set(&self) -> bool {
+        self.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"))
+    }
+
+    /// Says why a pod does not count as a ready replica. If the API calls it ready, a fault has ended one of its containers.
+    fn describe_not_ready(&self) -> String {
+        if self.ready {
+            format!("{} is not restarted yet", self.name)
+        } else if self.status == "Running" {
+            format!("{} is running but not ready", self.name)
+        } else {
+            format!("{} is {}", self.name, self.status)
+        }
     }
 }
 
@@ -83,43 +111,68 @@ pub struct Exit {
 }
 
 impl Exit {
-    /// By SIGKILL or SIGTERM, as after a failed liveness probe.
+    /// Whether a container with the same name has ended in the same way.
+    pub(crate) fn is_like(&self, other: &Exit) -> bool {
+        self.container == other.container && self.code == other.code && self.reason == other.reason
+    }
+
+    /// Whether SIGKILL or SIGTERM has ended it, as after a failed liveness probe. Their exit codes are 128 plus the signal.
     pub(crate) fn was_killed(&self) -> bool {
         [137, 143].contains(&self.code) && self.reason != "OOMKilled"
     }
 
-    /// containerd has found it gone after a boot.
+    /// Whether containerd has found it gone after a boot.
     pub(crate) fn ended_with_its_node(&self) -> bool {
         self.reason == "Unknown"
     }
 }
 
-/// The containers that have ended since the first frame, each with the time and the pod of the frame that first shows it.
-pub(crate) fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
-    let (mut seen, mut exits) = (BTreeSet::new(), Vec::new());
+/// The end of a container, with the time and the pod of the frame that first shows it.
+pub(crate) struct NewExit<'a> {
+    pub at: At,
+    pub pod: &'a PodState,
+    pub exit: &'a Exit,
+}
+
+/// The containers that have ended since the first frame, in the order of time.
+pub(crate) fn new_exits(frames: &[Frame]) -> Vec<NewExit<'_>> {
+    let mut seen = BTreeSet::new();
+    let mut exits = Vec::new();
     for (index, frame) in frames.iter().enumerate() {
-        for pod in frame.pods.iter().filter(|pod| pod.active && pod.owner.is_some()) {
-            exits.extend(pod.exits.iter().filter(|exit| seen.insert(&exit.id) && index > 0).map(|exit| (frame.at, pod, exit)));
+        for pod in frame.pods.iter().filter(|pod| pod.is_permanent()) {
+            for exit in &pod.exits {
+                if seen.insert(&exit.id) && index > 0 {
+                    exits.push(NewExit { at: frame.at, pod, exit });
+                }
+            }
         }
     }
     exits
 }
 
-/// When a node that got its power back at `power_on` had booted, as far as its pods show. `At(u64::MAX)`: it is still booting.
-/// `None`: no pod of the application was on it, or waited for a node.
+/// When a node that got its power back at `power_on` had booted, as far as its pods show. That is when a new container runs on it, or
+/// shortly after its kubelet has reported again. Returns the end of time if it is still booting, and `None` if no pod of the
+/// application was on it or waited for a node.
 pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Option<At> {
     /// For how long a kubelet may still set up a pod's network and volumes after its first report.
     const POD_START: Duration = Duration::from_secs(20);
-    let frames = &frames[frames.partition_point(|frame| frame.at <= power_on).checked_sub(1)?..];
-    let before: Vec<&PodState> =
-        frames[0].pods.iter().filter(|pod| pod.node == node.to_string() || pod.node.is_empty()).collect();
-    let first = |holds: &dyn Fn(&Frame) -> bool| frames.iter().find(|frame| holds(frame)).map(|frame| frame.at);
-    let is_old = |id: &String| before.iter().any(|old| old.containers.contains(id));
-    let has_started = |pod: &PodState| pod.node == node.to_string() && !pod.containers.iter().all(is_old);
-    let reported =
-        first(&|frame| !frame.not_ready_nodes.contains(node) && !frame.pods.iter().flat_map(|pod| &pod.containers).any(is_old));
-    let ends = [first(&|frame| frame.pods.iter().any(has_started)), reported.map(|at| at.plus(POD_START))];
-    (!before.is_empty()).then(|| ends.into_iter().flatten().min().unwrap_or(At(u64::MAX)))
+    let current = frames.partition_point(|frame| frame.at <= power_on).checked_sub(1)?;
+    let frames = &frames[current..];
+    let old_pods: Vec<&PodState> = frames[0].pods.iter().filter(|pod| pod.is_on(node) || pod.node.is_empty()).collect();
+    if old_pods.is_empty() {
+        return None;
+    }
+    let old_containers: BTreeSet<&String> = old_pods.iter().flat_map(|pod| &pod.containers).collect();
+    let started = frames.iter().find(|frame| {
+        let mut on_node = frame.pods.iter().filter(|pod| pod.is_on(node)).flat_map(|pod| &pod.containers);
+        on_node.any(|id| !old_containers.contains(id))
+    });
+    let reported = frames.iter().find(|frame| {
+        let mut containers = frame.pods.iter().flat_map(|pod| &pod.containers);
+        !frame.not_ready_nodes.contains(node) && !containers.any(|id| old_containers.contains(id))
+    });
+    let ends = [started.map(|frame| frame.at), reported.map(|frame| frame.at.plus(POD_START))];
+    Some(ends.into_iter().flatten().min().unwrap_or(At(u64::MAX)))
 }
 
 /// The replicas of one owner at one moment.
@@ -148,22 +201,27 @@ impl Frame {
         self.workloads.keys().chain(self.pods.iter().filter_map(|pod| pod.owner.as_ref()))
     }
 
+    /// Whether this owner exists. A pod without a controller is its own owner.
     fn has(&self, owner: &str) -> bool {
         self.workloads.contains_key(owner)
             || self.resources.contains_key(owner)
             || owner.starts_with("Pod/") && self.pods_of(owner).any(|pod| pod.active)
     }
 
-    /// What a run that began now would not judge, because it is broken already: a name → a sentence about it.
+    /// What a run that began now would not judge, because it is broken already. Maps each name to a sentence about it.
     pub(crate) fn broken(&self) -> BTreeMap<String, String> {
-        let wants_pods = |owner: &&String| {
-            self.workloads.get(*owner).map_or_else(|| self.pods_of(owner).any(|pod| pod.active), |workload| workload.replicas > 0)
-        };
-        let down = self.owners().filter(wants_pods).filter(|owner| !self.pods_of(owner).any(|pod| pod.ready));
+        let down = self.owners().filter(|owner| self.wants_pods(owner) && !self.pods_of(owner).any(|pod| pod.ready));
         down.map(|owner| (owner.clone(), format!("{owner} has no ready pod"))).chain(self.incomplete.clone()).collect()
     }
 
-    /// The names of all other owners and resources.
+    fn wants_pods(&self, owner: &str) -> bool {
+        match self.workloads.get(owner) {
+            Some(workload) => workload.replicas > 0,
+            None => self.pods_of(owner).any(|pod| pod.active),
+        }
+    }
+
+    /// The names of the owners and resources that are not [`broken`](Self::broken).
     pub(crate) fn healthy(&self) -> BTreeSet<String> {
         let broken = self.broken();
         self.owners().chain(self.resources.keys()).filter(|name| !broken.contains_key(*name)).cloned().collect()
@@ -173,42 +231,54 @@ impl Frame {
 /// What the frames of a run say about its pods, given what the run has done to them.
 pub(crate) struct PodHistory<'a> {
     frames: &'a [Frame],
-    /// Owner → its most ready replicas at any time before the first fault.
-    before: BTreeMap<&'a str, usize>,
+    /// For each owner, the most replicas that it had ready at any time before the first fault.
+    ready_before: BTreeMap<&'a str, usize>,
     /// The workloads and resources that were incomplete at all times before the first fault.
     incomplete_before: BTreeSet<&'a str>,
-    /// Containers that a fault has ended. The API calls their pods ready until the kubelet reports again.
+    /// The containers that a fault has ended. The API calls their pods ready until the kubelet reports again.
     dead: BTreeSet<&'a str>,
     /// When the user's commands ran.
     commands: Vec<Gap>,
 }
 
 impl<'a> PodHistory<'a> {
-    /// `acts`: each injected act, with its time.
+    /// Learns what is normal from the frames until `first_fault`, and which containers are dead from the injected `acts` and their times.
     pub(crate) fn new(frames: &'a [Frame], first_fault: At, acts: &[(At, &'a Act)], commands: Vec<Gap>) -> PodHistory<'a> {
         let incomplete_before = frames.iter().take(1).flat_map(|frame| frame.incomplete.keys().map(String::as_str)).collect();
-        let mut history = PodHistory { frames, before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands };
+        let mut history =
+            PodHistory { frames, ready_before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands };
         for frame in frames.iter().take_while(|frame| frame.at <= first_fault) {
-            history.incomplete_before.retain(|name| frame.incomplete.contains_key(*name));
-            // A pod that will finish its work is no replica.
-            let stays = |pod: &&PodState| {
-                frames.iter().flat_map(|frame| &frame.pods).all(|later| later.uid != pod.uid || later.owner.is_some())
-            };
-            // A workload that is scaled to zero may be started by a command later.
-            for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_or(|workload| workload.replicas > 0)) {
-                let most = history.before.entry(owner).or_default();
-                *most = frame.pods_of(owner).filter(|pod| pod.ready).filter(stays).count().max(*most);
-            }
+            history.add_to_baseline(frame);
         }
         for (at, act) in acts {
-            let pods = history.at(*at).into_iter().flat_map(|frame| &frame.pods);
-            let without_power = pods.filter(|pod| act.powers_off().iter().any(|node| node.to_string() == pod.node));
-            history.dead.extend(without_power.flat_map(|pod| &pod.containers).map(String::as_str));
-            if let Act::KillPod { pod } = act {
-                history.dead.extend(pod.containers.iter().map(String::as_str));
-            }
+            history.add_victims(*at, act);
         }
         history
+    }
+
+    fn add_to_baseline(&mut self, frame: &'a Frame) {
+        self.incomplete_before.retain(|name| frame.incomplete.contains_key(*name));
+        // A workload that is scaled to zero may be started by a command later.
+        for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_or(|workload| workload.replicas > 0)) {
+            let ready = frame.pods_of(owner).filter(|pod| pod.ready && !self.will_finish(pod)).count();
+            let most = self.ready_before.entry(owner).or_default();
+            *most = ready.max(*most);
+        }
+    }
+
+    /// Whether the pod finishes its work at some time of the run. Such a pod is no replica.
+    fn will_finish(&self, pod: &PodState) -> bool {
+        self.frames.iter().flat_map(|frame| &frame.pods).any(|later| later.uid == pod.uid && later.owner.is_none())
+    }
+
+    /// Marks the containers as dead that an act has killed, or whose node it has powered off.
+    fn add_victims(&mut self, injected: At, act: &'a Act) {
+        let pods = self.at(injected).into_iter().flat_map(|frame| &frame.pods);
+        let without_power = pods.filter(|pod| pod.is_on_any(act.powers_off()));
+        self.dead.extend(without_power.flat_map(|pod| &pod.containers).map(String::as_str));
+        if let Act::KillPod { pod } = act {
+            self.dead.extend(pod.containers.iter().map(String::as_str));
+        }
     }
 
     /// Adds containers that a fault has ended, although its acts do not name them.
@@ -217,6 +287,7 @@ impl<'a> PodHistory<'a> {
         self
     }
 
+    /// The frame that was current at this moment.
     fn at(&self, moment: At) -> Option<&'a Frame> {
         self.frames.iter().rfind(|frame| frame.at <= moment)
     }
@@ -227,17 +298,18 @@ impl<'a> PodHistory<'a> {
         &self.frames[first..self.frames.partition_point(|frame| frame.at <= period.to).max(first)]
     }
 
-    /// Owners that wanted replicas, but had no ready one even before the first fault. Nothing is expected of them.
+    /// The owners that wanted replicas, but had no ready one even before the first fault. Nothing is expected of them.
     pub(crate) fn ignored(&self) -> Vec<&'a str> {
-        self.before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
+        self.ready_before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
     }
 
-    /// The rollouts and resources of which nothing is expected either.
+    /// The rollouts and resources that were incomplete even before the first fault. Nothing is expected of them.
     pub(crate) fn incomplete_before(&self) -> impl Iterator<Item = &str> {
         self.incomplete_before.iter().copied()
     }
 
     /// By how many replicas the user or an autoscaler has scaled in the resource above this owner.
+    /// Returns `None` if it has not.
     fn scaled_in(&self, owner: &str, frame: &Frame) -> Option<usize> {
         let first = self.frames.first()?;
         let root = first.roots.get(owner).map_or(owner, String::as_str);
@@ -251,14 +323,17 @@ impl<'a> PodHistory<'a> {
         if !is_autoscaled {
             return replicas;
         }
+        // The smallest size since the user's last command is due in any case.
         let last_command = self.commands.iter().map(|command| command.to.plus(COMMAND_LAG)).max().unwrap_or_default();
         let since = self.during(Gap { from: last_command.min(frame.at), to: frame.at });
         let sizes = since.iter().filter_map(|frame| Some((frame.workloads.get(owner)?.replicas, frame)));
-        let Some((least, then)) = sizes.rev().min_by_key(|(replicas, _)| *replicas) else { return replicas };
+        let Some((least, smallest)) = sizes.rev().min_by_key(|(replicas, _)| *replicas) else { return replicas };
         // A new replica must not hide an old one that is broken, nor its own crashes.
-        let is_due =
-            |pod: &&PodState| pod.ready || pod.restarts > 0 || then.pods_of(owner).any(|old| old.active && old.name == pod.name);
-        frame.pods_of(owner).filter(|pod| pod.active).filter(is_due).count().max(least).min(replicas)
+        let due_pods = frame.pods_of(owner).filter(|pod| {
+            let is_old = smallest.pods_of(owner).any(|old| old.active && old.name == pod.name);
+            pod.active && (pod.ready || pod.restarts > 0 || is_old)
+        });
+        due_pods.count().max(least).min(replicas)
     }
 
     /// Whether a resource waits for a replica that an autoscaler has added. Many operators call it unready meanwhile.
@@ -268,21 +343,31 @@ impl<'a> PodHistory<'a> {
         })
     }
 
+    /// How many ready replicas an owner must have in this frame. A workload says that itself. But an operator must not scale it below
+    /// what was ready before the fault, and an owner must not vanish, unless the user or an autoscaler has asked for that.
     fn wanted(&self, owner: &str, frame: &Frame) -> usize {
-        let before = self.before.get(owner).copied();
-        let was_deleted_by_user = |command: &Gap| {
-            let has = |at| self.at(at).is_some_and(|frame| frame.has(owner));
-            has(command.from) && !has(command.to.plus(COMMAND_LAG))
-        };
+        if self.is_ignored(owner) {
+            return 0;
+        }
         let scaled_in = self.scaled_in(owner, frame);
-        let kept = before.unwrap_or(0).saturating_sub(scaled_in.unwrap_or(0));
+        let kept = self.ready_before.get(owner).copied().unwrap_or(0).saturating_sub(scaled_in.unwrap_or(0));
         match frame.workloads.get(owner) {
-            _ if before == Some(0) => 0,
             Some(workload) if workload.is_managed => self.due(owner, frame, workload).max(kept),
             Some(workload) => self.due(owner, frame, workload),
-            None if !frame.has(owner) && (scaled_in.is_some() || self.commands.iter().any(was_deleted_by_user)) => 0,
+            None if !frame.has(owner) && (scaled_in.is_some() || self.was_deleted_by_user(owner)) => 0,
             None => kept,
         }
+    }
+
+    /// Whether the owner is among the [`ignored`](Self::ignored) ones.
+    fn is_ignored(&self, owner: &str) -> bool {
+        self.ready_before.get(owner) == Some(&0)
+    }
+
+    /// Whether the owner has vanished during one of the user's commands.
+    fn was_deleted_by_user(&self, owner: &str) -> bool {
+        let exists_at = |moment| self.at(moment).is_some_and(|frame| frame.has(owner));
+        self.commands.iter().any(|command| exists_at(command.from) && !exists_at(command.to.plus(COMMAND_LAG)))
     }
 
     /// Whether a fault has ended one of these containers.
@@ -290,26 +375,27 @@ impl<'a> PodHistory<'a> {
         containers.iter().any(|id| self.dead.contains(id.as_str()))
     }
 
-    /// Whether faults have ended all containers that the API has shown in `period`. False if it has shown none.
+    /// Whether faults have ended all containers that the API has shown in `period`. Returns false if it has shown none.
     pub(crate) fn are_all_down(&self, period: Gap) -> bool {
         let mut containers = self.during(period).iter().flat_map(|frame| &frame.pods).flat_map(|pod| &pod.containers).peekable();
         containers.peek().is_some() && containers.all(|id| self.dead.contains(id.as_str()))
     }
 
+    /// The replicas of each owner that should have any, including the owners that have vanished from this frame.
     fn replicas_in(&self, frame: &Frame) -> Vec<Replicas> {
-        let is_dead = |pod: &PodState| self.has_ended(&pod.containers);
-        let owners: BTreeSet<&str> = self.before.keys().copied().chain(frame.owners().map(String::as_str)).collect();
-        let replicas = |owner: &str| {
-            let (ready, others): (Vec<&PodState>, Vec<_>) = frame.pods_of(owner).partition(|pod| pod.ready && !is_dead(pod));
-            let state = |pod: &&PodState| match pod.status.as_str() {
-                _ if pod.ready => format!("{} is not restarted yet", pod.name),
-                "Running" => format!("{} is running but not ready", pod.name),
-                status => format!("{} is {status}", pod.name),
-            };
-            let not_ready = others.iter().map(state).collect();
-            Replicas { owner: owner.to_owned(), ready: ready.len(), wanted: self.wanted(owner, frame), not_ready }
-        };
-        owners.into_iter().map(replicas).filter(|replicas| replicas.wanted > 0).collect()
+        let owners: BTreeSet<&str> = self.ready_before.keys().copied().chain(frame.owners().map(String::as_str)).collect();
+        owners.into_iter().map(|owner| self.replicas_of(owner, frame)).filter(|replicas| replicas.wanted > 0).collect()
+    }
+
+    fn replicas_of(&self, owner: &str, frame: &Frame) -> Replicas {
+        let (ready, others): (Vec<&PodState>, Vec<&PodState>) =
+            frame.pods_of(owner).partition(|pod| pod.ready && !self.has_ended(&pod.containers));
+        Replicas {
+            owner: owner.to_owned(),
+            ready: ready.len(),
+            wanted: self.wanted(owner, frame),
+            not_ready: others.into_iter().map(PodState::describe_not_ready).collect(),
+        }
     }
 
     /// The replicas of each owner at one moment.
@@ -325,33 +411,43 @@ impl<'a> PodHistory<'a> {
         last.into_values().collect()
     }
 
-    /// The same as sentences, followed by the rollouts and resources that are incomplete at any time in `period`.
+    /// A sentence for each owner that lacks replicas at any time in `period`, and then for each incomplete rollout or resource.
     pub(crate) fn problems(&self, period: Gap) -> Vec<String> {
-        let counts = |name: &str| !self.incomplete_before.contains(name) && self.before.get(name) != Some(&0);
-        let incomplete: BTreeMap<_, _> = self
-            .during(period)
-            .iter()
-            .flat_map(|frame| frame.incomplete.iter().filter(|(name, _)| !self.is_growing(name, frame)))
-            .filter(|(name, _)| counts(name))
-            .collect();
+        let mut incomplete = BTreeMap::new();
+        for frame in self.during(period) {
+            for (name, sentence) in &frame.incomplete {
+                let was_broken_before = self.incomplete_before.contains(name.as_str()) || self.is_ignored(name);
+                if !was_broken_before && !self.is_growing(name, frame) {
+                    incomplete.insert(name, sentence);
+                }
+            }
+        }
         self.lacking(period).iter().map(Replicas::to_string).chain(incomplete.into_values().cloned()).collect()
     }
 
     /// Whether a replica that was ready at some time of the run is still shutting down.
     pub(crate) fn has_terminating_replica(&self) -> bool {
-        let was_ready = |pod: &PodState| {
-            self.frames.iter().flat_map(|frame| &frame.pods).any(|old| old.active && old.ready && old.uid == pod.uid)
-        };
-        let last = self.frames.last().into_iter().flat_map(|frame| &frame.pods);
-        last.filter(|pod| !pod.active && pod.owner.is_some() && !pod.containers.is_empty()).any(was_ready)
+        let current = self.frames.last().into_iter().flat_map(|frame| &frame.pods);
+        let mut terminating = current.filter(|pod| !pod.active && pod.owner.is_some() && !pod.containers.is_empty());
+        terminating.any(|pod| self.was_ever_ready(pod))
+    }
+
+    fn was_ever_ready(&self, pod: &PodState) -> bool {
+        self.frames.iter().flat_map(|frame| &frame.pods).any(|old| old.active && old.ready && old.uid == pod.uid)
     }
 
     /// The pods whose containers restart in `period`, in their last state.
     pub(crate) fn restarted(&self, period: Gap) -> Vec<&'a PodState> {
         let frames = self.during(period);
-        let earlier = |pod: &PodState| frames[0].pods.iter().find(|earlier| earlier.uid == pod.uid).map_or(0, |pod| pod.restarts);
-        let counts = |pod: &PodState| pod.owner.as_deref().is_some_and(|owner| self.before.get(owner) != Some(&0));
-        let pods = frames.iter().flat_map(|frame| &frame.pods).filter(|pod| counts(pod) && pod.restarts > earlier(pod));
-        pods.map(|pod| (&pod.uid, pod)).collect::<BTreeMap<_, _>>().into_values().collect()
+        let mut by_uid = BTreeMap::new();
+        for pod in frames.iter().flat_map(|frame| &frame.pods) {
+            let is_judged = pod.owner.as_deref().is_some_and(|owner| !self.is_ignored(owner));
+            let earlier_restarts =
+                frames[0].pods.iter().find(|earlier| earlier.uid == pod.uid).map_or(0, |earlier| earlier.restarts);
+            if is_judged && pod.restarts > earlier_restarts {
+                by_uid.insert(&pod.uid, pod);
+            }
+        }
+        by_uid.into_values().collect()
     }
 }

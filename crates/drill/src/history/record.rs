@@ -12,6 +12,7 @@ use crate::history::pods::{Frame, PodHistory, boot_end};
 use crate::history::step::{StepRecord, crashed_containers, injected_acts};
 use crate::history::upgrade::UpgradeRecord;
 use ktcw_fault::etcd::MemberUrls;
+use ktcw_fault::kube::{KubeSample, Lease};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::injector::{Environment, ObservedProcess};
@@ -124,7 +125,7 @@ impl Record {
         }
     }
 
-    /// A control run only measures the application.
+    /// Whether the run puts load on etcd and judges it. A control run only measures the application.
     pub(crate) fn watches_etcd(&self) -> bool {
         self.drill.watches_etcd() && !self.is_control
     }
@@ -146,29 +147,36 @@ impl Record {
 
     /// Divides all time into the periods to which limits apply: one for each round, from its fault to the next one.
     pub(crate) fn round_periods(&self) -> Vec<Gap> {
-        let starts: Vec<At> = self.fault_starts().skip(1).filter(|_| self.has_rounds()).collect();
-        let ends = starts.iter().copied().chain([At(u64::MAX)]);
-        [At::ZERO].into_iter().chain(starts.iter().copied()).zip(ends).map(|(from, to)| Gap { from, to }).collect()
+        let mut periods = Vec::new();
+        let mut from = At::ZERO;
+        if self.has_rounds() {
+            for next_fault in self.fault_starts().skip(1) {
+                periods.push(Gap { from, to: next_fault });
+                from = next_fault;
+            }
+        }
+        periods.push(Gap::since(from));
+        periods
     }
 
-    /// ` in round 3`, for the last fault before this moment. Empty without rounds.
+    /// Returns a suffix such as ` in round 3`, for the last fault before this moment. It is empty if the run has no rounds.
     pub(crate) fn in_round(&self, moment: At) -> String {
         let round = self.fault_starts().filter(|began| *began < moment).count().max(1);
         if self.has_rounds() { format!(" in round {round}") } else { String::new() }
     }
 
-    /// The fault that the drill's `expect` describes. Empty in a control run.
+    /// The fault that the drill's `expect` describes. A control run gets an empty record.
     pub fn first_step(&self) -> &StepRecord {
         static NONE: LazyLock<StepRecord> = LazyLock::new(StepRecord::default);
         self.steps.first().unwrap_or(&NONE)
     }
 
-    /// `marks`, with the repair of the first fault instead of the last one.
+    /// The marks of the run, with the repair of the first fault instead of the last one.
     pub(crate) fn first_marks(&self) -> Marks {
         if self.steps.len() > 1 { Marks { repair: self.first_step().active_until(), ..self.marks } } else { self.marks }
     }
 
-    /// When the first fault began. The end of time, if there was none.
+    /// When the first fault began. Returns the end of time if there was none.
     pub(crate) fn first_fault(&self) -> At {
         let Some(inject) = self.marks.inject else { return At(u64::MAX) };
         self.first_step().stalled().map_or(inject, |stall| stall.from)
@@ -179,35 +187,45 @@ impl Record {
         self.steps.iter().filter(|step| step.fault.is_some()).filter_map(StepRecord::began)
     }
 
-    /// From when on the application can recover from all steps. The start of the run, if none has begun.
+    /// From when on the application can recover from all steps. Returns the start of the run if none has begun.
     pub(crate) fn faults_ended(&self) -> At {
         self.steps.iter().filter_map(StepRecord::ended).max().unwrap_or(At::ZERO)
     }
 
     /// The periods after the first fault in which no step was active. The last one ends at `end`.
     pub(crate) fn pauses(&self, end: At) -> Vec<Gap> {
-        let steps = || self.steps.iter().filter_map(|step| Some(step.began()?..step.ended()?));
-        let ends: BTreeSet<At> = steps().map(|step| step.end).collect();
-        let is_free = |at: &At| !steps().any(|step| step.contains(at));
-        let pause = |from| Gap { from, to: steps().filter(|step| step.end > from).map(|step| step.start).min().unwrap_or(end) };
-        ends.into_iter().filter(is_free).map(pause).collect()
+        let steps: Vec<_> = self.steps.iter().filter_map(|step| Some(step.began()?..step.ended()?)).collect();
+        let ends: BTreeSet<At> = steps.iter().map(|step| step.end).collect();
+        let mut pauses = Vec::new();
+        for from in ends {
+            if steps.iter().any(|step| step.contains(&from)) {
+                continue;
+            }
+            let next_step = steps.iter().filter(|step| step.end > from).map(|step| step.start).min();
+            pauses.push(Gap { from, to: next_step.unwrap_or(end) });
+        }
+        pauses
     }
 
-    /// `frames`: those of the application, which the record only gets at the end of the run.
+    /// Combines the application's frames with what the steps have done to its pods. The frames are an argument, because the record only
+    /// gets them at the end of the run.
     pub(crate) fn pod_history<'a>(&'a self, frames: &'a [Frame]) -> PodHistory<'a> {
         let commands = self.steps.iter().filter(|step| step.fault.is_none()).filter_map(StepRecord::span);
         PodHistory::new(frames, self.first_fault(), &injected_acts(&self.steps), commands.collect())
             .with_dead(crashed_containers(&self.steps))
     }
 
-    /// The periods in which an emulated node was still booting, although it would have been up with KVM. `frames`: as for `pod_history`.
+    /// The periods in which an emulated node was still booting, although it would have been up with KVM.
     pub(crate) fn slow_boots(&self, frames: &[Frame]) -> Vec<Gap> {
         /// With KVM, a worker restarts its first container within this time of its power-on.
         const USUAL_BOOT: Duration = Duration::from_secs(15);
         /// A node that takes longer is not just slow.
         const LONGEST_BOOT: Duration = Duration::from_secs(150);
+        if self.environment.time_dilation.is_none() {
+            return Vec::new();
+        }
         let mut periods = Vec::new();
-        for step in self.steps.iter().filter(|_| !self.environment.time_dilation.is_none()) {
+        for step in &self.steps {
             let Some(repair) = step.repair else { continue };
             let boots = step.script.repair.iter().filter(|act| matches!(act, Act::PowerOn { .. } | Act::RecoverDisk { .. }));
             let ends = boots.flat_map(Act::nodes).filter_map(|node| boot_end(frames, node, repair));
@@ -217,27 +235,56 @@ impl Record {
         merged(periods)
     }
 
-    /// Indices of the first fault's targets in `members`.
+    /// The indices of the first fault's targets in `members`.
     pub(crate) fn target_members(&self) -> Vec<Member> {
-        let of = |node: &NodeName| self.members.iter().position(|member| member.node == *node);
-        self.first_step().chosen.nodes.iter().filter_map(of).collect()
+        self.first_step().chosen.nodes.iter().filter_map(|node| self.member_on(node)).collect()
     }
 
-    /// Nodes that the faults or their repair may have affected.
+    /// The index of the etcd member on this node, if it has one.
+    pub(crate) fn member_on(&self, node: &NodeName) -> Option<Member> {
+        self.members.iter().position(|member| member.node == *node)
+    }
+
+    /// The node of each etcd member.
+    pub(crate) fn member_nodes(&self) -> Vec<NodeName> {
+        self.members.iter().map(|member| member.node.clone()).collect()
+    }
+
+    /// Whether a member has another process after the run than before it. Returns `None` if one of them is unknown.
+    pub(crate) fn has_restarted(&self, member: Member) -> Option<bool> {
+        let before = self.incarnations.get(member)?.as_ref()?;
+        let after = self.after.incarnations.get(member)?.as_ref()?;
+        Some(before != after)
+    }
+
+    /// The samples of Kubernetes' leases and nodes. There are none if the run did not observe the control plane.
+    pub(crate) fn kube_samples(&self) -> &[KubeSample] {
+        self.kube.as_ref().map_or(&[], |kube| &kube.samples)
+    }
+
+    /// The last known state of a lease before the first fault.
+    pub(crate) fn lease_before_fault(&self, name: &str) -> Option<&Lease> {
+        let inject = self.marks.fault().from;
+        self.kube_samples().iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(name))
+    }
+
+    /// The nodes that the faults or their repair may have affected.
     pub(crate) fn touched(&self) -> BTreeSet<NodeName> {
         self.steps.iter().flat_map(|step| step.script.touches().into_iter().chain(step.chosen.nodes.iter().cloned())).collect()
     }
 
-    /// Boot IDs of a VM before the fault and at the end of the run.
+    /// The boot IDs of a VM before the fault and at the end of the run.
     pub(crate) fn boots(&self, node: &NodeName) -> [Option<&str>; 2] {
-        let member = self.members.iter().position(|member| member.node == *node);
-        let before = boot(node, member, &self.incarnations, &self.processes);
-        [before, boot(node, member, &self.after.incarnations, &self.after.processes)]
+        let member = self.member_on(node);
+        let before = boot_id(node, member, &self.incarnations, &self.processes);
+        [before, boot_id(node, member, &self.after.incarnations, &self.after.processes)]
     }
+
     pub(crate) fn member_name(&self, member: Member) -> String {
-        self.members.get(member).map_or_else(|| format!("member {member}"), |m| m.node.to_string())
+        self.members.get(member).map_or_else(|| format!("member {member}"), |urls| urls.node.to_string())
     }
-    /// Acknowledged writes, sorted by the time of the acknowledgement.
+
+    /// The acknowledged writes, sorted by the time of the acknowledgement.
     pub(crate) fn acked_writes(&self) -> Vec<&Op> {
         let mut acked: Vec<&Op> = self.ops.iter().filter(|op| op.is_write() && op.acked()).collect();
         acked.sort_by_key(|op| op.ret);
@@ -245,15 +292,16 @@ impl Record {
     }
 }
 
-fn boot<'a>(
+/// Reads a node's boot ID, which is the first word of the identity of any process on it: its etcd member, or else another one.
+fn boot_id<'a>(
     node: &NodeName,
     member: Option<Member>,
-    members: &'a [Option<String>],
+    incarnations: &'a [Option<String>],
     processes: &'a Result<Vec<ObservedProcess>, String>,
 ) -> Option<&'a str> {
-    let seen = match member {
-        Some(member) => members.get(member)?.as_ref()?,
+    let incarnation = match member {
+        Some(member) => incarnations.get(member)?.as_ref()?,
         None => &processes.as_ref().ok()?.iter().find(|process| process.node == *node)?.incarnation,
     };
-    seen.split_whitespace().next()
+    incarnation.split_whitespace().next()
 }

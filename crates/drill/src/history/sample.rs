@@ -29,6 +29,10 @@ use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
+fn at(second: u64) -> At {
+    ms(second * 1000)
+}
+
 fn ms(n: u64) -> At {
     At(n * 1000)
 }
@@ -44,7 +48,7 @@ pub fn leader_kill() -> Record {
     let (ops, log) = load();
     let log_revision = log.last().map_or(0, |change| change.revision);
     let claim = Claim::Down { node: nodes[0].clone(), process: Process::Etcd };
-    let look = |at, before_repair| ClaimCheck {
+    let proof_at = |at, before_repair| ClaimCheck {
         at: ms(at),
         claim: claim.clone(),
         before_repair,
@@ -82,7 +86,7 @@ pub fn leader_kill() -> Record {
             fault: drill.fault.clone(),
             chosen: Chosen { nodes: nodes[..1].to_vec(), pods: Vec::new(), why: "the leader".to_owned() },
             script,
-            proofs: vec![look(2015, false), look(4990, true)],
+            proofs: vec![proof_at(2015, false), proof_at(4990, true)],
             inject: Some(ms(2000)),
             injected: Some(ms(2010)),
             proven: Some(ms(2020)),
@@ -167,7 +171,9 @@ fn endpoint(i: u8) -> MemberUrls {
 
 /// Each client writes every 50 ms. No member responds between 2.0 and 3.2 s, and member 0 only from 5.3 s on.
 fn load() -> (Vec<Op>, Vec<Change>) {
-    let (mut ops, mut log, mut revision) = (Vec::new(), Vec::new(), 10);
+    let mut ops = Vec::new();
+    let mut log = Vec::new();
+    let mut revision = 10;
     for beat in 0..138u64 {
         let inv = 100 + beat * 50;
         for (n, session) in
@@ -202,6 +208,7 @@ fn load() -> (Vec<Op>, Vec<Change>) {
     (ops, log)
 }
 
+/// Polls each member every 100 ms. Member 0 is silent from 2.0 to 5.3 s, and there is no leader from 2.0 to 3.2 s.
 fn samples() -> Vec<Sample> {
     let mut samples = Vec::new();
     for at in (100..7000).step_by(100) {
@@ -239,7 +246,7 @@ fn samples() -> Vec<Sample> {
 /// A run of 20 seconds. worker-0 is off from second 5 to 8, and the application is down from 6 until 12. It loses the write of second 4.
 pub fn power_cut() -> Record {
     let drill = parse(&format!("{TEMPLATE}[client]\ncommand = 'client'")).expect("a valid template");
-    let (at, nodes) = (|second: u64| ms(second * 1000), [NodeName::worker(0)]);
+    let nodes = [NodeName::worker(0)];
     let failure = |second| (6..12).contains(&second).then(|| Failure::application("refused"));
     let attempts: Vec<Attempt> =
         (0..20).map(|second| Attempt { sent: at(second), ended: at(second), failure: failure(second) }).collect();
@@ -269,7 +276,8 @@ pub fn power_cut() -> Record {
         ..ApplicationHistory::default()
     };
     let script = script(drill.fault.as_ref().expect("a fault"), &nodes, &[], &Timing::native(), "");
-    let (title, fault) = (script.inject[0].to_string(), drill.fault.clone());
+    let title = script.inject[0].to_string();
+    let fault = drill.fault.clone();
     Record {
         nodes: vec![NodeName::controller(0), NodeName::worker(0), NodeName::worker(1)],
         steps: vec![StepRecord { title, fault, script, inject: Some(at(5)), repaired: Some(at(8)), ..StepRecord::default() }],

@@ -84,9 +84,16 @@ pub(crate) struct CrashRecord {
 }
 
 impl StepRecord {
-    /// From the start of the stall to the power cut. `None`: no disk has stalled, or the step did not get to its cut.
+    /// Whether the step is a power cut or a crash, which loses the data that was not flushed.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.fault.as_ref().is_some_and(Fault::is_cut)
+    }
+
+    /// The period from the start of the stall to the power cut.
+    /// Returns `None` if no disk has stalled, or the step did not get to its cut.
     pub(crate) fn stalled(&self) -> Option<Gap> {
-        Some(Gap { from: self.stall.as_ref().filter(|stall| !stall.plan.disks.is_empty())?.began?, to: self.inject? })
+        let stall = self.stall.as_ref().filter(|stall| !stall.plan.disks.is_empty())?;
+        Some(Gap { from: stall.began?, to: self.inject? })
     }
 
     /// Whether its injection, or its command, has started. A stall alone does not count.
@@ -94,17 +101,17 @@ impl StepRecord {
         self.inject.is_some()
     }
 
-    /// The time that the injection took. Empty if the step has not begun.
+    /// The time that the injection took. It is empty if the step has not begun.
     pub(crate) fn injection(&self) -> Gap {
         period(self.inject, self.injected)
     }
 
-    /// From the start of the injection to the end of the repair. `None`: the step has not begun, or is still active.
+    /// The period from the start of the injection to the end of the repair. Returns `None` until the step is repaired.
     pub(crate) fn span(&self) -> Option<Gap> {
         Some(Gap { from: self.inject?, to: self.repaired? })
     }
 
-    /// When the application could first notice the step. `None`: it has not begun.
+    /// When the application could first notice the step. Returns `None` if it has not begun.
     pub(crate) fn began(&self) -> Option<At> {
         self.stalled().map(|stall| stall.from).or(self.inject)
     }
@@ -119,6 +126,7 @@ impl StepRecord {
         period(self.injected, self.active_until())
     }
 
+    /// When the repair started, or when a later fault stopped one of its nodes.
     pub(super) fn active_until(&self) -> Option<At> {
         self.interrupted.or(self.repair)
     }
@@ -138,6 +146,7 @@ impl StepRecord {
         self.failure.as_ref().filter(|failure| failure.cause == Cause::NotApplicable).map(|failure| failure.message.as_str())
     }
 
+    /// Whether the claim must be confirmed again before the repair. That is impossible once a later fault has stopped a node.
     pub(crate) fn needs_second_proof(&self, claim: &Claim) -> bool {
         claim.must_last() && self.interrupted.is_none()
     }
@@ -146,16 +155,25 @@ impl StepRecord {
     pub(crate) fn disturbed_nodes(&self, cluster: &ClusterView) -> BTreeSet<NodeName> {
         // No worker reaches both sides of a partition, and one without the API has outdated Services.
         let is_partition = self.script.inject.iter().any(|act| matches!(act, Act::Partition(_)));
-        let workers = cluster.workers.iter().map(|worker| &worker.node).filter(|_| is_partition);
-        self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).chain(workers).cloned().collect()
+        let disturbing = self.script.inject.iter().filter(|act| act.disturbs_connections());
+        let mut nodes: BTreeSet<NodeName> = disturbing.flat_map(Act::nodes).cloned().collect();
+        if is_partition {
+            nodes.extend(cluster.workers.iter().map(|worker| worker.node.clone()));
+        }
+        nodes
     }
 }
 
 /// The acts of the steps that have begun, and the power cuts of their repairs, each with its time.
 pub(crate) fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
-    let begun = steps.iter().filter(|step| step.not_applicable().is_none()).filter_map(|step| Some((step.inject?, step)));
-    let power_cycles = steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act));
-    begun.flat_map(|(at, step)| step.script.inject.iter().map(move |act| (at, act))).chain(power_cycles).collect()
+    let mut acts = Vec::new();
+    for step in steps.iter().filter(|step| step.not_applicable().is_none()) {
+        if let Some(inject) = step.inject {
+            acts.extend(step.script.inject.iter().map(|act| (inject, act)));
+        }
+    }
+    acts.extend(steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act)));
+    acts
 }
 
 /// The IDs of the containers that the crashes among these steps have killed.

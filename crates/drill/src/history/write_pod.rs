@@ -51,7 +51,7 @@ impl WriteTrace {
         self.0.clear();
     }
 
-    /// The servers that took part in all of these writes. `None`: there is no such write.
+    /// The servers that took part in all of these writes. Returns `None` if there is no such write.
     pub(crate) fn common_servers(&self) -> Option<BTreeSet<SocketAddr>> {
         self.0.iter().cloned().reduce(|common, servers| &common & &servers)
     }
@@ -83,7 +83,8 @@ impl Alternatives {
     }
 }
 
-/// `reached`: the pods at the other end of the connections that carry the writes. `pods`: those of the application.
+/// Decides which pod takes the writes. `reached` has the pods at the other end of the connections that carry them. That must be a
+/// single one of the application's `pods`, and it must have a claim if any of them does.
 pub(crate) fn identify(reached: BTreeSet<String>, pods: &[PodState]) -> WritePod {
     if reached.len() > 1 {
         return Err(UnknownWritePod::SeveralConnections(reached.into_iter().collect()));

@@ -6,6 +6,7 @@ use crate::history::ops::Outcome;
 use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One `add` request to the client. Its value follows from its position among the run's adds.
@@ -44,21 +45,30 @@ pub struct InterimRead {
 
 impl InterimRead {
     pub(crate) fn new(sent: At, answered: At, replicas: ReplicaValues) -> InterimRead {
-        let compress = |(replica, mut values): (String, Vec<u64>)| {
-            values.sort_unstable();
-            (replica, values.chunk_by(|a, b| b - a == 1).map(|series| (series[0], series[series.len() - 1])).collect())
-        };
-        InterimRead { sent, answered, replicas: replicas.into_iter().map(compress).collect() }
+        InterimRead {
+            sent,
+            answered,
+            replicas: replicas.into_iter().map(|(replica, values)| (replica, to_ranges(values))).collect(),
+        }
     }
 
     fn expand(&self) -> Read {
-        let values = |ranges: &[(u64, u64)]| ranges.iter().flat_map(|&(first, last)| first..=last).collect();
-        let replicas = self.replicas.iter().map(|(replica, ranges)| (replica.clone(), values(ranges))).collect();
+        let replicas = self.replicas.iter().map(|(replica, ranges)| (replica.clone(), from_ranges(ranges))).collect();
         Read { answered: self.answered, is_settled: false, replicas }
     }
 }
 
-/// `ranges`: those of one replica in an [`InterimRead`].
+/// Returns the first and the last of each series of consecutive values. A duplicate begins a new series, so it is not lost.
+fn to_ranges(mut values: Vec<u64>) -> Vec<(u64, u64)> {
+    values.sort_unstable();
+    values.chunk_by(|a, b| b - a == 1).map(|series| (series[0], series[series.len() - 1])).collect()
+}
+
+fn from_ranges(ranges: &[(u64, u64)]) -> Vec<u64> {
+    ranges.iter().flat_map(|&(first, last)| first..=last).collect()
+}
+
+/// Whether the value is in one of the ranges of a replica in an [`InterimRead`].
 fn contains(ranges: &[(u64, u64)], value: u64) -> bool {
     ranges.get(ranges.partition_point(|(_, last)| *last < value)).is_some_and(|(first, _)| *first <= value)
 }
@@ -136,6 +146,22 @@ pub struct Findings {
     pub behind: BTreeMap<String, Vec<u64>>,
 }
 
+impl Findings {
+    /// The acknowledged values that a settled read lacks: first the lost ones, and then the intermittent ones.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = u64> {
+        self.lost.iter().chain(&self.intermittent).copied()
+    }
+}
+
+/// What a read may show of one value.
+struct Expected {
+    value: u64,
+    /// The outcome of its write. A value from before the run counts as acknowledged.
+    outcome: Outcome,
+    /// A value from before the run may have had duplicates already.
+    allowed_copies: u8,
+}
+
 impl Writes {
     /// Starts with the answer to a first `read`.
     pub(crate) fn after(read: &ReplicaValues) -> Writes {
@@ -154,7 +180,7 @@ impl Writes {
     /// Adds the answer to the first `read` to the values that are known from the control run.
     ///
     /// # Errors
-    /// All of those are gone. No fault has happened yet, and a client that clears its data is far more likely than such a loss.
+    /// Fails if all of those values are gone. No fault has happened yet, and a client that clears its data is far more likely than such a loss.
     pub(crate) fn begin(&mut self, read: &ReplicaValues) -> Result<(), Failure> {
         let earlier = std::mem::replace(self, Writes::after(read)).existing;
         if !earlier.is_empty() && !earlier.keys().any(|value| self.existing.contains_key(value)) {
@@ -181,25 +207,33 @@ impl Writes {
         self.add_of(value).map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
     }
 
-    /// All such values, in ascending order.
+    /// The values that were acknowledged in this run, or existed before it, in ascending order.
     pub(crate) fn acknowledged(&self) -> impl Iterator<Item = u64> {
         self.existing.keys().copied().chain(self.added(Outcome::Ok))
     }
 
+    /// The write of this value. Returns `None` if this run has not written it.
     pub(crate) fn add_of(&self, value: u64) -> Option<&Add> {
         self.adds.get(usize::try_from(value.checked_sub(self.first_value())?).ok()?)
     }
 
-    /// Each replica's answer counts as a read of its own.
+    /// The values that the application is known to have stored, each with the evidence for that.
+    fn known_values(&self) -> Vec<(u64, Known)> {
+        let mut known = Vec::new();
+        for value in self.acknowledged() {
+            let answered = self.add_of(value).and_then(|add| add.answered);
+            known.push((value, answered.map_or(Known::BeforeTheRun, Known::Acknowledged)));
+        }
+        for value in self.added(Outcome::Unknown) {
+            let first_read = self.interim_reads.iter().find(|read| read.replicas.values().any(|ranges| contains(ranges, value)));
+            known.extend(first_read.map(|read| (value, Known::Read(read.answered))));
+        }
+        known
+    }
+
+    /// Finds the reads during the run that lack a value which was known before they began. Each replica's answer counts as a read.
     pub(crate) fn stale_reads(&self) -> Vec<StaleRead<'_>> {
-        let answered = |value| self.add_of(value).and_then(|add| add.answered);
-        let acknowledged =
-            self.acknowledged().map(|value| (value, answered(value).map_or(Known::BeforeTheRun, Known::Acknowledged)));
-        let first_read = |value| {
-            let read = self.interim_reads.iter().find(|read| read.replicas.values().any(|ranges| contains(ranges, value)))?;
-            Some((value, Known::Read(read.answered)))
-        };
-        let due: Vec<(u64, Known)> = acknowledged.chain(self.added(Outcome::Unknown).filter_map(first_read)).collect();
+        let due = self.known_values();
         let mut stale = Vec::new();
         for read in &self.interim_reads {
             for (replica, ranges) in &read.replicas {
@@ -215,28 +249,46 @@ impl Writes {
         self.adds.iter().filter(|add| add.outcome == outcome).count()
     }
 
+    /// How many values the application must have: those acknowledged in this run, and those from before it.
+    pub(crate) fn count_with_earlier_runs(&self) -> usize {
+        self.count(Outcome::Ok) + self.existing.len()
+    }
+
+    /// The final reads that must be complete, because the replicas have had their time to catch up.
+    pub(crate) fn settled_reads(&self) -> impl Iterator<Item = &Read> {
+        self.reads.iter().filter(|read| read.is_settled)
+    }
+
     /// Whether a read lacks anything that it should have in the end.
     pub(crate) fn is_incomplete(&self, read: &Read) -> bool {
         let Findings { lost, behind, .. } = self.check_read(read);
         !lost.is_empty() || !behind.is_empty()
     }
 
-    /// What all reads together prove. A later read cannot take anything back. `None`: there is no final read, and no finding.
+    /// What all reads together prove. A later read cannot take anything back. Any read can show a duplicate or an unexpected value,
+    /// but only a settled one shows that a value is missing. Returns `None` if there is no final read, and no finding.
     pub fn findings(&self) -> Option<Findings> {
         let mut all = Findings::default();
-        let mut missing: BTreeMap<u64, usize> = BTreeMap::new();
-        let interim = self.interim_reads.iter().map(|read| (false, self.check_read(&read.expand())));
-        for (is_settled, findings) in interim.chain(self.reads.iter().map(|read| (read.is_settled, self.check_read(read)))) {
+        // For each value, how many settled reads lack it.
+        let mut misses: BTreeMap<u64, usize> = BTreeMap::new();
+        let interim_reads = self.interim_reads.iter().map(|read| Cow::Owned(read.expand()));
+        for read in interim_reads.chain(self.reads.iter().map(Cow::Borrowed)) {
+            let findings = self.check_read(&read);
             all.duplicated.extend(findings.duplicated);
             all.unexpected.extend(findings.unexpected);
             // A replica that is still catching up has lost nothing.
-            if is_settled {
-                findings.lost.into_iter().for_each(|value| *missing.entry(value).or_default() += 1);
-                findings.behind.into_iter().for_each(|(replica, values)| all.behind.entry(replica).or_default().extend(values));
+            if !read.is_settled {
+                continue;
+            }
+            for value in findings.lost {
+                *misses.entry(value).or_default() += 1;
+            }
+            for (replica, values) in findings.behind {
+                all.behind.entry(replica).or_default().extend(values);
             }
         }
-        let settled = self.reads.iter().filter(|read| read.is_settled).count();
-        (all.lost, all.intermittent) = missing.keys().partition(|value| missing[value] == settled);
+        let settled = self.settled_reads().count();
+        (all.lost, all.intermittent) = misses.keys().partition(|value| misses[value] == settled);
         for values in [&mut all.duplicated, &mut all.unexpected].into_iter().chain(all.behind.values_mut()) {
             values.sort_unstable();
             values.dedup();
@@ -250,39 +302,55 @@ impl Writes {
         self.added(Outcome::Unknown).filter(|value| stored.contains(value)).count()
     }
 
-    /// Takes linear time for the values of this run.
+    /// What a read may show of each value that was ever written, in ascending order.
+    fn expected_in(&self, read: &Read) -> Vec<Expected> {
+        let mut expected: Vec<Expected> = self
+            .existing
+            .iter()
+            .map(|(&value, &copies)| Expected { value, outcome: Outcome::Ok, allowed_copies: copies })
+            .collect();
+        for (add, value) in self.adds.iter().zip(self.first_value()..=u64::MAX) {
+            // A late answer may have come after this read.
+            let outcome = if add.answered > Some(read.answered) { Outcome::Unknown } else { add.outcome };
+            expected.push(Expected { value, outcome, allowed_copies: 1 });
+        }
+        expected
+    }
+
+    /// Compares one read with the writes. It counts how often each replica has each value, and then judges the values one by one.
     fn check_read(&self, read: &Read) -> Findings {
-        let first = self.first_value();
-        let old: Vec<_> = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed)).collect();
-        let known = old.len() + self.adds.len();
-        let position = |value: u64| match value.checked_sub(first) {
-            None => old.binary_search_by_key(&value, |(value, ..)| *value).ok(),
-            Some(nth) => usize::try_from(nth).ok()?.checked_add(old.len()).filter(|at| *at < known),
+        let expected = self.expected_in(read);
+        let first_value = self.first_value();
+        let earlier_values = &expected[..self.existing.len()];
+        // The values of this run are consecutive, so they need no search. That keeps the time linear.
+        let position = |value: u64| match value.checked_sub(first_value) {
+            None => earlier_values.binary_search_by_key(&value, |expected| expected.value).ok(),
+            Some(nth) => usize::try_from(nth).ok()?.checked_add(earlier_values.len()),
         };
+
         let mut findings = Findings::default();
-        // For each replica, how often it has each known value.
-        let mut copies = vec![vec![0_u8; known]; read.replicas.len()];
+        // For each replica, how often it has each expected value.
+        let mut copies = vec![vec![0_u8; expected.len()]; read.replicas.len()];
         for (values, copies) in read.replicas.values().zip(&mut copies) {
             for &value in values {
-                match position(value) {
-                    Some(at) => copies[at] = copies[at].saturating_add(1),
+                match position(value).and_then(|index| copies.get_mut(index)) {
+                    Some(count) => *count = count.saturating_add(1),
                     None => findings.unexpected.push(value),
                 }
             }
         }
-        // A late answer may have come after this read.
-        let outcome = |add: &Add| if add.answered > Some(read.answered) { Outcome::Unknown } else { add.outcome };
-        let added = self.adds.iter().zip(first..=u64::MAX).map(|(add, value)| (value, outcome(add), 1));
-        for (at, (value, outcome, allowed)) in old.into_iter().chain(added).enumerate() {
-            let most = copies.iter().map(|copies| copies[at]).max().unwrap_or(0);
+        for (index, &Expected { value, outcome, allowed_copies }) in expected.iter().enumerate() {
+            let most = copies.iter().map(|copies| copies[index]).max().unwrap_or(0);
             match (outcome, most) {
                 (Outcome::Ok, 0) => findings.lost.push(value),
                 (Outcome::Failed, 1..) => findings.unexpected.push(value),
-                _ if most > allowed => findings.duplicated.push(value),
+                _ if most > allowed_copies => findings.duplicated.push(value),
                 _ => {}
             }
-            for (replica, _) in read.replicas.keys().zip(&copies).filter(|(_, copies)| most > 0 && copies[at] == 0) {
-                findings.behind.entry(replica.clone()).or_default().push(value);
+            for (replica, copies) in read.replicas.keys().zip(&copies) {
+                if most > 0 && copies[index] == 0 {
+                    findings.behind.entry(replica.clone()).or_default().push(value);
+                }
             }
         }
         findings

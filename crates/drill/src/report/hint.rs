@@ -1,7 +1,7 @@
 //! Explains the verdict of a run that did not pass, and what to do next. `drill run` prints it below the report.
 
 use super::data::Report;
-use crate::check::limit::{DISCONNECTED, TOO_SLOW};
+use crate::check::excuse::{DISCONNECTED, TOO_SLOW};
 use crate::check::result::{Check, Weight};
 use crate::file::catalogue::find;
 use crate::history::failure::Blame;

@@ -1,7 +1,7 @@
 //! The rows of a report's timeline: etcd members, steps of the schedule, probes, the client's writes, pods and events.
 
 use crate::check::etcd::members::{Condition, Lane};
-use crate::check::limit::{DISCONNECTED, STALLED};
+use crate::check::excuse::{DISCONNECTED, STALLED};
 use crate::file::application::Consistency;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;

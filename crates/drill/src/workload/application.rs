@@ -6,7 +6,7 @@ use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
-use crate::history::pods::{Exit, Frame, PodHistory, new_exits};
+use crate::history::pods::{Exit, Frame, NewExit, PodHistory, new_exits};
 use crate::history::write_pod::{UnknownWritePod, WritePod, identify};
 use crate::workload::world::Application;
 use futures::future::try_join_all;
@@ -260,7 +260,7 @@ impl LoadContext {
 fn exits_without_log(history: &ApplicationHistory) -> Vec<(String, Exit)> {
     let current_pods = history.frames.last().map_or(&[][..], |frame| &frame.pods);
     let mut missing = Vec::new();
-    for (_, pod, exit) in new_exits(&history.frames) {
+    for NewExit { pod, exit, .. } in new_exits(&history.frames) {
         // A kubelet has only the log of a container's latest exit.
         let is_latest = current_pods.iter().any(|pod| pod.exits.contains(exit));
         if is_latest && !exit.ended_with_its_node() && !history.exit_logs.contains_key(&exit.id) {

@@ -3,6 +3,7 @@
 //! the revisions.
 
 use crate::check::id::CheckId;
+use crate::history::etcd::Sample;
 use crate::history::ops::{Answer, Change, Member, Op, OpKind, Outcome, Restored};
 use ktcw_fault::model::clock::At;
 use schemars::JsonSchema;
@@ -106,11 +107,15 @@ pub enum Violation {
 }
 
 impl Violation {
+    fn phantom(change: &Change) -> Violation {
+        Violation::Phantom { key: change.key.clone(), value: change.value, revision: change.revision }
+    }
+
     /// Whether responses alone prove it, without the final log.
     pub(crate) fn needs_no_log(&self) -> bool {
         matches!(self, Violation::OutOfOrder { .. } | Violation::StaleRead { .. } | Violation::Backwards { .. })
     }
-    /// Id of the violated invariant.
+    /// The ID of the violated invariant.
     pub(crate) fn invariant(&self) -> CheckId {
         match self {
             Violation::LostWrite { .. } | Violation::WrongRevision { .. } | Violation::Duplicate { .. } => CheckId::I1,
@@ -191,6 +196,9 @@ impl Restarts {
     }
 }
 
+/// Compares the requests with the final log and with each other: each write and read on its own, their order in real time, and the
+/// revisions and terms of each member.
+///
 /// `log` must contain every change below the run's prefix up to a linearizable read made after the last request ended
 /// (in a restored cluster: every change in the snapshot, and all changes since).
 ///
@@ -199,30 +207,27 @@ impl Restarts {
 pub(crate) fn check(ops: &[Op], log: &[Change], restored: Option<Restored>, restarts: &Restarts) -> Checked {
     let mut checked = Checked::default();
     let index = Index::new(log, &mut checked.violations);
-    let complete_to = |op: &Op| match restored {
-        Some(r) if op.inv < r.at => r.snapshot_revision,
-        _ => i64::MAX,
-    };
     let written: HashSet<u64> = ops.iter().filter(|op| op.is_write()).filter_map(|op| op.value).collect();
     for change in log.iter().filter(|change| !written.contains(&change.value)) {
-        let Change { key, value, revision } = change.clone();
-        checked.violations.push(Violation::Phantom { key, value, revision });
+        checked.violations.push(Violation::phantom(change));
     }
     for op in ops {
+        // The log has the changes of the old cluster only up to the snapshot.
+        let complete_to = restored.filter(|restore| op.inv < restore.at).map_or(i64::MAX, |restore| restore.snapshot_revision);
         if op.is_write() {
-            check_write(op, &index, complete_to(op), &mut checked);
+            check_write(op, &index, complete_to, &mut checked);
         } else if let Some(answer) = op.answer {
             checked.reads += 1;
-            if answer.revision <= complete_to(op) {
+            if answer.revision <= complete_to {
                 checked.violations.extend(check_read(op, &index));
             }
         }
     }
-    let (before, after): (Vec<&Op>, Vec<&Op>) = ops.iter().partition(|op| restored.is_some_and(|r| op.inv < r.at));
+    let (before, after): (Vec<&Op>, Vec<&Op>) = ops.iter().partition(|op| restored.is_some_and(|restore| op.inv < restore.at));
     for epoch in [before, after] {
         check_order(&epoch, &index, &mut checked.violations);
     }
-    checked.violations.extend(check_members(ops, restarts));
+    checked.violations.extend(monotonic(ops.iter().filter_map(Reported::in_response), restarts));
     checked.violations.sort();
     checked.violations.dedup();
     checked
@@ -231,10 +236,12 @@ pub(crate) fn check(ops: &[Op], log: &[Change], restored: Option<Restored>, rest
 /// The log by value, and by key sorted by revision.
 struct Index<'a> {
     by_value: HashMap<u64, &'a Change>,
+    /// The revision and the value of each change of a key.
     by_key: HashMap<&'a str, Vec<(i64, u64)>>,
 }
 
 impl<'a> Index<'a> {
+    /// Indexes the log, and adds a violation for each value and each revision that it has more than once.
     fn new(log: &'a [Change], violations: &mut Vec<Violation>) -> Index<'a> {
         let mut revisions: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
         let mut taken: BTreeSet<i64> = BTreeSet::new();
@@ -244,8 +251,7 @@ impl<'a> Index<'a> {
             revisions.entry(change.value).or_default().push(change.revision);
             // Every put is a separate transaction, so two changes cannot have the same revision.
             if !taken.insert(change.revision) {
-                let Change { key, value, revision } = change.clone();
-                violations.push(Violation::Phantom { key, value, revision });
+                violations.push(Violation::phantom(change));
             }
             by_value.entry(change.value).or_insert(change);
             by_key.entry(&change.key).or_default().push((change.revision, change.value));
@@ -261,10 +267,10 @@ impl<'a> Index<'a> {
         Index { by_value, by_key }
     }
 
-    /// Last change of a key at or before a revision.
-    fn at(&self, key: &str, revision: i64) -> Option<(i64, u64)> {
+    /// The revision and the value of the last change of a key, at or before a revision.
+    fn last_change(&self, key: &str, revision: i64) -> Option<(i64, u64)> {
         let changes = self.by_key.get(key)?;
-        let after = changes.partition_point(|(r, _)| *r <= revision);
+        let after = changes.partition_point(|(changed, _)| *changed <= revision);
         after.checked_sub(1).and_then(|i| changes.get(i)).copied()
     }
 
@@ -275,6 +281,8 @@ impl<'a> Index<'a> {
     }
 }
 
+/// Compares the outcome of a write with the log, and counts it. An acknowledged write must be in the log, unless its revision is
+/// above `complete_to`. A rejected one must not, and one without a clear response may or may not.
 fn check_write(op: &Op, index: &Index, complete_to: i64, checked: &mut Checked) {
     let Some(value) = op.value else { return };
     let logged = index.by_value.get(&value).map(|change| change.revision);
@@ -301,9 +309,10 @@ fn check_write(op: &Op, index: &Index, complete_to: i64, checked: &mut Checked) 
     }
 }
 
+/// A read must return the last change of its key up to the revision in its response.
 fn check_read(op: &Op, index: &Index) -> Option<Violation> {
     let answer = op.answer?;
-    let logged = index.at(&op.key, answer.revision);
+    let logged = index.last_change(&op.key, answer.revision);
     let read = op.value.map(|value| (answer.mod_revision, value));
     (read != logged).then(|| Violation::WrongRead {
         key: op.key.clone(),
@@ -317,19 +326,20 @@ fn check_read(op: &Op, index: &Index) -> Option<Violation> {
 /// Checks the order in real time: a request must not get a lower revision than one that was returned before the request began. A
 /// write must get a higher one.
 fn check_order(ops: &[&Op], index: &Index, violations: &mut Vec<Violation>) {
-    let acked = |op: &&&Op| op.acked() && op.kind != OpKind::SerialRead;
-    let mut ended: Vec<(At, i64)> = ops.iter().filter(acked).filter_map(|op| Some((op.ret, op.answer?.revision))).collect();
+    // Serializable reads may return old data.
+    let linearizable = ops.iter().copied().filter(|op| op.kind != OpKind::SerialRead);
+    let mut ended: Vec<(At, i64)> =
+        linearizable.clone().filter(|op| op.acked()).filter_map(|op| Some((op.ret, op.answer?.revision))).collect();
     ended.sort_unstable();
-    let mut begun: Vec<(&Op, i64)> = ops
-        .iter()
-        .filter(|op| op.kind != OpKind::SerialRead)
+    let mut begun: Vec<(&Op, i64)> = linearizable
         .filter_map(|op| {
-            let revision = if op.is_write() { index.effect(op) } else { op.answer.map(|a| a.revision) };
-            Some((*op, revision?))
+            let revision = if op.is_write() { index.effect(op) } else { op.answer.map(|answer| answer.revision) };
+            Some((op, revision?))
         })
         .collect();
     begun.sort_by_key(|(op, _)| op.inv);
     let mut ended = ended.into_iter().peekable();
+    // The highest revision that had been returned when the current request began.
     let mut floor = 0;
     for (op, revision) in begun {
         while let Some((_, seen)) = ended.next_if(|(ret, _)| *ret < op.inv) {
@@ -353,56 +363,64 @@ pub(crate) struct Reported {
     pub term: u64,
 }
 
-fn check_members(ops: &[Op], restarts: &Restarts) -> Vec<Violation> {
-    let shown = |op: &Op| {
+impl Reported {
+    fn in_response(op: &Op) -> Option<Reported> {
         let Answer { revision, term, .. } = op.answer?;
         Some(Reported { member: op.member, asked: op.inv, answered: op.ret, revision, term })
-    };
-    monotonic(ops.iter().filter_map(shown).collect(), restarts)
+    }
+
+    pub(crate) fn in_status(sample: &Sample) -> Option<Reported> {
+        let status = sample.status.as_ref()?;
+        Some(Reported {
+            member: sample.member,
+            asked: sample.sent,
+            answered: sample.at,
+            revision: status.revision,
+            term: status.term,
+        })
+    }
 }
 
 /// Checks that revision and term of a member never decrease between two restarts.
-pub(crate) fn monotonic(shown: Vec<Reported>, restarts: &Restarts) -> Vec<Violation> {
-    let mut by_restarts: BTreeMap<(Member, usize), Vec<Reported>> = BTreeMap::new();
-    for one in shown {
-        let restart_count = restarts.of(one.member, one.asked);
+pub(crate) fn monotonic(reports: impl Iterator<Item = Reported>, restarts: &Restarts) -> Vec<Violation> {
+    let mut by_process: BTreeMap<(Member, usize), Vec<Reported>> = BTreeMap::new();
+    for report in reports {
+        let restart_count = restarts.of(report.member, report.asked);
         // Skip requests during which the member may have restarted.
-        if restart_count == restarts.of(one.member, one.answered) {
-            by_restarts.entry((one.member, restart_count)).or_default().push(one);
+        if restart_count == restarts.of(report.member, report.answered) {
+            by_process.entry((report.member, restart_count)).or_default().push(report);
         }
     }
+    by_process.into_values().flat_map(decreases).collect()
+}
+
+/// Finds the reports of one process that are lower than another one, which had arrived before they were requested.
+fn decreases(mut reports: Vec<Reported>) -> Vec<Violation> {
+    let mut by_arrival = reports.clone();
+    by_arrival.sort_by_key(|report| report.answered);
+    let mut by_arrival = by_arrival.into_iter().peekable();
+    reports.sort_by_key(|report| report.asked);
+
     let mut violations = Vec::new();
-    for ((member, _), mut asked) in by_restarts {
-        let mut answered = asked.clone();
-        answered.sort_by_key(|one| one.answered);
-        asked.sort_by_key(|one| one.asked);
-        let mut answered = answered.into_iter().peekable();
-        let (mut revision, mut term) = (0, 0);
-        for one in asked {
-            while let Some(earlier) = answered.next_if(|earlier| earlier.answered < one.asked) {
-                revision = revision.max(earlier.revision);
-                term = term.max(earlier.term);
-            }
-            let at = one.asked;
-            if one.revision < revision {
-                violations.push(Violation::Backwards {
-                    member,
-                    what: "revision".to_owned(),
-                    from: revision,
-                    to: one.revision,
-                    at,
-                });
-            }
-            if one.term < term {
-                let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-                violations.push(Violation::Backwards {
-                    member,
-                    what: "term".to_owned(),
-                    from: signed(term),
-                    to: signed(one.term),
-                    at,
-                });
-            }
+    let mut highest_revision = 0;
+    let mut highest_term = 0;
+    for Reported { member, asked: at, revision, term, .. } in reports {
+        while let Some(earlier) = by_arrival.next_if(|earlier| earlier.answered < at) {
+            highest_revision = highest_revision.max(earlier.revision);
+            highest_term = highest_term.max(earlier.term);
+        }
+        if revision < highest_revision {
+            violations.push(Violation::Backwards {
+                member,
+                what: "revision".to_owned(),
+                from: highest_revision,
+                to: revision,
+                at,
+            });
+        }
+        if term < highest_term {
+            let [from, to] = [highest_term, term].map(|term| i64::try_from(term).unwrap_or(i64::MAX));
+            violations.push(Violation::Backwards { member, what: "term".to_owned(), from, to, at });
         }
     }
     violations

@@ -1,172 +1,183 @@
 //! The checks that a drill defines itself: time limits, what happens to the leader, serializable reads, an alarm.
 //! If the host may be the reason for a missed limit, the verdict is `unknown`.
 
-use crate::check::etcd::api_windows;
-use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, observed, old_leader, silence};
+use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, old_leader};
 use crate::check::etcd::gaps::gaps;
-use crate::check::etcd::members::leaderships;
+use crate::check::etcd::kube_expectations;
+use crate::check::etcd::members::{Leadership, leaderships};
+use crate::check::etcd::observed::alarm_raised;
+use crate::check::excuse::Excuse;
 use crate::check::id::CheckId;
-use crate::check::limit::{Limit, TOO_SLOW};
-use crate::check::result::Check;
+use crate::check::limit::Limit;
+use crate::check::result::{Check, Question};
 use crate::file::drill::{LeaderExpectation, MemberScope};
-use crate::history::ops::{Member, Session};
+use crate::history::etcd::Sample;
+use crate::history::ops::{Op, Session};
 use crate::history::record::Record;
-use ktcw_fault::model::claim::Claim;
+use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_fault::model::time_bounds::DurationExpr;
-use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 use std::time::Duration;
 
-/// Runs the checks in the `expect` table of the drill.
-pub(crate) fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check> {
+/// A member must answer this share of the serializable reads. The repair itself may break a few.
+const MIN_SERIAL_READS_PERCENT: usize = 90;
+
+/// Runs the checks in the `expect` table of the drill. A member counts as down after `silence` without a response.
+pub(super) fn check(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check> {
     let expect = &record.drill.expect;
-    let (fault, active) = (record.marks.fault(), record.marks.active());
-    let mut checks = Vec::new();
-    let mut within = |id: CheckId, title: &str, bound: &Option<DurationExpr>, periods: &[Gap]| {
-        checks.extend(bound.iter().map(|bound| Limit::of(bound, record).check(id, title, periods)));
-    };
-    let since = |from: At, to: Option<At>| Vec::from_iter(to.map(|to| Gap { from, to }));
-    let write_gaps = gaps(&acks(record), fault.from, end(record));
-    within(CheckId::WriteGap, "longest time without a successful write", &expect.write_gap, &write_gaps);
-    within(CheckId::NewLeader, "time to new leader", &expect.new_leader, &since(fault.from, figures.new_leader));
-    let title = "time from the repair until all members follow one leader";
-    let complete = figures.time_to_full_membership_us.map(|us| fault.to.plus(Duration::from_micros(us)));
-    within(CheckId::Membership, title, &expect.full_membership, &since(fault.to, complete));
-    let title = "time from the repair to the first successful write";
-    let first = record.acked_writes().iter().find(|op| op.ret > fault.to && op.inv > active.from).map(|op| op.ret);
-    within(CheckId::FirstWrite, title, &expect.first_write, &since(fault.to, first));
-    let title = "total time without successful writes";
-    checks.extend(
-        expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum(CheckId::GapTotal, title, &long_gaps(record))),
-    );
-    checks.extend(api_windows::gates(record));
-    checks.extend(expect.failed_writes.map(|most| failed_writes(record, figures, most as usize)));
-    if let Some(fate) = expect.leader {
-        checks.push(leader_expectation(record, fate, silence));
-    }
-    if let Some(scope) = expect.serial_reads {
-        checks.push(serial_reads(record, scope));
-    }
+    let mut checks = time_limits(record, figures);
+    checks.extend(kube_expectations::check(record));
+    checks.extend(expect.failed_writes.map(|limit| failed_writes(record, figures, limit as usize)));
+    checks.extend(expect.leader.map(|expectation| match expectation {
+        LeaderExpectation::Changes => leader_changes(record, silence),
+        LeaderExpectation::Stays => leader_stays(record, silence),
+        LeaderExpectation::Lost => leader_is_lost(record, silence),
+    }));
+    checks.extend(expect.serial_reads.map(|scope| serial_reads(record, scope, silence)));
     if let Some(alarm) = &expect.alarm {
-        let (raised, seen) = observed(record, record.first_step(), &Claim::Alarm { name: alarm.clone() });
-        let verdict = if raised { Verdict::Pass } else { Verdict::Fail };
-        checks.push(Check {
-            expected: Some(alarm.clone()),
-            ..Check::new(CheckId::Alarm, "etcd must raise the expected alarm", verdict, seen)
-        });
+        let proof = alarm_raised(record, record.first_step(), alarm);
+        let question = Question::new(CheckId::Alarm, "etcd must raise the expected alarm");
+        checks.push(question.pass_if(proof.held, proof.evidence).expecting(alarm));
+    }
+    checks
+}
+
+/// Checks each of etcd's times for which the drill sets a limit.
+fn time_limits(record: &Record, figures: &Figures) -> Vec<Check> {
+    let expect = &record.drill.expect;
+    let Gap { from: inject, to: repair } = record.marks.fault();
+    let mut checks = Vec::new();
+    if let Some(bound) = &expect.write_gap {
+        let question = Question::new(CheckId::WriteGap, "longest time without a successful write");
+        checks.push(Limit::of(bound, record).check(&question, &gaps(&acks(record), inject, end(record))));
+    }
+    if let Some(bound) = &expect.new_leader {
+        let question = Question::new(CheckId::NewLeader, "time to new leader");
+        let election = figures.new_leader.map(|elected| Gap { from: inject, to: elected });
+        checks.push(Limit::of(bound, record).check(&question, election.as_slice()));
+    }
+    if let Some(bound) = &expect.full_membership {
+        let question = Question::new(CheckId::Membership, "time from the repair until all members follow one leader");
+        let rejoining =
+            figures.time_to_full_membership_us.map(|us| Gap { from: repair, to: repair.plus(Duration::from_micros(us)) });
+        checks.push(Limit::of(bound, record).check(&question, rejoining.as_slice()));
+    }
+    if let Some(bound) = &expect.first_write {
+        let question = Question::new(CheckId::FirstWrite, "time from the repair to the first successful write");
+        let injected = record.marks.active().from;
+        let first = record.acked_writes().into_iter().find(|op| op.ret > repair && op.inv > injected);
+        checks.push(Limit::of(bound, record).check(&question, first.map(|op| Gap { from: repair, to: op.ret }).as_slice()));
+    }
+    if let Some(bound) = &expect.gap_total {
+        let question = Question::new(CheckId::GapTotal, "total time without successful writes");
+        checks.push(Limit::of(bound, record).check_sum(&question, &long_gaps(record)));
     }
     checks
 }
 
 /// The fail-over client starts on a member that is not a target. If the leader stays, only slow responses can make the client
 /// switch to a target. Failures there are caused by a busy host and say nothing about the cluster.
-fn failed_writes(record: &Record, figures: &Figures, most: usize) -> Check {
+fn failed_writes(record: &Record, figures: &Figures, limit: usize) -> Check {
+    let question = Question::new(CheckId::FailedWrites, "failed writes of a client that can switch to another member");
     let targets = record.target_members();
+    let failures = figures.client_failures;
     let elsewhere = client_failures(record).filter(|op| !targets.contains(&op.member)).count();
-    let seen = figures.client_failures;
-    let switched_by_slow_host = record.drill.expect.leader == Some(LeaderExpectation::Stays) && elsewhere <= most;
-    let (verdict, seen) = match seen <= most {
-        true => (Verdict::Pass, seen.to_string()),
-        false if switched_by_slow_host => {
-            let on_targets = seen - elsewhere;
-            (
-                Verdict::Unknown,
-                format!(
-                    "{seen}, {on_targets} of them because slow responses made the client switch to a failed member: {TOO_SLOW}"
-                ),
-            )
-        }
-        false => (Verdict::Fail, seen.to_string()),
+    let check = if failures <= limit {
+        question.pass(failures)
+    } else if record.drill.expect.leader == Some(LeaderExpectation::Stays) && elsewhere <= limit {
+        let on_targets = failures - elsewhere;
+        let excuse =
+            Excuse::slow_host(format!("{on_targets} of them because slow responses made the client switch to a failed member"));
+        question.unknown(format!("{failures}, {excuse}")).because_of(&excuse)
+    } else {
+        question.fail(failures)
     };
-    Check {
-        expected: Some(format!("≤ {most}")),
-        ..Check::new(CheckId::FailedWrites, "failed writes of a client that can switch to another member", verdict, seen)
-    }
+    check.expecting(format!("≤ {limit}"))
 }
 
-fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duration) -> Check {
-    let fault = record.first_marks().fault();
+fn leader_changes(record: &Record, silence: Duration) -> Check {
+    let question = Question::new(CheckId::Leader, "another member must become leader before the repair");
+    let successor = successor(record, record.first_marks().fault().to.plus(silence), silence);
+    question.pass_if(successor.is_some(), describe_successor(record, successor)).expecting("another leader")
+}
+
+fn leader_stays(record: &Record, silence: Duration) -> Check {
+    let question = Question::new(CheckId::Leader, "the leader must not change");
+    let check = if old_leader(record).is_some() {
+        let successor = successor(record, record.marks.measured().to, silence);
+        question.pass_if(successor.is_none(), describe_successor(record, successor))
+    } else {
+        question.unknown("the leader before the fault is unknown")
+    };
+    check.expecting("same leader, same term")
+}
+
+/// The first leadership between the fault and `until` that is not the one from before the fault.
+fn successor(record: &Record, until: At, silence: Duration) -> Option<Leadership> {
+    let inject = record.first_marks().fault().from;
     let old = old_leader(record);
-    let led = leaderships(&record.samples, silence);
-    let another = |to: At| {
-        let differs = |led: &crate::check::etcd::members::Leadership| old.is_none_or(|old| led.leader().is_after(&old));
-        led.iter().find(|l| l.to > fault.from && l.from < to && differs(l))
-    };
-    let shown = |led: Option<&crate::check::etcd::members::Leadership>| match led {
-        Some(led) => format!("{} became leader in term {} at {}", record.member_name(led.member), led.term, led.from),
-        None => "no other leader".to_owned(),
-    };
-    let (title, expected, verdict, seen) = match fate {
-        LeaderExpectation::Changes => {
-            let found = another(fault.to.plus(silence));
-            let verdict = if found.is_some() { Verdict::Pass } else { Verdict::Fail };
-            ("another member must become leader before the repair", "another leader", verdict, shown(found))
-        }
-        LeaderExpectation::Stays => {
-            let found = another(record.marks.measured().to);
-            let (verdict, seen) = match (old, found) {
-                (None, _) => (Verdict::Unknown, "the leader before the fault is unknown".to_owned()),
-                (Some(_), None) => (Verdict::Pass, shown(found)),
-                (Some(_), Some(_)) => (Verdict::Fail, shown(found)),
-            };
-            ("the leader must not change", "same leader, same term", verdict, seen)
-        }
-        LeaderExpectation::Lost => {
-            // The last status of each member before the repair. Members that have not responded recently cannot lead.
-            let late = fault.to.minus(silence);
-            let leads = |sample: &&crate::history::etcd::Sample| {
-                sample.at > late && sample.at <= fault.to && sample.status.as_ref().is_some_and(|s| s.leader.0 != 0)
-            };
-            let found = record.samples.iter().find(leads);
-            let asked = record.samples.iter().filter(|sample| sample.at > late && sample.at <= fault.to).count();
-            let (verdict, seen) = match found {
-                Some(s) => (Verdict::Fail, format!("{} still had a leader at {}", record.member_name(s.member), s.at)),
-                None if asked == 0 => (Verdict::Unknown, "no member was asked".to_owned()),
-                None => (Verdict::Pass, "no leader".to_owned()),
-            };
-            ("there must be no leader until the repair", "no leader", verdict, seen)
-        }
-    };
-    Check { expected: Some(expected.to_owned()), ..Check::new(CheckId::Leader, title, verdict, seen) }
+    let mut in_time = leaderships(&record.samples, silence).into_iter().filter(|new| new.to > inject && new.from < until);
+    in_time.find(|new| old.is_none_or(|old| new.leader().is_after(&old)))
 }
 
-/// Checks that the expected members answered serializable reads while the fault was active.
-fn serial_reads(record: &Record, scope: MemberScope) -> Check {
-    let title = "serializable reads must still work (they may return old data)";
-    let active = record.first_marks().active();
-    let targets = record.target_members();
-    let members: Vec<Member> =
-        (0..record.members.len()).filter(|member| scope == MemberScope::Everywhere || !targets.contains(member)).collect();
-    // Connections that the fault broke are reestablished within an election timeout.
-    let settling = record.environment.timing.election().max(silence(record));
-    let from = active.from.plus(settling);
-    let mut failing = Vec::new();
-    let (mut answered, mut tried) = (0, 0);
-    for member in &members {
-        let own = record.ops.iter().filter(|op| op.session == Session::Serial(*member) && op.inv >= from && op.inv < active.to);
-        let (mut of_member, mut all) = (0usize, 0usize);
-        for op in own {
-            all += 1;
-            of_member += usize::from(op.acked() && op.ret < active.to.plus(settling));
-        }
-        // Allow a few failures, because the repair itself may break some reads.
-        if of_member * 10 < all * 9 || all == 0 {
-            failing.push(format!("{} answered {of_member} of {all} reads", record.member_name(*member)));
-        }
-        (answered, tried) = (answered + of_member, tried + all);
+fn describe_successor(record: &Record, successor: Option<Leadership>) -> String {
+    match successor {
+        Some(new) => format!("{} became leader in term {} at {}", record.member_name(new.member), new.term, new.from),
+        None => "no other leader".to_owned(),
     }
-    let check = match (members.is_empty() || tried == 0, failing.is_empty()) {
-        (true, _) => Check::new(CheckId::SerialReads, title, Verdict::Unknown, "no reads were sent"),
-        (false, false) => Check::new(CheckId::SerialReads, title, Verdict::Fail, examples(&failing)),
-        (false, true) => Check::new(CheckId::SerialReads, title, Verdict::Pass, format!("{answered} of {tried} reads answered")),
+}
+
+/// Looks at the last status of each member before the repair. Members that have not responded recently cannot lead.
+fn leader_is_lost(record: &Record, silence: Duration) -> Check {
+    let question = Question::new(CheckId::Leader, "there must be no leader until the repair");
+    let repair = record.first_marks().fault().to;
+    let recent: Vec<&Sample> =
+        record.samples.iter().filter(|sample| sample.at > repair.minus(silence) && sample.at <= repair).collect();
+    let with_leader = recent.iter().find(|sample| sample.status.as_ref().is_some_and(|status| status.leader != Id(0)));
+    let check = match with_leader {
+        Some(sample) => question.fail(format!("{} still had a leader at {}", record.member_name(sample.member), sample.at)),
+        None if recent.is_empty() => question.unknown("no member was asked"),
+        None => question.pass("no leader"),
     };
-    Check { expected: Some("at least 90 % on each member".to_owned()), ..check }
+    check.expecting("no leader")
+}
+
+/// Checks that each member in `scope` answered nearly all serializable reads while the fault was active.
+fn serial_reads(record: &Record, scope: MemberScope, silence: Duration) -> Check {
+    let question = Question::new(CheckId::SerialReads, "serializable reads must still work (they may return old data)");
+    let active = record.first_marks().active();
+    // Connections that the fault broke are reestablished within an election timeout.
+    let settling = record.environment.timing.election().max(silence);
+    let judged = active.from.plus(settling)..active.to;
+    let targets = record.target_members();
+
+    let mut failing = Vec::new();
+    let mut all_sent = 0;
+    let mut all_answered = 0;
+    for member in (0..record.members.len()).filter(|member| scope == MemberScope::Everywhere || !targets.contains(member)) {
+        let reads: Vec<&Op> =
+            record.ops.iter().filter(|op| op.session == Session::Serial(member) && judged.contains(&op.inv)).collect();
+        let answered = reads.iter().filter(|op| op.acked() && op.ret < active.to.plus(settling)).count();
+        if reads.is_empty() || answered * 100 < reads.len() * MIN_SERIAL_READS_PERCENT {
+            failing.push(format!("{} answered {answered} of {} reads", record.member_name(member), reads.len()));
+        }
+        all_sent += reads.len();
+        all_answered += answered;
+    }
+    let check = if all_sent == 0 {
+        question.unknown("no reads were sent")
+    } else if failing.is_empty() {
+        question.pass(format!("{all_answered} of {all_sent} reads answered"))
+    } else {
+        question.fail(examples(&failing))
+    };
+    check.expecting(format!("at least {MIN_SERIAL_READS_PERCENT} % on each member"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::excuse::TOO_SLOW;
     use crate::history::sample::leader_kill;
     use crate::verdict::DrillOutcome;
     use crate::verdict::judge;

@@ -1,22 +1,16 @@
-//! What the judge computes from a record before any check: the key figures, the old leader, acknowledgements, and which effects
-//! of the fault are proven.
+//! What the judge computes from a record before any check: the key figures, the old leader, and the acknowledgements.
 
-use crate::check::etcd::api_windows::ApiWindow;
-use crate::check::etcd::gaps::gaps_longer_than;
-use crate::check::etcd::members::{Leader, Leadership, leaderships};
-use crate::check::etcd::upgrade::UpgradeFigures;
-use crate::history::ops::Session;
+use crate::check::etcd::api_windows::{ApiWindow, windows};
+use crate::check::etcd::checker::Checked;
+use crate::check::etcd::gaps::{gaps_longer_than, longest_gap, percentile};
+use crate::check::etcd::members::{Leader, full_membership, new_leader};
+use crate::check::etcd::upgrade::{self, UpgradeFigures};
+use crate::history::ops::{Op, Outcome, Session};
 use crate::history::record::Record;
-use crate::history::step::StepRecord;
-use ktcw_adapters::etcd::Id;
-use ktcw_fault::etcd::has_alarm;
-use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::clock::{At, Gap, micros};
 use ktcw_model::event::Verdict;
-use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The measurements of a run. Fields ending in `_us` are in microseconds of cluster time.
@@ -58,6 +52,68 @@ pub struct Figures {
     pub(crate) upgrade: Option<UpgradeFigures>,
 }
 
+impl Figures {
+    /// Computes the figures from the requests and samples of a run, and from what the checker has found in them.
+    pub(super) fn of(record: &Record, checked: &Checked) -> Figures {
+        let fault = record.marks.fault();
+        let end = end(record);
+        let acks = acks(record);
+        let acked_writes = record.acked_writes();
+        let client_acks: Vec<At> = acked_writes.iter().filter(|op| op.session == Session::Failover).map(|op| op.ret).collect();
+        let after_recovery = acked_writes.iter().filter(|op| record.marks.settled.is_some_and(|settled| op.inv >= settled));
+        let mut latencies_after: Vec<Duration> = after_recovery.map(|op| op.latency()).collect();
+        let leader = new_leader(&record.samples, old_leader(record), fault.from);
+        let gaps = long_gaps(record);
+        Figures {
+            longest_write_gap: longest_gap(&acks, fault.from, end),
+            client_gap: longest_gap(&client_acks, fault.from, end),
+            gaps: gaps.len(),
+            gap_total_us: micros(gaps.iter().map(|gap| gap.length()).sum()),
+            new_leader: leader.map(|(at, _)| at),
+            new_leader_is: leader.map(|(_, member)| record.member_name(member)),
+            time_to_new_leader_us: leader.map(|(at, _)| micros(at.since(fault.from))),
+            time_to_full_membership_us: fully_recovered(record).map(|at| micros(at.since(fault.to))),
+            lost_acknowledged_writes: record.after.has_log().then(|| checked.lost()),
+            lost_after_snapshot: checked.beyond_snapshot,
+            checker: checker_verdict(record, checked),
+            acked_writes: acks.len(),
+            failed_writes: count_writes(record, Outcome::Failed),
+            unknown_writes: count_writes(record, Outcome::Unknown),
+            client_failures: client_failures(record).count(),
+            upgrade: upgrade::figures(record),
+            p99_after_us: micros(percentile(&mut latencies_after, 99.0)),
+            api: windows(record),
+        }
+    }
+}
+
+/// Without the final log, the checker can find violations, but cannot rule them out.
+fn checker_verdict(record: &Record, checked: &Checked) -> Verdict {
+    if !checked.violations.is_empty() {
+        Verdict::Fail
+    } else if record.after.has_log() {
+        Verdict::Pass
+    } else {
+        Verdict::Unknown
+    }
+}
+
+fn count_writes(record: &Record, outcome: Outcome) -> usize {
+    record.ops.iter().filter(|op| op.is_write() && op.outcome == outcome).count()
+}
+
+/// When, after the repair, every member followed one leader and had acknowledged a write.
+fn fully_recovered(record: &Record) -> Option<At> {
+    let repair = record.marks.repair?;
+    let mut recovered = full_membership(&record.samples, record.members.len(), repair)?;
+    for member in 0..record.members.len() {
+        let writes = record.ops.iter().filter(|op| op.session == Session::Pinned(member) && op.inv >= repair && op.acked());
+        let first_ack = writes.map(|op| op.ret).min()?;
+        recovered = recovered.max(first_ack);
+    }
+    Some(recovered)
+}
+
 /// A member that has not responded for this long counts as down: a few samples, or what a slow cluster needs for a response.
 pub(crate) fn silence(record: &Record) -> Duration {
     Duration::from_millis(400).max(record.baseline.p99 * 3).max(record.baseline.sampling * 4)
@@ -65,8 +121,8 @@ pub(crate) fn silence(record: &Record) -> Duration {
 
 /// The leader just before the fault.
 pub(super) fn old_leader(record: &Record) -> Option<Leader> {
-    let before = |sample: &&crate::history::etcd::Sample| sample.at <= record.marks.fault().from;
-    record.samples.iter().filter(before).filter_map(Leader::of).next_back()
+    let inject = record.marks.fault().from;
+    record.samples.iter().filter(|sample| sample.at <= inject).filter_map(Leader::of).next_back()
 }
 
 /// When writes were acknowledged, in ascending order.
@@ -87,83 +143,6 @@ pub(super) fn long_gaps(record: &Record) -> Vec<Gap> {
 }
 
 /// Failed requests of the fail-over client since the fault began.
-pub(super) fn client_failures(record: &Record) -> impl Iterator<Item = &crate::history::ops::Op> {
+pub(super) fn client_failures(record: &Record) -> impl Iterator<Item = &Op> {
     record.ops.iter().filter(|op| op.inv >= record.marks.fault().from && op.session == Session::Failover && !op.acked())
-}
-
-/// Whether status samples show an effect of the fault, and the evidence.
-pub(crate) fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, String) {
-    let active = step.active();
-    let member = |node: &NodeName| record.members.iter().position(|member| member.node == *node);
-    match claim {
-        Claim::Silent { node } => {
-            let Some(member) = member(node) else { return (false, "it is not an etcd member".to_owned()) };
-            // A response may have been in flight when the fault began.
-            let from = active.from.plus(Duration::from_millis(200));
-            let own = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.at < active.to);
-            let answers = own.clone().filter(|sample| sample.status.is_some()).count();
-            let asked = record.samples.iter().filter(|s| s.member == member && s.sent >= from && s.sent < active.to).count();
-            (answers == 0 && asked > 0, format!("{answers} of {asked} status requests answered"))
-        }
-        Claim::LeaderMoved { from } => {
-            let (led, old) = (leaders_during_fault(record, step), member(from));
-            match led.iter().find(|led| Some(led.member) != old) {
-                Some(led) => (true, format!("{} became leader at {}", record.member_name(led.member), led.from)),
-                None => (false, "no other member became leader".to_owned()),
-            }
-        }
-        Claim::Alarm { name } => {
-            let raised = record
-                .samples
-                .iter()
-                .filter(|sample| sample.at > step.injection().from && sample.at < active.to)
-                .any(|sample| sample.status.as_ref().is_some_and(|status| has_alarm(&status.errors, name)));
-            (raised, if raised { "reported by the members".to_owned() } else { "no member reported it".to_owned() })
-        }
-        Claim::NewIdentity { node } => {
-            let before = record.before.members.iter().find(|member| member.node == *node).map(|member| member.id);
-            let after = member(node).and_then(|member| record.after.ids.get(member).copied().flatten());
-            match (before, after) {
-                (Some(before), Some(after)) => (before != after, format!("member ID {before} before, {after} after")),
-                _ => (false, "a member ID is unknown".to_owned()),
-            }
-        }
-        Claim::Booted { node } => match record.boots(node) {
-            [Some(before), Some(after)] => (before != after, format!("boot ID {before} before, {after} after")),
-            _ => (false, "a boot ID is unknown".to_owned()),
-        },
-        Claim::Restarted { nodes } => {
-            let same: Vec<String> = nodes
-                .iter()
-                .filter(|node| {
-                    let at = |all: &[Option<String>]| member(node).and_then(|member| all.get(member).cloned().flatten());
-                    match (at(&record.incarnations), at(&record.after.incarnations)) {
-                        (Some(before), Some(after)) => before == after,
-                        _ => true,
-                    }
-                })
-                .map(|node| node.to_string())
-                .collect();
-            let shown = if same.is_empty() {
-                format!("{} new processes", nodes.len())
-            } else {
-                format!("not restarted or unknown: {}", same.join(", "))
-            };
-            (same.is_empty() && !nodes.is_empty(), shown)
-        }
-        Claim::Elections { times } => {
-            let terms: BTreeSet<(Id, u64)> =
-                leaders_during_fault(record, step).iter().map(|led| (led.cluster, led.term)).collect();
-            (terms.len() >= usize::from(*times), format!("{} elections observed", terms.len()))
-        }
-        _ => (false, "only the fault injector can confirm this".to_owned()),
-    }
-}
-
-/// Leaders elected between the fault and the repair. Excludes members that still reported an old term.
-pub(crate) fn leaders_during_fault(record: &Record, step: &StepRecord) -> Vec<Leadership> {
-    let (inject, Some(repair)) = (step.injection().from, step.repair) else { return Vec::new() };
-    let mut led = leaderships(&record.samples, silence(record));
-    led.retain(|led| led.from > inject && led.from < repair && !led.term_behind);
-    led
 }

@@ -9,14 +9,18 @@ pub(crate) fn gaps(acks: &[At], from: At, to: At) -> Vec<Gap> {
     let before = acks.iter().copied().take_while(|ack| *ack <= from).last().unwrap_or(from);
     let inside = acks.iter().copied().filter(|ack| *ack > from && *ack < to);
     let times: Vec<At> = std::iter::once(before).chain(inside).chain([to]).collect();
-    let gap = |pair: &[At]| if let [from, to] = pair { Some(Gap { from: *from, to: *to }) } else { None };
-    times.windows(2).filter_map(gap).collect()
+    times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] }).collect()
 }
 
 /// The longest gap between acknowledgements. Its accuracy is the interval of the load plus one normal latency.
 pub(crate) fn longest_gap(acks: &[At], from: At, to: At) -> Gap {
-    let longer = |longest: Gap, gap: Gap| if gap.length() > longest.length() { gap } else { longest };
-    gaps(acks, from, to).into_iter().fold(Gap { from, to: from }, longer)
+    let mut longest = Gap { from, to: from };
+    for gap in gaps(acks, from, to) {
+        if gap.length() > longest.length() {
+            longest = gap;
+        }
+    }
+    longest
 }
 
 /// The gaps that are longer than `limit`, in chronological order.
@@ -57,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles() {
+    fn a_percentile_is_one_of_the_values_or_zero() {
         let mut values: Vec<Duration> = (1..=100).rev().map(Duration::from_millis).collect();
         assert_eq!(percentile(&mut values, 50.0), Duration::from_millis(50));
         assert_eq!(percentile(&mut values, 99.0), Duration::from_millis(99));

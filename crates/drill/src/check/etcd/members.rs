@@ -3,8 +3,8 @@
 use crate::check::etcd::checker::Restarts;
 use crate::history::etcd::Sample;
 use crate::history::ops::Member;
-use ktcw_adapters::etcd::Id;
-use ktcw_fault::model::clock::At;
+use ktcw_adapters::etcd::{Id, Status};
+use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,73 +51,106 @@ impl Leadership {
     }
 }
 
-/// All leaderships as the members reported them, in chronological order.
-pub(crate) fn leaderships(samples: &[Sample], silence: Duration) -> Vec<Leadership> {
-    /// A leadership that may continue, the first index that the member reported, and when the index increased.
-    struct Open {
-        led: Leadership,
-        index: u64,
-        committed: Option<At>,
+/// A leadership that is being pieced together from the samples of its member.
+struct Tenure {
+    leadership: Leadership,
+    /// The Raft index in its first sample.
+    first_index: u64,
+    /// When a sample first showed a higher index.
+    first_commit: Option<At>,
+}
+
+impl Tenure {
+    fn begin(sample: &Sample, status: &Status) -> Tenure {
+        let leadership = Leadership {
+            member: sample.member,
+            cluster: status.cluster,
+            term: status.term,
+            from: sample.at,
+            to: sample.at,
+            term_behind: false,
+        };
+        Tenure { leadership, first_index: status.index, first_commit: None }
     }
-    let mut all: Vec<Open> = Vec::new();
-    let mut open: BTreeMap<Member, Open> = BTreeMap::new();
-    let mut followed: BTreeMap<(Member, Id, u64), At> = BTreeMap::new();
+
+    /// Whether the member still leads the same cluster, and has not been silent in between.
+    fn is_continued_by(&self, at: At, status: &Status, silence: Duration) -> bool {
+        status.is_leader() && status.cluster == self.leadership.cluster && at.since(self.leadership.to) <= silence
+    }
+
+    fn extend(&mut self, at: At, status: &Status) {
+        self.leadership.to = at;
+        self.leadership.term = self.leadership.term.max(status.term);
+        if status.index > self.first_index {
+            self.first_commit.get_or_insert(at);
+        }
+    }
+
+    /// Decides whether the reported term is too old. `first_followed` is when the member first followed another one in that term.
+    fn finish(self, first_followed: Option<At>, silence: Duration) -> Leadership {
+        let has_followed = first_followed.is_some_and(|at| at < self.leadership.from);
+        let has_barely_committed = self.first_commit.is_none_or(|at| self.leadership.to.since(at) <= silence);
+        Leadership { term_behind: has_followed && has_barely_committed, ..self.leadership }
+    }
+}
+
+/// All leaderships as the members reported them, in chronological order. One ends when its member reports something else, or nothing
+/// for longer than `silence`.
+pub(crate) fn leaderships(samples: &[Sample], silence: Duration) -> Vec<Leadership> {
+    let mut ended: Vec<Tenure> = Vec::new();
+    let mut ongoing: BTreeMap<Member, Tenure> = BTreeMap::new();
+    // When each member first followed a leader, by member, cluster and term.
+    let mut first_followed: BTreeMap<(Member, Id, u64), At> = BTreeMap::new();
     for sample in samples {
         let Some(status) = &sample.status else { continue };
-        if let Some(Open { led, index, committed }) = open.get_mut(&sample.member) {
-            if status.is_leader() && status.cluster == led.cluster && sample.at.since(led.to) <= silence {
-                led.to = sample.at;
-                led.term = led.term.max(status.term);
-                if status.index > *index {
-                    committed.get_or_insert(sample.at);
-                }
-                continue;
-            }
-            all.extend(open.remove(&sample.member));
+        if let Some(tenure) = ongoing.get_mut(&sample.member)
+            && tenure.is_continued_by(sample.at, status, silence)
+        {
+            tenure.extend(sample.at, status);
+            continue;
         }
+        ended.extend(ongoing.remove(&sample.member));
         if status.is_leader() {
-            let led = Leadership {
-                member: sample.member,
-                cluster: status.cluster,
-                term: status.term,
-                from: sample.at,
-                to: sample.at,
-                term_behind: false,
-            };
-            open.insert(sample.member, Open { led, index: status.index, committed: None });
+            ongoing.insert(sample.member, Tenure::begin(sample, status));
         } else if status.leader != Id(0) {
-            followed.entry((sample.member, status.cluster, status.term)).or_insert(sample.at);
+            first_followed.entry((sample.member, status.cluster, status.term)).or_insert(sample.at);
         }
     }
-    all.extend(open.into_values());
-    let judged = |Open { led, committed, .. }: Open| {
-        let before = followed.get(&(led.member, led.cluster, led.term)).is_some_and(|at| *at < led.from);
-        let lags = committed.is_none_or(|at| led.to.since(at) <= silence);
-        Leadership { term_behind: before && lags, ..led }
-    };
-    let mut all: Vec<Leadership> = all.into_iter().map(judged).collect();
-    all.sort_by_key(|leadership| leadership.from);
-    all
+    let mut leaderships = Vec::new();
+    for tenure in ended.into_iter().chain(ongoing.into_values()) {
+        let Leadership { member, cluster, term, .. } = tenure.leadership;
+        leaderships.push(tenure.finish(first_followed.get(&(member, cluster, term)).copied(), silence));
+    }
+    leaderships.sort_by_key(|leadership| leadership.from);
+    leaderships
 }
 
 /// When the first leader after `old` was seen, and which member it is.
 pub(crate) fn new_leader(samples: &[Sample], old: Option<Leader>, since: At) -> Option<(At, Member)> {
-    let differs = |sample: &&Sample| Leader::of(sample).is_some_and(|leader| old.is_none_or(|old| leader.is_after(&old)));
-    samples.iter().filter(|sample| sample.sent >= since).find(differs).map(|sample| (sample.at, sample.member))
+    let mut later = samples.iter().filter(|sample| sample.sent >= since);
+    let first = later.find(|sample| Leader::of(sample).is_some_and(|leader| old.is_none_or(|old| leader.is_after(&old))))?;
+    Some((first.at, first.member))
 }
 
 /// The moment after `since` from which every member responded and followed the final leader.
 pub(crate) fn full_membership(samples: &[Sample], members: usize, since: At) -> Option<At> {
-    let after: Vec<&Sample> = samples.iter().filter(|sample| sample.sent >= since).collect();
-    let leader =
-        after.iter().rev().find_map(|sample| sample.status.as_ref().map(|status| status.leader)).filter(|id| *id != Id(0))?;
-    let good = |sample: &Sample| sample.status.as_ref().is_some_and(|status| status.leader == leader && !status.learner);
-    let back = (0..members).map(|member| {
-        let own: Vec<&&Sample> = after.iter().filter(|sample| sample.member == member).collect();
-        let first = own.iter().rposition(|sample| !good(sample)).map_or(0, |bad| bad + 1);
-        own.get(first).map(|sample| sample.at)
-    });
-    back.collect::<Option<Vec<At>>>()?.into_iter().max()
+    let later: Vec<&Sample> = samples.iter().filter(|sample| sample.sent >= since).collect();
+    let final_leader = later.iter().rev().find_map(|sample| sample.status.as_ref())?.leader;
+    if final_leader == Id(0) {
+        return None;
+    }
+    let mut last_joined = None;
+    for member in 0..members {
+        let latest_first = later.iter().rev().filter(|sample| sample.member == member);
+        let joined = latest_first.take_while(|sample| votes_under(sample, final_leader)).last()?;
+        last_joined = last_joined.max(Some(joined.at));
+    }
+    last_joined
+}
+
+/// Whether the member has answered as a voting member that knows this leader.
+fn votes_under(sample: &Sample, leader: Id) -> bool {
+    sample.status.as_ref().is_some_and(|status| status.leader == leader && !status.learner)
 }
 
 /// State of a member.
@@ -141,73 +174,88 @@ pub(crate) struct Lane {
     pub to: At,
 }
 
-/// The states of a member from `start` to `end`, without gaps. A member counts as `Away` after `silence` without a response.
-pub(crate) fn lanes(samples: &[Sample], member: Member, start: At, end: At, silence: Duration) -> Vec<Lane> {
-    let mut lanes: Vec<Lane> = Vec::new();
-    let mut push = |condition, term, from: At, to: At| {
-        if to <= from {
-            return;
-        }
-        match lanes.last_mut() {
-            Some(last) if last.condition == condition && last.term == term => last.to = to,
-            _ => lanes.push(Lane { condition, term, from, to }),
-        }
-    };
-    let mut last: Option<(At, Condition, u64)> = None;
-    for sample in samples.iter().filter(|sample| sample.member == member && sample.at >= start && sample.at <= end) {
-        let Some(status) = &sample.status else { continue };
-        let condition = match status {
-            s if s.learner => Condition::Learner,
-            s if s.is_leader() => Condition::Leader,
-            s if s.leader == Id(0) => Condition::Leaderless,
-            _ => Condition::Follower,
-        };
-        let (from, was, term) = last.unwrap_or((start, condition, status.term));
-        if sample.at.since(from) > silence {
-            push(Condition::Away, 0, from, sample.at);
+impl Condition {
+    fn of(status: &Status) -> Condition {
+        if status.learner {
+            Condition::Learner
+        } else if status.is_leader() {
+            Condition::Leader
+        } else if status.leader == Id(0) {
+            Condition::Leaderless
         } else {
-            push(was, term, from, sample.at);
+            Condition::Follower
         }
-        last = Some((sample.at, condition, status.term));
     }
-    match last {
-        Some((at, condition, term)) if end.since(at) <= silence => push(condition, term, at, end),
-        Some((at, ..)) => push(Condition::Away, 0, at, end),
-        None => push(Condition::Away, 0, start, end),
+}
+
+/// The states of a member from `start` to `end`, without gaps. A status lasts until the next one. If that takes longer than `silence`,
+/// the member counts as `Away` in between.
+pub(crate) fn lanes(samples: &[Sample], member: Member, start: At, end: At, silence: Duration) -> Vec<Lane> {
+    let mut lanes = Vec::new();
+    let mut since = start;
+    let mut previous: Option<&Status> = None;
+    for sample in samples.iter().filter(|sample| sample.member == member && (start..=end).contains(&sample.at)) {
+        let Some(status) = &sample.status else { continue };
+        // The first status also stands for the time before it.
+        append(&mut lanes, Lane::of(previous.or(Some(status)), Gap { from: since, to: sample.at }, silence));
+        since = sample.at;
+        previous = Some(status);
     }
+    append(&mut lanes, Lane::of(previous, Gap { from: since, to: end }, silence));
     lanes
+}
+
+impl Lane {
+    /// The lane for a period without a response, which begins with this status.
+    fn of(status: Option<&Status>, period: Gap, silence: Duration) -> Lane {
+        let Gap { from, to } = period;
+        match status {
+            Some(status) if period.length() <= silence => Lane { condition: Condition::of(status), term: status.term, from, to },
+            _ => Lane { condition: Condition::Away, term: 0, from, to },
+        }
+    }
+}
+
+/// Adds a lane unless it is empty. If it has the same state as the last one, it extends that instead.
+fn append(lanes: &mut Vec<Lane>, lane: Lane) {
+    if lane.to <= lane.from {
+        return;
+    }
+    match lanes.last_mut() {
+        Some(last) if last.condition == lane.condition && last.term == lane.term => last.to = lane.to,
+        _ => lanes.push(lane),
+    }
 }
 
 /// When each member responded again after a failure. It may have restarted then.
 pub(crate) fn possible_restarts(samples: &[Sample], members: usize, silence: Duration) -> Restarts {
-    let mut restarts = Restarts::default();
-    for member in 0..members {
-        let mut last: Option<At> = None;
-        let mut refused = false;
-        let mut starts = Vec::new();
-        for sample in samples.iter().filter(|sample| sample.member == member) {
-            if sample.status.is_none() {
-                refused = true;
-                continue;
-            }
-            if let Some(last) = last
-                && (refused || sample.sent.since(last) > silence)
-            {
-                // The restart was somewhere between these two responses.
-                starts.extend([last.plus(Duration::from_micros(1)), sample.sent]);
-            }
-            refused = false;
-            last = Some(sample.at);
+    Restarts((0..members).map(|member| (member, possible_restarts_of(samples, member, silence))).collect())
+}
+
+/// Returns both ends of each interruption between two responses of a member, because a restart may have been anywhere in between.
+fn possible_restarts_of(samples: &[Sample], member: Member, silence: Duration) -> Vec<At> {
+    let mut moments = Vec::new();
+    let mut last_response: Option<At> = None;
+    let mut has_failed_since = false;
+    for sample in samples.iter().filter(|sample| sample.member == member) {
+        if sample.status.is_none() {
+            has_failed_since = true;
+            continue;
         }
-        restarts.0.insert(member, starts);
+        if let Some(last_response) = last_response
+            && (has_failed_since || sample.sent.since(last_response) > silence)
+        {
+            moments.extend([last_response.plus(Duration::from_micros(1)), sample.sent]);
+        }
+        has_failed_since = false;
+        last_response = Some(sample.at);
     }
-    restarts
+    moments
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_adapters::etcd::Status;
 
     fn ms(n: u64) -> At {
         At(n * 1000)

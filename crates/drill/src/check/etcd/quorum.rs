@@ -15,21 +15,41 @@ use std::collections::BTreeSet;
 /// Only members that are down for the whole fault count as down, not those that are restarted one after the other. If the others
 /// have a quorum, a member that is down is not in the result: V1 checks that it does not respond.
 pub(crate) fn without_quorum(script: &Script, members: &[NodeName]) -> BTreeSet<Member> {
-    let at = |node: &NodeName| members.iter().position(|member| member == node);
-    let down: BTreeSet<Member> = script.claims.iter().flat_map(down_for_whole_fault).filter_map(at).collect();
-    let dropped: BTreeSet<(Member, Member)> =
-        script.inject.iter().flat_map(blocked_links).filter_map(|(from, to)| Some((at(from)?, at(to)?))).collect();
-    let runs = |member: &Member| !down.contains(member);
-    // A link that is cut in only one direction may still carry responses.
-    let linked = |a: Member, b: Member| !(dropped.contains(&(a, b)) && dropped.contains(&(b, a)));
-    let running: Vec<Member> = (0..members.len()).filter(runs).collect();
-    let reached = |member: Member| running.iter().filter(|other| linked(member, **other)).count();
-    let leaders: Vec<Member> = running.iter().copied().filter(|member| reached(*member) >= quorum(members.len())).collect();
-    if leaders.is_empty() {
+    let network = PeerNetwork::during(script, members);
+    let running = network.running.iter().copied();
+    let possible_leaders: Vec<Member> =
+        running.clone().filter(|member| network.reach(*member) >= quorum(members.len())).collect();
+    if possible_leaders.is_empty() {
         return (0..members.len()).collect();
     }
     // Followers forward requests to the leader.
-    running.into_iter().filter(|member| !leaders.iter().any(|leader| linked(*member, *leader))).collect()
+    running.filter(|member| !possible_leaders.iter().any(|leader| network.are_linked(*member, *leader))).collect()
+}
+
+/// Which members run during a fault, and which of them can talk to each other.
+struct PeerNetwork {
+    running: Vec<Member>,
+    /// The sender and the receiver of each direction that is cut.
+    blocked: BTreeSet<(Member, Member)>,
+}
+
+impl PeerNetwork {
+    fn during(script: &Script, members: &[NodeName]) -> PeerNetwork {
+        let index = |node: &NodeName| members.iter().position(|member| member == node);
+        let down: BTreeSet<Member> = script.claims.iter().flat_map(down_for_whole_fault).filter_map(index).collect();
+        let blocked = script.inject.iter().flat_map(blocked_links).filter_map(|(from, to)| Some((index(from)?, index(to)?)));
+        PeerNetwork { running: (0..members.len()).filter(|member| !down.contains(member)).collect(), blocked: blocked.collect() }
+    }
+
+    /// A link that is cut in only one direction may still carry responses, so it counts as working.
+    fn are_linked(&self, a: Member, b: Member) -> bool {
+        !(self.blocked.contains(&(a, b)) && self.blocked.contains(&(b, a)))
+    }
+
+    /// How many running members this one reaches, including itself.
+    fn reach(&self, member: Member) -> usize {
+        self.running.iter().filter(|other| self.are_linked(member, **other)).count()
+    }
 }
 
 /// The nodes that are stopped or paused for the whole fault, according to a claim.
@@ -60,7 +80,7 @@ fn blocked_links(act: &Act) -> Vec<(&NodeName, &NodeName)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::etcd::invariants::i9_no_acks;
+    use crate::check::etcd::no_acks::i9_no_acks;
     use crate::file::catalogue::built_in;
     use crate::file::catalogue::find;
     use crate::file::drill::Drill;

@@ -20,9 +20,11 @@ pub(crate) enum TargetRole {
     Lease(&'static str),
     /// Which node holds the API's virtual address.
     VirtualAddress,
+    /// The rule depends on nothing that can change.
     Nothing,
 }
 
+/// The property by which this rule has chosen its targets.
 pub(crate) fn target_role(target: &FaultTarget) -> TargetRole {
     match target {
         FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {
@@ -73,34 +75,36 @@ fn successor(holder: Option<&NodeName>) -> String {
     holder.map_or_else(|| "and the new holder is unknown".to_owned(), |holder| format!("{holder} does"))
 }
 
-/// What has changed. `None`: the targets still match the rule.
+/// Says what has changed about the chosen `nodes`. Returns `None` if they still match the rule.
 pub(crate) fn target_changed(target: &FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
-    let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
         // The first node decided which host was chosen.
         TargetRole::Leadership if target.is_host() => leadership(&FaultTarget::Leader, nodes.get(..1)?, &view.members),
         TargetRole::Leadership => leadership(target, nodes, &view.members),
         TargetRole::Lease(lease) => {
+            let node = nodes.first()?;
             let holder = view.lease_holders.get(lease);
-            displaced(holder).map(|node| TargetChange::LeaseMoved { node, lease, holder: holder.cloned() })
+            (holder != Some(node)).then(|| TargetChange::LeaseMoved { node: node.clone(), lease, holder: holder.cloned() })
         }
         TargetRole::VirtualAddress => {
+            let node = nodes.first()?;
             let holder = view.vip_holder.as_ref();
-            displaced(holder).map(|node| TargetChange::AddressMoved { node, holder: holder.cloned() })
+            (holder != Some(node)).then(|| TargetChange::AddressMoved { node: node.clone(), holder: holder.cloned() })
         }
     }
 }
 
+/// Says why the `nodes` no longer have their roles in etcd. The first ones were chosen as the leader, and the rest as followers.
 fn leadership(target: &FaultTarget, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
-    let count = match target {
+    let leaders = match target {
         FaultTarget::Leader => nodes.len(),
         FaultTarget::LeaderAndFollower => 1,
         _ => 0,
     };
-    let (leading, following) = nodes.split_at(count.min(nodes.len()));
+    let (leading, following) = nodes.split_at(leaders.min(nodes.len()));
     let leader = match members.iter().filter(|member| member.leader).collect::<Vec<_>>()[..] {
-        [one] => &one.node,
+        [only] => &only.node,
         [] => return Some(TargetChange::Etcd(EtcdProblem::NoLeader)),
         ref several => return Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(several.len()))),
     };
@@ -110,23 +114,24 @@ fn leadership(target: &FaultTarget, nodes: &[NodeName], members: &[MemberView]) 
     if following.contains(leader) {
         return Some(TargetChange::NotFollower(leader.clone()));
     }
-    let silent = |node: &&NodeName| !members.iter().any(|member| member.node == **node && member.reachable);
-    following.iter().find(silent).cloned().map(TargetChange::Silent)
+    let silent = following.iter().find(|node| !members.iter().any(|member| member.node == **node && member.reachable));
+    silent.cloned().map(TargetChange::Silent)
 }
 
 /// The members according to their last status between two moments. A member without a status in that time counts as unreachable.
 pub(crate) fn members_between(members: &[MemberView], samples: &[Sample], from: At, to: At) -> Vec<MemberView> {
-    let now = |(i, member): (usize, &MemberView)| {
-        let own = samples.iter().filter(|sample| sample.member == i && sample.at >= from && sample.at <= to);
+    let mut views = Vec::new();
+    for (index, member) in members.iter().enumerate() {
+        let own = samples.iter().filter(|sample| sample.member == index && (from..=to).contains(&sample.at));
         let latest = own.filter_map(|sample| sample.status.as_ref()).next_back();
-        MemberView {
+        views.push(MemberView {
             leader: latest.is_some_and(Status::is_leader),
             term: latest.map_or(member.term, |status| status.term),
             reachable: latest.is_some(),
             ..member.clone()
-        }
-    };
-    members.iter().enumerate().map(now).collect()
+        });
+    }
+    views
 }
 
 /// The cluster when the fault began, according to the samples of the last `period` before it. The holder of the virtual address,
@@ -135,14 +140,13 @@ pub(crate) fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView
     let inject = record.marks.fault().from;
     let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
     let mut view = ClusterView { members, ..record.before.clone() };
-    if let Some(TargetRole::Lease(lease)) = record.drill.target.as_ref().map(target_role) {
-        let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
-        let held = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
-        match held.map(|held| NodeName::parse(lease_holder(&held.holder))) {
-            Some(Ok(node)) => drop(view.lease_holders.insert(lease.to_owned(), node)),
-            Some(Err(_)) => drop(view.lease_holders.remove(lease)),
-            None => (),
-        }
+    if let Some(TargetRole::Lease(name)) = record.drill.target.as_ref().map(target_role)
+        && let Some(lease) = record.lease_before_fault(name)
+    {
+        match NodeName::parse(lease_holder(&lease.holder)) {
+            Ok(node) => view.lease_holders.insert(name.to_owned(), node),
+            Err(_) => view.lease_holders.remove(name),
+        };
     }
     view
 }

@@ -1,15 +1,14 @@
 //! What clients experienced during an upgrade, in addition to the figures of every drill.
 
+use crate::check::etcd::bystanders::changed_pods;
 use crate::check::etcd::gaps::longest_gap;
-use crate::check::etcd::invariants::changed_pods;
 use crate::check::id::CheckId;
-use crate::check::result::Check;
+use crate::check::result::{Check, Question};
 use crate::history::ops::Session;
 use crate::history::record::Record;
 use crate::history::upgrade::UpgradeRecord;
 use ktcw_fault::kube::ApiEndpoint;
 use ktcw_fault::model::clock::Gap;
-use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,9 +23,10 @@ pub(crate) struct UpgradeFigures {
     pub restarted_pods: Option<Vec<String>>,
 }
 
-/// `None`: the run was not an upgrade.
+/// Computes the figures of an upgrade. Returns `None` for any other run.
 pub(super) fn figures(record: &Record) -> Option<UpgradeFigures> {
-    let (upgrade, Gap { from, to }) = (record.upgrade.as_ref()?, record.marks.since_fault());
+    let upgrade = record.upgrade.as_ref()?;
+    let Gap { from, to } = record.marks.since_fault();
     let etcd = record.ops.iter().filter(|op| op.session == Session::Failover).map(|op| ("etcd", op.inv, &op.error));
     let probes = record.kube.iter().flat_map(|kube| &kube.probes).filter(|probe| probe.endpoint == ApiEndpoint::Vip);
     let mut errors = BTreeMap::new();
@@ -35,14 +35,12 @@ pub(super) fn figures(record: &Record) -> Option<UpgradeFigures> {
             *errors.entry(format!("{server}: {}", kind_of(error))).or_default() += 1;
         }
     }
-    let restarted_pods = record.kube.as_ref().and_then(|kube| match (&kube.pods_before, &kube.pods_after) {
-        (Some(Ok(before)), Some(Ok(after))) => Some(changed_pods(before, after)),
-        _ => None,
-    });
+    let pod_lists = record.kube.as_ref().and_then(|kube| kube.pod_lists().ok());
+    let restarted_pods = pod_lists.map(|lists| changed_pods(lists.before, lists.after));
     Some(UpgradeFigures { watch_gap: longest_gap(&upgrade.watch_events, from, to), errors, restarted_pods })
 }
 
-/// An error message without addresses and other details.
+/// Returns an error message without addresses and other details, so that the report can count similar errors together.
 fn kind_of(error: &str) -> &str {
     if let Some(status) = error.find("HTTP ").and_then(|at| error.get(at..at + "HTTP 500".len())) {
         return status;
@@ -56,12 +54,9 @@ fn kind_of(error: &str) -> &str {
 
 /// V1 for an upgrade. A step is recorded only after its server has reported the new version.
 pub(crate) fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
-    let title = "after each finished step, the node must report the requested version";
+    let question = Question::new(CheckId::V1, "after each finished step, the node must report the requested version");
     let evidence: Vec<&str> = upgrade.steps.iter().map(|step| step.evidence.as_str()).collect();
-    match evidence.is_empty() {
-        true => Check::new(CheckId::V1, title, Verdict::Unknown, "no step was finished"),
-        false => Check::new(CheckId::V1, title, Verdict::Pass, evidence.join("; ")),
-    }
+    if evidence.is_empty() { question.unknown("no step was finished") } else { question.pass(evidence.join("; ")) }
 }
 
 #[cfg(test)]

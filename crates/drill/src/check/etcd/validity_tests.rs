@@ -1,7 +1,7 @@
 //! Tests which runs are invalid: those with an unproven fault, with too little load, or on a host that was too slow.
 
 use crate::check::etcd::tests::{assert_outcome, judged, not_passed, verdict_of};
-use crate::check::limit::OVERLOADED;
+use crate::check::excuse::OVERLOADED;
 use crate::file::drill::{Expect, LeaderExpectation};
 use crate::history::host::Overload;
 use crate::history::record::Record;
@@ -90,7 +90,7 @@ fn a_run_with_less_than_half_of_the_scheduled_writes_is_invalid() {
     let slow = |keep: &dyn Fn(u64) -> bool, baseline: &str| {
         let (verdict, result, seen) = with(keep, baseline);
         assert_eq!((verdict, result), (Verdict::Unknown, DrillOutcome::Invalid), "{seen}");
-        assert!(seen.ends_with(crate::check::limit::TOO_SLOW), "{seen}");
+        assert!(seen.ends_with(crate::check::excuse::TOO_SLOW), "{seen}");
         seen
     };
     let seen = [
@@ -121,7 +121,7 @@ fn a_write_gap_caused_by_a_stall_of_the_host_is_not_a_failure() {
         "{:?}",
         stalled.reasons
     );
-    let names_the_stall = |reason: &String| reason.contains(crate::check::limit::STALLED) && reason.contains("400 ms");
+    let names_the_stall = |reason: &String| reason.contains(crate::check::excuse::STALLED) && reason.contains("400 ms");
     assert!(stalled.reasons.iter().any(names_the_stall), "{:?}", stalled.reasons);
     // The stall is at another time, or too short to explain the gap.
     for stalls in [&[(5500, 5900)][..], &[(2500, 2700)], &[]] {
