@@ -2,66 +2,78 @@
 //! Warns about differences that make the comparison unfair, such as different drills or timers.
 
 use super::data::Report;
-use super::text::key_figures;
-use crate::check::id::CheckId;
+use super::figures::{NO_VALUE, key_figures};
 use crate::check::result::Check;
 use serde_json::json;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
-/// Plain text with a column for each report, headed A and B, followed by the checks whose verdicts differ.
+/// Returns plain text with a column for each report, headed A and B, followed by the checks whose verdicts differ.
 pub fn compare(a: &Report, b: &Report) -> String {
     let mut out = String::new();
-    let title = |report: &Report| format!("{} {}", report.record.drill.name, report.record.started);
-    let _ = writeln!(out, "A  {}\nB  {}\n", title(a), title(b));
-    for difference in differences(a, b) {
-        let _ = writeln!(out, "  warning: different {difference}");
-    }
-    let _ = writeln!(out, "  {:26} {:>14} {:>14}", "", "A", "B");
-    let _ = writeln!(out, "  {:26} {:>14} {:>14}", "verdict", a.judgement.result.as_str(), b.judgement.result.as_str());
-    let of_b = key_figures(b);
-    for (name, left, _) in key_figures(a) {
-        let right = of_b.iter().find(|(other, ..)| *other == name).map_or("–", |(_, right, _)| right);
-        let _ = writeln!(out, "  {name:26} {left:>14} {right:>14}");
-    }
-    if let (Some(a), Some(b)) = (&a.judgement.etcd, &b.judgement.etcd) {
-        let (a, b) = (&a.figures, &b.figures);
-        let _ = writeln!(out, "  {:26} {:>14} {:>14}", "acknowledged writes", a.acked_writes, b.acked_writes);
-        let _ = writeln!(out, "  {:26} {:>14} {:>14}", "writes without response", a.unknown_writes, b.unknown_writes);
-    }
-    // Checks of A, then those that only B has.
-    let find_check = |report: &Report, wanted: &Check| {
-        // All probes have the same IDs.
-        let is_of_a_probe = [CheckId::Baseline, CheckId::Recovery, CheckId::Gap, CheckId::Failures].contains(&wanted.id);
-        let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || !is_of_a_probe);
-        report.judgement.checks.iter().find(is_same).cloned()
-    };
-    let only_b = b.judgement.checks.iter().filter(|check| find_check(a, check).is_none());
-    let describe = |check: Option<&Check>| check.map_or(" (no such check)".to_owned(), |c| format!(" {}: {}", c.verdict, c.seen));
-    for check in a.judgement.checks.iter().chain(only_b) {
-        let (left, right) = (find_check(a, check), find_check(b, check));
-        if left.as_ref().map(|check| check.verdict) != right.as_ref().map(|check| check.verdict) {
-            let (left, right) = (describe(left.as_ref()), describe(right.as_ref()));
-            let _ = writeln!(out, "\n  {} {}\n    A{left}\n    B{right}", check.id, check.title);
+    let _ = writeln!(out, "A  {} {}", a.record.drill.name, a.record.started);
+    let _ = writeln!(out, "B  {} {}\n", b.record.drill.name, b.record.started);
+    for ((what, in_a), (_, in_b)) in conditions(a).into_iter().zip(conditions(b)) {
+        if in_a != in_b {
+            let _ = writeln!(out, "  warning: different {what}: {in_a} and {in_b}");
         }
     }
+    write_figures(&mut out, a, b);
+    write_different_checks(&mut out, a, b);
     out
 }
 
-fn differences(a: &Report, b: &Report) -> Vec<String> {
-    let (left, right) = (&a.record, &b.record);
-    let version = |report: &Report| report.judgement.etcd.as_ref().map_or("none".to_owned(), |etcd| etcd.etcd_version.clone());
-    let pairs = [
-        ("drills", left.drill.name.clone(), right.drill.name.clone()),
-        ("faults", json!(left.drill.fault).to_string(), json!(right.drill.fault).to_string()),
-        ("etcd versions", version(a), version(b)),
-        ("acceleration", left.environment.acceleration.clone(), right.environment.acceleration.clone()),
-        (
-            "election timeouts (ms)",
-            left.environment.timing.election_ms.to_string(),
-            right.environment.timing.election_ms.to_string(),
-        ),
-        ("time dilation", left.environment.time_dilation.to_string(), right.environment.time_dilation.to_string()),
-        ("numbers of members", left.members.len().to_string(), right.members.len().to_string()),
-    ];
-    pairs.into_iter().filter(|(_, a, b)| a != b).map(|(what, a, b)| format!("{what}: {a} and {b}")).collect()
+/// The conditions of a run that must be the same for a fair comparison, each with its name.
+fn conditions(Report { record, judgement, .. }: &Report) -> [(&'static str, String); 7] {
+    [
+        ("drills", record.drill.name.clone()),
+        ("faults", json!(record.drill.fault).to_string()),
+        ("etcd versions", judgement.etcd.as_ref().map_or("none".to_owned(), |etcd| etcd.etcd_version.clone())),
+        ("acceleration", record.environment.acceleration.clone()),
+        ("election timeouts (ms)", record.environment.timing.election_ms.to_string()),
+        ("time dilation", record.environment.time_dilation.to_string()),
+        ("numbers of members", record.members.len().to_string()),
+    ]
+}
+
+fn write_figures(out: &mut String, a: &Report, b: &Report) {
+    write_row(out, "", "A", "B");
+    write_row(out, "verdict", a.judgement.result.as_str(), b.judgement.result.as_str());
+    let figures_of_b = key_figures(b);
+    for figure in key_figures(a) {
+        let in_b = figures_of_b.iter().find(|other| other.name == figure.name).map_or(NO_VALUE, |other| &other.measured);
+        write_row(out, figure.name, &figure.measured, in_b);
+    }
+    if let (Some(a), Some(b)) = (&a.judgement.etcd, &b.judgement.etcd) {
+        write_row(out, "acknowledged writes", a.figures.acked_writes, b.figures.acked_writes);
+        write_row(out, "writes without response", a.figures.unknown_writes, b.figures.unknown_writes);
+    }
+}
+
+fn write_row(out: &mut String, name: &str, a: impl Display, b: impl Display) {
+    let _ = writeln!(out, "  {name:26} {a:>14} {b:>14}");
+}
+
+/// Goes through the checks of A, and then through those that only B has.
+fn write_different_checks(out: &mut String, a: &Report, b: &Report) {
+    let only_in_b = b.judgement.checks.iter().filter(|check| counterpart(a, check).is_none());
+    for check in a.judgement.checks.iter().chain(only_in_b) {
+        let in_a = counterpart(a, check);
+        let in_b = counterpart(b, check);
+        if in_a.map(|check| check.verdict) != in_b.map(|check| check.verdict) {
+            let _ = writeln!(out, "\n  {} {}\n    A {}\n    B {}", check.id, check.title, describe(in_a), describe(in_b));
+        }
+    }
+}
+
+/// Finds the check that answers the same question. All probes have the same IDs, and a saved check names its probe only in its title.
+fn counterpart<'a>(report: &'a Report, wanted: &Check) -> Option<&'a Check> {
+    report
+        .judgement
+        .checks
+        .iter()
+        .find(|check| check.id == wanted.id && (!wanted.id.is_per_probe() || check.title == wanted.title))
+}
+
+fn describe(check: Option<&Check>) -> String {
+    check.map_or("(no such check)".to_owned(), |check| format!("{}: {}", check.verdict, check.seen))
 }

@@ -1,7 +1,6 @@
 //! The report as it is saved: the record of a run and its verdict.
 
 use crate::check::id::CheckId;
-use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
@@ -92,7 +91,7 @@ impl Report {
         }
     }
 
-    /// The application's logs during the run, as the text of a file. Empty without any.
+    /// The application's logs during the run, as the text of a file. It is empty if there are none.
     pub fn logs(&self) -> String {
         self.record.application.iter().flat_map(|history| &history.followed_logs).map(|line| format!("{line}\n")).collect()
     }
@@ -112,16 +111,17 @@ impl Report {
 
     /// Whether it has not passed for a reason that another control run could excuse. Wrong data is a FAIL even without a fault.
     pub fn rests_on_control(&self) -> bool {
-        let is_proof = |check: &Check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail && !check.waived;
-        let was_noisier =
-            self.judgement.checks.iter().any(|check| check.id == CheckId::Baseline && check.verdict != Verdict::Pass);
-        (self.judgement.result == DrillOutcome::Fail || was_noisier) && !self.judgement.checks.iter().any(is_proof)
+        let checks = &self.judgement.checks;
+        let has_wrong_data = checks.iter().any(|check| check.violates_guarantee() && !check.waived);
+        let was_noisier = checks.iter().any(|check| check.id == CheckId::Baseline && check.verdict != Verdict::Pass);
+        (self.judgement.result == DrillOutcome::Fail || was_noisier) && !has_wrong_data
     }
 
     /// Judges the run again, with the tallies of a later control run.
     pub fn with_repeated_control(mut self, tallies: Vec<Tally>) -> Report {
         if let Some(history) = &mut self.record.application {
-            (history.control, history.control_was_repeated) = (tallies, true);
+            history.control = tallies;
+            history.control_was_repeated = true;
         }
         Report::new(self.record)
     }

@@ -1,15 +1,17 @@
 //! Explains the verdict of a run that did not pass, and what to do next. `drill run` prints it below the report.
 
 use super::data::Report;
-use crate::check::excuse::{DISCONNECTED, TOO_SLOW};
+use crate::check::excuse::ExcuseKind;
 use crate::check::result::{Check, Weight};
 use crate::file::catalogue::find;
+use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
+use crate::history::record::Record;
 use crate::verdict::DrillOutcome;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::Verdict;
 
-/// `saved`: path of the saved report. Returns `None` if the run passed.
+/// Returns the hint for a report that has just been judged, and saved at the path `saved`. A run that has passed needs none.
 pub(crate) fn hint(report: &Report, saved: &str) -> Option<String> {
     match report.judgement.result {
         DrillOutcome::Pass => None,
@@ -18,37 +20,44 @@ pub(crate) fn hint(report: &Report, saved: &str) -> Option<String> {
     }
 }
 
-/// A further sentence, if the emulated VMs may have lacked CPU time. A single busy VM can starve on a host with idle cores.
+/// Returns a further sentence if the emulated VMs may have lacked CPU time. A single busy VM can starve on a host with idle cores.
 fn larger_factor(Report { record, judgement, .. }: &Report) -> Option<String> {
-    let was_slow = judgement.reasons.iter().any(|reason| reason.contains(TOO_SLOW) || reason.contains(DISCONNECTED));
+    let was_slow =
+        judgement.deciding_checks().any(|check| matches!(check.excuse.0, Some(ExcuseKind::SlowHost | ExcuseKind::Disconnected)));
     let current = record.environment.time_dilation;
     let larger = Dilation::at_least(f64::from(current.factor() * 2));
-    let may_help = was_slow || record.application.is_some() && judgement.blame == Some(Blame::Application);
+    let may_help = was_slow || (record.application.is_some() && judgement.blame == Some(Blame::Application));
     (may_help && !current.is_none() && larger > current).then(|| {
         format!(". If the drill itself overloads the emulated VMs, use a new cluster with --time-dilation {larger} instead of {current}")
     })
 }
 
+/// Says where to look after the application has failed.
+fn application_failed(record: &Record, history: &ApplicationHistory) -> String {
+    if record.is_control {
+        "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned()
+    } else if history.control_was_repeated {
+        "the control run has replaced the state of this run. To inspect a failure, repeat it with --fresh-setup".to_owned()
+    } else if record.drill.setup.is_some() {
+        format!(
+            "the cluster stays as the run left it: ktcw-vm -c {} kubectl get pods --all-namespaces",
+            record.environment.cluster
+        )
+    } else {
+        "the drill has no setup, so any damage to the application stays".to_owned()
+    }
+}
+
+/// The hint for a FAIL tells four cases apart: the application has failed, etcd has violated a guarantee, the cluster was only too
+/// slow, or it has not done what the drill expects.
 fn failed(report: &Report, saved: &str) -> String {
     let cluster = &report.record.environment.cluster;
-    let counted = |check: &&Check| check.verdict == Verdict::Fail && !check.waived;
-    let failures: Vec<&Check> = report.judgement.checks.iter().filter(counted).collect();
+    let failures: Vec<&Check> =
+        report.judgement.checks.iter().filter(|check| check.verdict == Verdict::Fail && !check.waived).collect();
     if let Some(history) = &report.record.application
         && !failures.iter().any(|check| check.id.is_invariant())
     {
-        return match (report.record.is_control, &report.record.drill.setup) {
-            (true, _) => {
-                "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned()
-            }
-            _ if history.control_was_repeated => {
-                "the control run has replaced the state of this run. To inspect a failure, repeat it with --fresh-setup"
-                    .to_owned()
-            }
-            (false, Some(_)) => {
-                format!("the cluster stays as the run left it: ktcw-vm -c {cluster} kubectl get pods --all-namespaces")
-            }
-            (false, None) => "the drill has no setup, so any damage to the application stays".to_owned(),
-        };
+        return application_failed(&report.record, history);
     }
     if failures.iter().any(|check| check.weight == Weight::Guarantee) {
         return format!(
@@ -75,6 +84,7 @@ fn failed(report: &Report, saved: &str) -> String {
     }
 }
 
+/// The hint for an invalid run depends on who is to blame.
 fn invalid(report: &Report) -> String {
     let cluster = &report.record.environment.cluster;
     match report.judgement.blame {
@@ -97,18 +107,18 @@ fn invalid(report: &Report) -> String {
     )
 }
 
-/// `None`: data was lost, or it is unknown whether any was lost.
-fn nothing_lost(report: &Report) -> Option<String> {
+/// Says that etcd has kept its data. Returns `None` if data was lost, or if that is unknown.
+fn nothing_lost(report: &Report) -> Option<&'static str> {
     let figures = &report.judgement.etcd.as_ref()?.figures;
     match (figures.lost_acknowledged_writes, figures.lost_after_snapshot) {
-        (Some(0), 0) => Some("no data was lost".to_owned()),
-        (Some(0), _) => Some("no data from the snapshot was lost".to_owned()),
+        (Some(0), 0) => Some("no data was lost"),
+        (Some(0), _) => Some("no data from the snapshot was lost"),
         _ => None,
     }
 }
 
-/// A sentence about the host's load if it was higher than the number of CPUs, the most likely reason for slowness. Otherwise
-/// empty.
+/// Returns a sentence about the host's load if it was higher than the number of CPUs, which is the most likely reason for slowness.
+/// Otherwise it returns an empty string.
 fn busy(report: &Report) -> String {
     let environment = &report.record.environment;
     if environment.host_cpus == 0 || environment.host_load <= environment.host_cpus as f64 {
@@ -119,7 +129,8 @@ fn busy(report: &Report) -> String {
 
 /// What to repeat: the command for a built-in drill, or "the run", because the record does not contain the path of a drill file.
 fn run_again(report: &Report) -> String {
-    let (drill, cluster) = (&report.record.drill, &report.record.environment.cluster);
+    let drill = &report.record.drill;
+    let cluster = &report.record.environment.cluster;
     let built_in = find(&drill.name).is_ok_and(|known| known.id == drill.id && known.fault == drill.fault);
     if built_in { format!("ktcw-vm drill run {} -c {cluster}", drill.name) } else { "the run".to_owned() }
 }
@@ -127,7 +138,6 @@ fn run_again(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::record::Record;
     use crate::history::sample::leader_kill;
 
     fn hinted(change: impl FnOnce(&mut Record)) -> (DrillOutcome, Option<String>) {

@@ -3,15 +3,20 @@
 use crate::check::etcd::members::{Condition, Lane};
 use crate::check::excuse::{DISCONNECTED, STALLED};
 use crate::file::application::Consistency;
+use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
+use crate::history::record::Record;
 use crate::history::step::StepRecord;
 use crate::report::Report;
 use ktcw_fault::model::clock::{At, Gap};
 use std::collections::BTreeMap;
 use std::fmt::Display;
+
+/// The row for the logs divides the run into this many parts.
+const LOG_TICKS: u128 = 200;
 
 pub(crate) struct Row {
     pub name: String,
@@ -23,7 +28,7 @@ pub(crate) struct Bar {
     /// A class in `templates/report.css`.
     pub class: &'static str,
     pub tooltip: String,
-    /// Written on the bar, if it is wide enough.
+    /// A text that is written on the bar, if that is wide enough.
     pub label: Option<String>,
 }
 
@@ -31,8 +36,12 @@ fn bar(from: At, to: At, class: &'static str, tooltip: impl Display) -> Bar {
     Bar { time: Gap { from, to }, class, tooltip: tooltip.to_string(), label: None }
 }
 
-/// Joins neighbours that look the same, so that long runs stay small.
 fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
+    Row { name: name.to_string(), bars: joined(bars) }
+}
+
+/// Joins neighbours that look the same, so that long runs stay small.
+fn joined(bars: impl IntoIterator<Item = Bar>) -> Vec<Bar> {
     let mut joined: Vec<Bar> = Vec::new();
     for bar in bars {
         match joined.last_mut() {
@@ -42,18 +51,13 @@ fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
             _ => joined.push(bar),
         }
     }
-    Row { name: name.to_string(), bars: joined }
+    joined
 }
 
+/// Returns the rows from top to bottom: the steps, the etcd members, the application, and the problems of ktcw-vm itself.
 pub(crate) fn rows(report: &Report) -> Vec<Row> {
     let Report { record, judgement, .. } = report;
-    let step = |step: &StepRecord| {
-        let span = step.span()?;
-        let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the cut"));
-        let active = bar(span.from, span.to, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
-        Some(row(&step.title, stall.into_iter().chain([active])))
-    };
-    let mut rows: Vec<Row> = record.steps.iter().filter_map(step).collect();
+    let mut rows: Vec<Row> = record.steps.iter().filter_map(step_row).collect();
     if record.has_rounds() {
         rows = vec![row("rounds", rows.into_iter().flat_map(|row| row.bars))];
     }
@@ -62,35 +66,52 @@ pub(crate) fn rows(report: &Report) -> Vec<Row> {
         rows.push(row(&name, lanes.iter().map(|lane| member_bar(&name, lane))));
     }
     if let Some(application) = &record.application {
-        for (limits, attempts) in record.drill.series().iter().zip(&application.attempts) {
-            rows.push(row(&limits.name, attempt_bars(attempts)));
-        }
-        if let Some(findings) = &judgement.data {
-            let lost = findings.lost.iter().chain(&findings.intermittent).filter_map(|value| application.writes.add_of(*value));
-            rows.push(row("lost writes", lost.map(|add| bar(add.sent, add.answered.unwrap_or(add.sent), "bad", "lost"))));
-        }
-        if record.drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable)) {
-            let stale = application.writes.stale_reads().into_iter();
-            rows.push(row("stale reads", stale.map(|stale| bar(stale.read.sent, stale.read.answered, "bad", "stale"))));
-        }
-        rows.extend(pod_rows(&application.frames, record.marks.measured().to));
-        rows.extend(log_row(&application.followed_logs, record.marks.measured()));
-        rows.push(row(
-            "Kubernetes events",
-            application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text)),
-        ));
+        rows.extend(application_rows(report, application));
     }
-    let disconnected = record.application.iter().flat_map(|application| &application.disconnected);
-    let ours = record.host.stalls.iter().map(|gap| (gap, STALLED)).chain(disconnected.map(|gap| (gap, DISCONNECTED)));
-    rows.extend(
-        Some(row("ktcw-vm itself", ours.map(|(gap, why)| bar(gap.from, gap.to, "odd", why)))).filter(|row| !row.bars.is_empty()),
-    );
+    rows.extend(own_problems_row(record));
     rows
 }
 
-/// A tick for the last line in each of 200 parts of the run. The slider shows the others.
+/// Returns `None` if the step has not been completed.
+fn step_row(step: &StepRecord) -> Option<Row> {
+    let span = step.span()?;
+    let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the cut"));
+    let active = bar(span.from, span.to, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
+    Some(row(&step.title, stall.into_iter().chain([active])))
+}
+
+/// Returns the rows for the probes and clients, for lost writes and stale reads, and for pods, logs and events.
+fn application_rows(Report { record, judgement, .. }: &Report, application: &ApplicationHistory) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (limits, attempts) in record.drill.series().iter().zip(&application.attempts) {
+        rows.push(row(&limits.name, attempt_bars(attempts)));
+    }
+    if let Some(findings) = &judgement.data {
+        let lost = findings.missing().filter_map(|value| application.writes.add_of(value));
+        rows.push(row("lost writes", lost.map(|add| bar(add.sent, add.answered.unwrap_or(add.sent), "bad", "lost"))));
+    }
+    if record.drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable)) {
+        let stale = application.writes.stale_reads().into_iter();
+        rows.push(row("stale reads", stale.map(|stale| bar(stale.read.sent, stale.read.answered, "bad", "stale"))));
+    }
+    rows.extend(pod_rows(&application.frames, record.marks.measured().to));
+    rows.extend(log_row(&application.followed_logs, record.marks.measured()));
+    let events = application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text));
+    rows.push(row("Kubernetes events", events));
+    rows
+}
+
+/// Shows when ktcw-vm was paused or disconnected. Returns `None` if it never was.
+fn own_problems_row(record: &Record) -> Option<Row> {
+    let mut bars: Vec<Bar> = record.host.stalls.iter().map(|gap| bar(gap.from, gap.to, "odd", STALLED)).collect();
+    let disconnected = record.application.iter().flat_map(|application| &application.disconnected);
+    bars.extend(disconnected.map(|gap| bar(gap.from, gap.to, "odd", DISCONNECTED)));
+    (!bars.is_empty()).then(|| row("ktcw-vm itself", bars))
+}
+
+/// Draws a tick for the last line in each part of the run. The slider shows the other lines.
 fn log_row(lines: &[LogLine], run: Gap) -> Option<Row> {
-    let part = |line: &LogLine| line.at.since(run.from).as_micros() * 200 / run.length().as_micros().max(1);
+    let part = |line: &LogLine| line.at.since(run.from).as_micros() * LOG_TICKS / run.length().as_micros().max(1);
     let ticks = lines.chunk_by(|a, b| part(a) == part(b)).filter_map(<[_]>::last).filter(|line| line.at <= run.to);
     (!lines.is_empty())
         .then(|| row("logs", ticks.map(|line| bar(line.at, line.at, "neutral", format!("{}: {}", line.source, line.text)))))
@@ -109,17 +130,18 @@ fn member_bar(name: &str, lane: &Lane) -> Bar {
     Bar { label, ..bar(lane.from, lane.to, class, format!("{name} {does}{term}")) }
 }
 
+/// Draws the result of each attempt until the next one begins.
 pub(crate) fn attempt_bars(attempts: &[Attempt]) -> Vec<Bar> {
-    let one = |(index, attempt): (usize, &Attempt)| {
+    joined(attempts.iter().enumerate().map(|(index, attempt)| {
         let to = attempts.get(index + 1).map_or(attempt.ended, |next| next.sent);
         match &attempt.failure {
             None => bar(attempt.sent, to, "good", "passes"),
             Some(failure) => bar(attempt.sent, to, if failure.blame == Blame::KtcwVm { "odd" } else { "bad" }, failure),
         }
-    };
-    row("", attempts.iter().enumerate().map(one)).bars
+    }))
 }
 
+/// Returns a row for each pod name, with a tick wherever that pod was restarted or replaced.
 fn pod_rows(frames: &[Frame], end: At) -> impl Iterator<Item = Row> {
     let mut pods: BTreeMap<&String, (&PodState, Vec<Bar>)> = BTreeMap::new();
     for (index, frame) in frames.iter().enumerate() {

@@ -3,6 +3,7 @@
 mod causes;
 mod compare;
 mod data;
+mod figures;
 mod hint;
 mod html;
 mod lanes;
@@ -11,6 +12,7 @@ mod series;
 mod svg;
 pub(crate) mod table;
 mod text;
+mod text_timeline;
 mod truncate;
 
 pub use compare::compare;

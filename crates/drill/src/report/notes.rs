@@ -9,16 +9,26 @@ use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::disk::DataDisk;
-use ktcw_fault::model::fault::Fault;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
-    let of_steps = report.record.steps.iter().flat_map(|step| [stall_notes(report, step), crash_notes(step)].concat());
-    let of_run = [acknowledgement_note, back_off_note, outside_note, refusal_note, secret_note].map(|note| note(&report.record));
-    let mut notes: Vec<String> = of_run.into_iter().flatten().chain(write_pod_note(report)).chain(of_steps).collect();
+    let record = &report.record;
+    let of_run = [
+        acknowledgement_note(record),
+        back_off_note(record),
+        outside_note(record),
+        refusal_note(record),
+        secret_note(record),
+        write_pod_note(report),
+    ];
+    let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
+    for step in &record.steps {
+        notes.extend(stall_notes(report, step));
+        notes.extend(crash_notes(step));
+    }
     if report.judgement.data.as_ref().is_some_and(|findings| !findings.duplicated.is_empty()) {
         notes.push("the retries of a driver can cause duplicates; the client must send each write only once".to_owned());
     }
@@ -32,34 +42,26 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
 /// The lost writes of this run, without the values that existed before it.
 pub(super) fn lost_writes(Report { record, judgement, .. }: &Report) -> Vec<&Add> {
     let Some((findings, application)) = judgement.data.as_ref().zip(record.application.as_ref()) else { return Vec::new() };
-    findings.lost.iter().chain(&findings.intermittent).filter_map(|value| application.writes.add_of(*value)).collect()
+    findings.missing().filter_map(|value| application.writes.add_of(value)).collect()
 }
 
-/// The index of the first step that has taken effect after this write was sent. `None`: the write is younger than all.
+/// The index of the first step that has taken effect after this write was sent. Returns `None` if the write came after all.
 pub(super) fn next_step(record: &Record, write: &Add) -> Option<usize> {
     record.steps.iter().position(|step| step.injection().to >= write.sent)
 }
 
 /// Which disks have stalled before a cut, and what the cut may have missed.
 fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> Vec<String> {
-    let cut = match (step.crash.is_some(), record.has_rounds()) {
-        (true, true) => "each crash",
-        (true, false) => "the crash",
-        (false, true) => "each power cut",
-        (false, false) => "the power cut",
-    };
+    let article = if record.has_rounds() { "each" } else { "the" };
+    let cut = if step.crash.is_some() { format!("{article} crash") } else { format!("{article} power cut") };
     let Some(stall) = step.stall.as_ref().filter(|_| step.stalled().is_some()) else {
-        let may_be_luck =
-            step.fault.as_ref().is_some_and(Fault::is_cut) && judgement.result == DrillOutcome::Pass && judgement.data.is_some();
-        return Vec::from_iter(
-            may_be_luck.then(|| format!("{cut} of {} had no disk stall, which can miss a loss", step.chosen.names())),
-        );
+        let may_be_luck = step.is_cut() && judgement.result == DrillOutcome::Pass && judgement.data.is_some();
+        if !may_be_luck {
+            return Vec::new();
+        }
+        return vec![format!("{cut} of {} had no disk stall, which can miss a loss", step.chosen.names())];
     };
-    let describe = |same: &[(NodeName, DataDisk)]| {
-        let nodes: Vec<String> = same.iter().map(|(node, _)| node.to_string()).collect();
-        format!("the {}{} of {}", same[0].1, if nodes.len() > 1 { "s" } else { "" }, nodes.join(", "))
-    };
-    let disks: Vec<String> = stall.plan.disks.chunk_by(|a, b| a.1 == b.1).map(describe).collect();
+    let disks: Vec<String> = stall.plan.disks.chunk_by(|(_, a), (_, b)| a == b).map(describe_disks).collect();
     let mut notes = vec![format!("{} stalled for {} s before {cut}", disks.join(" and "), stall.plan.length().as_secs_f64())];
     if !stall.missed.is_empty() && step.crash.is_none() {
         notes.push(format!("the stall does not cover {}, so the cut can miss a loss there", stall.missed.join(", ")));
@@ -67,17 +69,30 @@ fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> 
     notes
 }
 
+/// Names the same disk of one or more nodes.
+fn describe_disks(disks: &[(NodeName, DataDisk)]) -> String {
+    let (_, disk) = &disks[0];
+    let nodes: Vec<String> = disks.iter().map(|(node, _)| node.to_string()).collect();
+    let plural = if nodes.len() > 1 { "s" } else { "" };
+    format!("the {disk}{plural} of {}", nodes.join(", "))
+}
+
+/// Says where a crash has become a real power cut, and which data it could not reach.
 fn crash_notes(step: &StepRecord) -> Vec<String> {
     let Some(crash) = step.crash.as_ref().filter(|_| step.has_begun()) else { return Vec::new() };
-    let fallback =
-        |node| format!("something still used the old file system of {node} after the crash, so that node got a real power cut");
-    let mut notes: Vec<String> = step.script.inject.iter().flat_map(Act::powers_off).map(fallback).collect();
+    let mut notes = Vec::new();
+    for node in step.script.inject.iter().flat_map(Act::powers_off) {
+        notes.push(format!(
+            "something still used the old file system of {node} after the crash, so that node got a real power cut"
+        ));
+    }
     if !crash.missed.is_empty() {
         notes.push(format!("a crash does not reach {}; only power-off can lose data there", crash.missed.join(", ")));
     }
     notes
 }
 
+/// Counts the lost writes that the application has acknowledged while its disk could not have stored them.
 fn losses_in_stalls(report: &Report) -> Option<String> {
     // A disk stays stalled until the cut is complete.
     let stalls: Vec<_> = report.record.steps.iter().filter_map(|step| Some(step.stalled()?.from..=step.injection().to)).collect();
@@ -87,19 +102,26 @@ fn losses_in_stalls(report: &Report) -> Option<String> {
         .then(|| format!("{} of the lost writes had been acknowledged during the stall", during.count()))
 }
 
-/// A later round can also destroy older data, so this says only when the writes were made.
+/// Counts the lost writes of each round. A later round can also destroy older data, so this says only when the writes were made.
 fn losses_by_round(report: &Report) -> Option<String> {
-    let (record, mut counts) = (&report.record, BTreeMap::<usize, usize>::new());
-    for write in lost_writes(report) {
-        *counts.entry(next_step(record, write).unwrap_or(usize::MAX)).or_default() += 1;
+    let record = &report.record;
+    let lost = lost_writes(report);
+    if !record.has_rounds() || lost.is_empty() {
+        return None;
     }
-    let describe = |(index, count): (&usize, &usize)| match index.checked_add(1) {
-        Some(round) => format!("{count} in round {round}"),
-        None => format!("{count} after the last round"),
-    };
-    let rounds: Vec<String> = counts.iter().map(describe).collect();
-    (record.has_rounds() && !rounds.is_empty())
-        .then(|| format!("lost writes, by the round that made them: {}", rounds.join(", ")))
+    let mut by_round: BTreeMap<usize, usize> = BTreeMap::new();
+    let mut after_last_round = 0;
+    for write in lost {
+        match next_step(record, write) {
+            Some(index) => *by_round.entry(index + 1).or_default() += 1,
+            None => after_last_round += 1,
+        }
+    }
+    let mut counts: Vec<String> = by_round.iter().map(|(round, count)| format!("{count} in round {round}")).collect();
+    if after_last_round > 0 {
+        counts.push(format!("{after_last_round} after the last round"));
+    }
+    Some(format!("lost writes, by the round that made them: {}", counts.join(", ")))
 }
 
 fn acknowledgement_note(record: &Record) -> Option<String> {
@@ -109,7 +131,7 @@ fn acknowledgement_note(record: &Record) -> Option<String> {
 fn outside_note(record: &Record) -> Option<String> {
     let contacts = &record.application.as_ref()?.contacts;
     let addresses = Vec::from_iter(&contacts.outside);
-    // Otherwise the run has stopped, and its reason names them.
+    // If the client has reached nothing in the cluster, the run has stopped, and its reason names these addresses.
     (!addresses.is_empty() && (contacts.application || contacts.api))
         .then(|| format!("the client has also connected to {}, outside the cluster", examples(&addresses)))
 }
@@ -123,18 +145,21 @@ fn secret_note(record: &Record) -> Option<String> {
     (!changes.is_empty()).then(|| examples(&changes))
 }
 
-/// Only if no fault of the run has known that pod.
+/// Says why the pod that takes the writes is unknown, if it was unknown at every fault of the run.
 fn write_pod_note(Report { record, judgement, .. }: &Report) -> Option<String> {
     let findings: Vec<&WritePod> = record.steps.iter().flat_map(|step| &step.write_pod).collect();
     let why = findings.first()?.as_ref().err().filter(|_| findings.iter().all(|found| found.is_err()))?;
-    let is_hit = |name: &str| judgement.coverage.iter().flat_map(|coverage| &coverage.hit).any(|pod| pod.name == name);
+    let mut hit = judgement.coverage.iter().flat_map(|coverage| &coverage.hit);
     let limit = match why {
-        UnknownWritePod::Proxy(name) if !is_hit(name) => "; no fault hit it, so any data of its own is untested",
+        UnknownWritePod::Proxy(name) if !hit.any(|pod| pod.name == *name) => {
+            "; no fault hit it, so any data of its own is untested"
+        }
         _ => "",
     };
     Some(format!("the pod that takes the writes is unknown: {why}{limit}"))
 }
 
+/// Says what the run has done to the kubelets' back-off, because that changes how long an outage lasts.
 fn back_off_note(record: &Record) -> Option<String> {
     if record.has_short_back_off() {
         return Some("during this run, kubelets restarted containers within 1 s (maxContainerRestartPeriod); by default they wait up to 5 min".to_owned());

@@ -67,7 +67,7 @@ pub enum RunSummary {
 }
 
 impl RunSummary {
-    /// `report`: where it is saved.
+    /// Summarizes a run. `report` is the path at which its report is saved.
     pub fn of(record: &Record, judgement: &Judgement, report: Option<String>) -> RunSummary {
         RunSummary::Judged {
             drill: record.drill.name.clone(),
@@ -95,9 +95,14 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// `None` if there are no values.
+    fn of_micros(values: impl IntoIterator<Item = u64>) -> Option<Spread> {
+        Spread::of(values.into_iter().map(Duration::from_micros).collect())
+    }
+
+    /// Returns `None` if there are no values.
     pub(crate) fn of(mut values: Vec<Duration>) -> Option<Spread> {
-        let (min, max) = (*values.iter().min()?, *values.iter().max()?);
+        let min = *values.iter().min()?;
+        let max = *values.iter().max()?;
         Some(Spread {
             runs: values.len(),
             min_us: micros(min),
@@ -111,16 +116,9 @@ impl Spread {
 
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let of = |us| human(Duration::from_micros(us));
-        write!(
-            f,
-            "min {}, median {}, 90 % within {}, 99 % within {}, max {}",
-            of(self.min_us),
-            of(self.median_us),
-            of(self.p90_us),
-            of(self.p99_us),
-            of(self.max_us)
-        )
+        let [min, median, p90, p99, max] =
+            [self.min_us, self.median_us, self.p90_us, self.p99_us, self.max_us].map(|us| human(Duration::from_micros(us)));
+        write!(f, "min {min}, median {median}, 90 % within {p90}, 99 % within {p99}, max {max}")
     }
 }
 
@@ -140,29 +138,32 @@ pub struct Series {
 }
 
 impl Series {
-    /// Of those runs that belong to the drill. Ignores the measurements of invalid runs.
+    /// Computes the statistics of those runs that belong to the drill with this name. Ignores the measurements of invalid runs.
     pub fn of(name: &str, runs: &[RunSummary]) -> Series {
-        let own = || {
-            runs.iter().filter_map(|run| match run {
-                RunSummary::Judged { drill, result, outage_us, figures, .. } if drill == name => {
-                    Some((*result, *outage_us, figures))
+        let mut results = Vec::new();
+        let mut outages_us = Vec::new();
+        let mut all_figures: Vec<&Figures> = Vec::new();
+        for run in runs {
+            if let RunSummary::Judged { drill, result, outage_us, figures, .. } = run
+                && drill == name
+            {
+                results.push(*result);
+                if *result != DrillOutcome::Invalid {
+                    outages_us.extend(*outage_us);
+                    all_figures.extend(figures.as_deref());
                 }
-                _ => None,
-            })
-        };
-        let count = |wanted| own().filter(|(result, ..)| *result == wanted).count();
-        let valid = || own().filter(|(result, ..)| *result != DrillOutcome::Invalid);
-        let figures = || valid().filter_map(|(.., figures)| figures.as_deref());
-        let us = |us: Option<u64>| us.map(Duration::from_micros);
+            }
+        }
+        let count = |wanted| results.iter().filter(|result| **result == wanted).count();
         Series {
             drill: name.to_owned(),
             passed: count(DrillOutcome::Pass),
             failed: count(DrillOutcome::Fail),
             invalid: count(DrillOutcome::Invalid),
-            outage: Spread::of(valid().filter_map(|(_, outage, _)| us(outage)).collect()),
-            write_gap: Spread::of(figures().map(|figures| figures.longest_write_gap.length()).collect()),
-            new_leader: Spread::of(figures().filter_map(|figures| us(figures.time_to_new_leader_us)).collect()),
-            full_membership: Spread::of(figures().filter_map(|figures| us(figures.time_to_full_membership_us)).collect()),
+            outage: Spread::of_micros(outages_us),
+            write_gap: Spread::of(all_figures.iter().map(|figures| figures.longest_write_gap.length()).collect()),
+            new_leader: Spread::of_micros(all_figures.iter().filter_map(|figures| figures.time_to_new_leader_us)),
+            full_membership: Spread::of_micros(all_figures.iter().filter_map(|figures| figures.time_to_full_membership_us)),
         }
     }
 }
@@ -180,8 +181,8 @@ impl fmt::Display for Series {
         for (name, spread) in rows {
             let Some(spread) = spread else { continue };
             // Runs in which it never happened have no value. Say so, because they would be the worst ones.
-            let of = if spread.runs < valid { format!(" ({} of {valid} runs)", spread.runs) } else { String::new() };
-            writeln!(f, "  {name:24} {spread}{of}")?;
+            let coverage = if spread.runs < valid { format!(" ({} of {valid} runs)", spread.runs) } else { String::new() };
+            writeln!(f, "  {name:24} {spread}{coverage}")?;
         }
         Ok(())
     }

@@ -1,21 +1,35 @@
 //! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/report.css`.
 
 use super::data::Report;
-use crate::history::ops::Outcome;
 use crate::history::record::Record;
-use crate::report::lanes::Bar;
+use crate::report::lanes::{Bar, Row, rows};
 use ktcw_fault::model::clock::{At, human};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+// All lengths are in pixels.
 const WIDTH: f64 = 1000.0;
+/// The left margin, which has the names of the rows.
 const LEFT: f64 = 240.0;
+/// The right margin.
 const RIGHT: f64 = 20.0;
+/// The height of one row of the timeline.
 const LANE: f64 = 26.0;
+/// The top margin, which has two lines for the labels of the marks.
 const TOP: f64 = 34.0;
-/// Width of one bar of writes, in pixels.
+const FIRST_LABEL_LINE: f64 = 12.0;
+const SECOND_LABEL_LINE: f64 = 26.0;
+/// The height of the tallest bar of writes.
+const WRITES_HEIGHT: f64 = 48.0;
+/// The height of the latency plot, without its time axis.
+const LATENCY_HEIGHT: f64 = 220.0;
+/// A bar in a row gets its label only if it is wider than this.
+const MIN_LABELLED_WIDTH: f64 = 46.0;
+/// The left margin fits this many characters.
+const MAX_NAME_CHARS: usize = 36;
+/// The width of one bar of writes.
 const BAR: f64 = 4.0;
-/// Space for the longest label of a mark.
+/// The space for the longest label of a mark.
 const LABEL: f64 = 120.0;
 
 /// Escapes text for HTML.
@@ -23,8 +37,10 @@ pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
+/// Maps the moments of a run to horizontal positions.
 struct Scale {
     start: At,
+    /// The length of the run in seconds, which is never zero.
     length: f64,
 }
 
@@ -33,77 +49,98 @@ impl Scale {
         let run = record.marks.measured();
         Scale { start: run.from, length: run.length().as_secs_f64().max(0.001) }
     }
+
     fn x(&self, at: At) -> f64 {
         let share = at.since(self.start).as_secs_f64() / self.length;
         LEFT + share.min(1.0) * (WIDTH - LEFT - RIGHT)
     }
+
     fn seconds(&self, at: At) -> f64 {
         at.since(self.start).as_secs_f64()
     }
 }
 
-/// The timeline: a lane for each row, bars for the writes to etcd, and vertical lines for events such as the fault.
+/// Draws the timeline: a lane for each row, bars for the writes to etcd, and vertical lines for events such as the fault.
 pub(crate) fn timeline(report: &Report) -> String {
-    let (scale, rows) = (Scale::of(&report.record), super::lanes::rows(report));
-    let writes = TOP + rows.len() as f64 * LANE + 12.0;
-    let bottom = if report.judgement.etcd.is_some() { writes + 60.0 } else { writes };
+    let scale = Scale::of(&report.record);
+    let rows = rows(report);
+    let below_rows = TOP + rows.len() as f64 * LANE + 12.0;
+    let bottom = if report.judgement.etcd.is_some() { below_rows + WRITES_HEIGHT + 12.0 } else { below_rows };
     let mut out = format!(
         "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n",
         bottom + 30.0
     );
-    for (i, row) in rows.iter().enumerate() {
-        let (y, height) = (TOP + i as f64 * LANE, LANE - 5.0);
-        let name = if row.name.chars().count() > 36 { format!("{:.35}…", row.name) } else { row.name.clone() };
-        let _ = writeln!(out, "<text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">{}</text>", LEFT - 8.0, y + 15.0, escape(&name));
-        for Bar { time, class, tooltip, label } in &row.bars {
-            let (x, width) = (scale.x(time.from), (scale.x(time.to) - scale.x(time.from)).max(2.0));
-            let tooltip = format!("{}, {:.2}–{:.2} s", escape(tooltip), scale.seconds(time.from), scale.seconds(time.to));
-            let _ = writeln!(
-                out,
-                "<rect x=\"{x:.1}\" y=\"{y:.0}\" width=\"{width:.1}\" height=\"{height:.0}\" class=\"{class}\"><title>{tooltip}</title></rect>"
-            );
-            if let Some(label) = label.as_ref().filter(|_| width > 46.0) {
-                let _ = writeln!(out, "<text x=\"{:.1}\" y=\"{:.0}\" class=\"term\">{label}</text>", x + 5.0, y + 15.0);
-            }
-        }
+    for (index, row) in rows.iter().enumerate() {
+        out += &lane(row, &scale, TOP + index as f64 * LANE);
     }
-    out.extend(report.judgement.etcd.iter().map(|_| bars(&report.record, &scale, writes)));
-    out.push_str(&axis(&scale, bottom));
-    out.push_str(&marks(report, &scale, bottom));
+    if report.judgement.etcd.is_some() {
+        out += &write_bars(&report.record, &scale, below_rows);
+    }
+    out += &axis(&scale, bottom);
+    out += &marks(report, &scale, bottom);
     if report.record.application.is_some() {
         let _ = writeln!(out, "<line id=\"cursor\" y1=\"{TOP}\" y2=\"{bottom:.0}\"/>");
     }
     out + "</svg>"
 }
 
-/// Bars for the number of writes by start time: acknowledged ones above, others below.
-fn bars(record: &Record, scale: &Scale, y: f64) -> String {
-    let count = ((WIDTH - LEFT - RIGHT) / BAR).ceil() as usize;
-    let mut bins = vec![(0u32, 0u32); count];
-    for op in record.ops.iter().filter(|op| op.is_write() && op.inv >= scale.start) {
-        let bin = ((scale.x(op.inv) - LEFT) / BAR) as usize;
-        if let Some(bin) = bins.get_mut(bin.min(count - 1)) {
-            if op.outcome == Outcome::Ok { bin.0 += 1 } else { bin.1 += 1 }
+/// Draws the name and the bars of one row, whose top is at `y`. Even a single moment gets a bar that is two pixels wide.
+fn lane(row: &Row, scale: &Scale, y: f64) -> String {
+    let height = LANE - 5.0;
+    let text_y = y + 15.0;
+    let is_too_long = row.name.chars().count() > MAX_NAME_CHARS;
+    let name = if is_too_long { format!("{:.*}…", MAX_NAME_CHARS - 1, row.name) } else { row.name.clone() };
+    let mut out = format!("<text x=\"{:.0}\" y=\"{text_y:.0}\" class=\"name\">{}</text>\n", LEFT - 8.0, escape(&name));
+    for Bar { time, class, tooltip, label } in &row.bars {
+        let x = scale.x(time.from);
+        let width = (scale.x(time.to) - x).max(2.0);
+        let tooltip = format!("{}, {:.2}–{:.2} s", escape(tooltip), scale.seconds(time.from), scale.seconds(time.to));
+        let _ = writeln!(
+            out,
+            "<rect x=\"{x:.1}\" y=\"{y:.0}\" width=\"{width:.1}\" height=\"{height:.0}\" class=\"{class}\"><title>{tooltip}</title></rect>"
+        );
+        if let Some(label) = label.as_ref().filter(|_| width > MIN_LABELLED_WIDTH) {
+            let _ = writeln!(out, "<text x=\"{:.1}\" y=\"{text_y:.0}\" class=\"term\">{label}</text>", x + 5.0);
         }
     }
-    let most = bins.iter().map(|(acked, other)| acked + other).max().unwrap_or(1).max(1);
+    out
+}
+
+/// The writes that began in the time of one bar.
+#[derive(Clone, Copy, Default)]
+struct Bin {
+    acked: u32,
+    other: u32,
+}
+
+fn bins(record: &Record, scale: &Scale) -> Vec<Bin> {
+    let count = ((WIDTH - LEFT - RIGHT) / BAR).ceil() as usize;
+    let mut bins = vec![Bin::default(); count];
+    for op in record.ops.iter().filter(|op| op.is_write() && op.inv >= scale.start) {
+        let index = ((scale.x(op.inv) - LEFT) / BAR) as usize;
+        let bin = &mut bins[index.min(count - 1)];
+        if op.acked() { bin.acked += 1 } else { bin.other += 1 }
+    }
+    bins
+}
+
+/// Draws the number of writes by their start time, as stacked bars below `y`. The acknowledged ones are at the bottom.
+fn write_bars(record: &Record, scale: &Scale, y: f64) -> String {
+    let bins = bins(record, scale);
+    let most = bins.iter().map(|bin| bin.acked + bin.other).max().unwrap_or(1).max(1);
     let mut out = format!("<text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">writes</text>\n", LEFT - 8.0, y + 32.0);
-    for (i, (acked, other)) in bins.iter().enumerate() {
-        let x = LEFT + i as f64 * BAR;
-        let (up, down) = (f64::from(*acked) / f64::from(most) * 48.0, f64::from(*other) / f64::from(most) * 48.0);
-        if *acked > 0 {
+    for (index, bin) in bins.iter().enumerate() {
+        let x = LEFT + index as f64 * BAR;
+        let mut top = y + WRITES_HEIGHT;
+        for (count, class, what) in [(bin.acked, "acked", "acknowledged"), (bin.other, "failed", "failed or unknown")] {
+            if count == 0 {
+                continue;
+            }
+            let height = f64::from(count) / f64::from(most) * WRITES_HEIGHT;
+            top -= height;
             let _ = writeln!(
                 out,
-                "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{up:.1}\" class=\"acked\"><title>{acked} acknowledged</title></rect>",
-                y + 48.0 - up,
-                BAR - 1.0
-            );
-        }
-        if *other > 0 {
-            let _ = writeln!(
-                out,
-                "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{down:.1}\" class=\"failed\"><title>{other} failed or unknown</title></rect>",
-                y + 48.0 - up - down,
+                "<rect x=\"{x:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{height:.1}\" class=\"{class}\"><title>{count} {what}</title></rect>",
                 BAR - 1.0
             );
         }
@@ -114,6 +151,7 @@ fn bars(record: &Record, scale: &Scale, y: f64) -> String {
 /// Maximum number of steps on an axis.
 const MAX_STEPS: f64 = 12.0;
 
+/// Draws the time axis, with ticks at round numbers of seconds.
 fn axis(scale: &Scale, y: f64) -> String {
     // A damaged report may claim an extremely long run. Then use steps of a multiple of ten minutes.
     let step = [0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0]
@@ -130,66 +168,114 @@ fn axis(scale: &Scale, y: f64) -> String {
     out
 }
 
+/// An event that is drawn as a vertical line with a label.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    Fault,
+    Repair,
+    UpgradeBegin,
+    UpgradeEnd,
+    NewLeader,
+    Settled,
+    Observation,
+}
+
+impl Mark {
+    fn label(self) -> &'static str {
+        match self {
+            Mark::Fault => "fault",
+            Mark::Repair => "repair",
+            Mark::UpgradeBegin => "begin",
+            Mark::UpgradeEnd => "end",
+            Mark::NewLeader => "new leader",
+            Mark::Settled => "settled",
+            Mark::Observation => "observation",
+        }
+    }
+
+    /// Its class in `templates/report.css`.
+    fn class(self) -> &'static str {
+        if self == Mark::NewLeader { "new-leader" } else { self.label() }
+    }
+
+    /// What the run does is labelled in the first line, and how the cluster reacts in the second.
+    fn label_line(self) -> f64 {
+        match self {
+            Mark::Fault | Mark::Repair | Mark::UpgradeBegin | Mark::UpgradeEnd => FIRST_LABEL_LINE,
+            Mark::NewLeader | Mark::Settled | Mark::Observation => SECOND_LABEL_LINE,
+        }
+    }
+}
+
+/// The marks of a run, each with its moment if the run has got that far.
+fn marks_of(Report { record, judgement, .. }: &Report) -> [(Mark, Option<At>); 4] {
+    let is_upgrade = record.upgrade.is_some();
+    let observation = record.application.as_ref().and_then(|application| application.observation);
+    [
+        (if is_upgrade { Mark::UpgradeBegin } else { Mark::Fault }, record.marks.inject),
+        (Mark::NewLeader, judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader)),
+        (if is_upgrade { Mark::UpgradeEnd } else { Mark::Repair }, record.marks.repair),
+        match observation {
+            Some(observation) => (Mark::Observation, Some(observation.from)),
+            None => (Mark::Settled, record.marks.settled),
+        },
+    ]
+}
+
+/// Draws each mark as a line from its label down to `bottom`.
 fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
-    let marks = report.record.marks;
-    let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader);
     let mut out = String::new();
-    let (first, last) = if report.record.upgrade.is_some() { ("begin", "end") } else { ("fault", "repair") };
-    let observation = report.record.application.as_ref().and_then(|application| application.observation);
-    let back = observation.map_or((marks.settled, "settled", 26.0), |observation| (Some(observation.from), "observation", 26.0));
-    let all = [(marks.inject, first, 12.0), (leader, "new leader", 26.0), (marks.repair, last, 12.0), back];
-    for (at, name, y) in all {
-        let Some(at) = at else { continue };
-        let x = scale.x(at);
-        let class = name.replace(' ', "-");
+    for (mark, moment) in marks_of(report) {
+        let Some(moment) = moment else { continue };
+        let x = scale.x(moment);
+        let y = mark.label_line();
+        let class = mark.class();
         // A label goes to the left of its line at the right edge, and for the fault, whose repair may follow at once.
-        let (label, anchor) = if x > WIDTH - LABEL || name == first { (x - 4.0, "end") } else { (x + 4.0, "start") };
+        let is_on_the_left = x > WIDTH - LABEL || matches!(mark, Mark::Fault | Mark::UpgradeBegin);
+        let (label_x, anchor) = if is_on_the_left { (x - 4.0, "end") } else { (x + 4.0, "start") };
         let _ = writeln!(out, "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{y:.0}\" y2=\"{bottom:.0}\" class=\"mark {class}\"/>");
         let _ = writeln!(
             out,
-            "<text x=\"{label:.1}\" y=\"{y:.0}\" text-anchor=\"{anchor}\" class=\"mark {class}\">{name} {:.2} s</text>",
-            scale.seconds(at)
+            "<text x=\"{label_x:.1}\" y=\"{y:.0}\" text-anchor=\"{anchor}\" class=\"mark {class}\">{} {:.2} s</text>",
+            mark.label(),
+            scale.seconds(moment)
         );
     }
     out
 }
 
-/// The latency of every write over its start time, on a logarithmic scale.
+/// The vertical position of a latency, on a logarithmic scale from 0.1 ms to 60 s.
+fn latency_y(latency: Duration) -> f64 {
+    let share = (latency.as_secs_f64().max(1e-4).log10() + 4.0) / (60f64.log10() + 4.0);
+    LATENCY_HEIGHT - share.min(1.0) * (LATENCY_HEIGHT - 20.0)
+}
+
+/// Draws the latency of every write over its start time, with a grid line for each power of ten.
 pub(crate) fn latency(report: &Report) -> String {
     let record = &report.record;
     let scale = Scale::of(record);
-    let height = 220.0;
-    // The scale goes from 0.1 ms to 60 s.
-    let y = |latency: Duration| {
-        let decades = (latency.as_secs_f64().max(1e-4).log10() + 4.0) / (60f64.log10() + 4.0);
-        height - decades.min(1.0) * (height - 20.0)
-    };
     let mut out = format!(
         "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"latency of writes\" id=\"latency\">\n",
-        height + 30.0
+        LATENCY_HEIGHT + 30.0
     );
     for latency in [1u64, 10, 100, 1000, 10_000].map(Duration::from_millis) {
-        let _ = writeln!(
-            out,
-            "<line x1=\"{LEFT}\" x2=\"{:.0}\" y1=\"{:.1}\" y2=\"{:.1}\" class=\"grid\"/>",
-            WIDTH - RIGHT,
-            y(latency),
-            y(latency)
-        );
-        let _ =
-            writeln!(out, "<text x=\"{:.0}\" y=\"{:.1}\" class=\"name\">{}</text>", LEFT - 8.0, y(latency) + 4.0, human(latency));
+        let y = latency_y(latency);
+        let _ = writeln!(out, "<line x1=\"{LEFT}\" x2=\"{:.0}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"grid\"/>", WIDTH - RIGHT);
+        let _ = writeln!(out, "<text x=\"{:.0}\" y=\"{:.1}\" class=\"name\">{}</text>", LEFT - 8.0, y + 4.0, human(latency));
     }
-    for (class, wanted) in [("acked", true), ("failed", false)] {
+    let (acked, failed): (Vec<_>, Vec<_>) =
+        record.ops.iter().filter(|op| op.is_write() && op.inv >= scale.start).partition(|op| op.acked());
+    for (class, writes) in [("acked", acked), ("failed", failed)] {
+        // Each write is a short horizontal stroke.
         let mut path = String::new();
-        for op in record.ops.iter().filter(|op| op.is_write() && op.inv >= scale.start && op.acked() == wanted) {
-            let _ = write!(path, "M{:.1} {:.1}h2", scale.x(op.inv), y(op.latency()));
+        for op in writes {
+            let _ = write!(path, "M{:.1} {:.1}h2", scale.x(op.inv), latency_y(op.latency()));
         }
         if !path.is_empty() {
             let _ = writeln!(out, "<path d=\"{path}\" class=\"dots {class}\"/>");
         }
     }
-    out.push_str(&axis(&scale, height));
-    out.push_str(&marks(report, &scale, height));
-    out.push_str("</svg>");
-    out
+    out += &axis(&scale, LATENCY_HEIGHT);
+    out += &marks(report, &scale, LATENCY_HEIGHT);
+    out + "</svg>"
 }

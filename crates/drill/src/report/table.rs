@@ -3,7 +3,7 @@
 use comfy_table::{CellAlignment, Row, Table, presets};
 use std::ops::Range;
 
-/// Each line ends with a newline. `figures`: the indexes of the columns to align on the right.
+/// Formats a table in which each line ends with a newline. The columns with an index in `figures` are aligned on the right.
 pub(crate) fn table(header: impl Into<Row>, rows: impl IntoIterator<Item: Into<Row>>, figures: Range<usize>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header).add_rows(rows);

@@ -1,8 +1,8 @@
 //! Tests the text, JSON and HTML reports.
 
 use super::data::FORMAT;
-use super::text::latency;
-use super::text::timeline;
+use super::figures::latency;
+use super::text_timeline::timeline;
 use super::*;
 use crate::history::sample::leader_kill;
 use crate::verdict::DrillOutcome;
@@ -22,6 +22,11 @@ fn a_saved_report_can_be_read_again_and_matches_its_schema() {
     assert_eq!(errors, Vec::<String>::new());
     // Judging the saved record again gives what was saved.
     assert_eq!(Report::new(Report::from_json("file", &json).expect("reads").record), report);
+}
+
+#[test]
+fn a_report_in_another_format_is_refused() {
+    let json = sample().to_json().expect("prints");
     let other = json.replace(FORMAT, "ktcw-vm/drill/0");
     assert!(matches!(Report::from_json("old.json", &other), Err(ReportError::Malformed { what, .. }) if what == "old.json"));
 }
@@ -29,13 +34,22 @@ fn a_saved_report_can_be_read_again_and_matches_its_schema() {
 #[test]
 fn the_text_shows_the_verdict_the_key_figures_and_a_timeline() {
     insta::assert_snapshot!(text(&sample()));
+}
+
+#[test]
+fn the_unit_latency_is_explained_only_if_a_limit_uses_it() {
     let mut plain = leader_kill();
-    (plain.drill.expect.write_gap, plain.drill.expect.new_leader) = (Some("3 s".parse().expect("a bound")), None);
+    plain.drill.expect.write_gap = Some("3 s".parse().expect("a bound"));
+    plain.drill.expect.new_leader = None;
     plain.drill.expect.full_membership = None;
     let plain = Report::new(plain);
     assert_eq!(latency(&plain), None, "no limit uses it");
     let facts = |report: &Report| html(report).expect("renders").matches("<dt>").count();
     assert_eq!(facts(&sample()), facts(&plain) + 1, "the page explains the latency only if a limit uses it");
+}
+
+#[test]
+fn the_timeline_shows_the_phases_in_their_order() {
     let line = timeline(&sample(), 70);
     // Fault, no successful writes, new leader, repair, settled: in this order.
     let places: Vec<usize> = "F█LRS".chars().filter_map(|mark| line.find(mark)).collect();

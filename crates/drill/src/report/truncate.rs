@@ -7,20 +7,21 @@ use crate::history::record::Record;
 
 /// Maximum size of a saved report, in bytes.
 pub const MAX_REPORT_BYTES: u64 = 256 << 20;
-/// Leaves one measurement in a million.
+/// The most times that the measurements are halved, which leaves one in a million.
 const HALVINGS: u32 = 20;
 
 /// A report that is small enough to be read again.
 pub(crate) struct Shortened {
     pub report: Report,
     pub json: String,
-    /// What was removed. `None`: nothing.
+    /// A sentence about what was removed, if anything was.
     pub left_out: Option<String>,
 }
 
-/// Returns the report, shortened to at most `longest` bytes if necessary.
-pub(crate) fn shortened(mut report: Report, longest: u64) -> Result<Shortened, ReportError> {
-    let fits = |json: &str| json.len() as u64 <= longest;
+/// Returns the report, shortened to at most `max_bytes` if necessary. It removes the watch events, and then halves the other
+/// measurements until the report fits.
+pub(crate) fn shortened(mut report: Report, max_bytes: u64) -> Result<Shortened, ReportError> {
+    let fits = |json: &str| json.len() as u64 <= max_bytes;
     let json = report.to_json()?;
     if fits(&json) {
         return Ok(Shortened { report, json, left_out: None });
@@ -33,7 +34,7 @@ pub(crate) fn shortened(mut report: Report, longest: u64) -> Result<Shortened, R
         if halvings > 0 {
             halve(&mut report.record);
         }
-        let left_out = removed(halvings, longest);
+        let left_out = removed(halvings, max_bytes);
         report.record.notes.truncate(notes);
         report.record.notes.push(Note { at: report.record.marks.measured().to, text: left_out.clone() });
         let json = report.to_json()?;
@@ -41,17 +42,18 @@ pub(crate) fn shortened(mut report: Report, longest: u64) -> Result<Shortened, R
             return Ok(Shortened { report, json, left_out: Some(left_out) });
         }
     }
-    Err(ReportError::TooLong { run: report.record.run, mib: longest >> 20 })
+    Err(ReportError::TooLong { run: report.record.run, mib: max_bytes >> 20 })
 }
 
-fn removed(halvings: u32, longest: u64) -> String {
+/// The note that says what was removed.
+fn removed(halvings: u32, max_bytes: u64) -> String {
     let others = match halvings {
         0 => String::new(),
         n => format!(", and all but one in {} of the requests, samples, probes and log entries", 1u64 << n),
     };
     format!(
         "to keep the report below {} MiB, these were removed from it: watch events{others}. The verdict uses the complete data",
-        longest >> 20
+        max_bytes >> 20
     )
 }
 

@@ -114,6 +114,11 @@ impl DurationExpr {
         self.0.iter().all(|(_, unit)| matches!(unit, Unit::Hour | Unit::Minute | Unit::Second | Unit::Millisecond))
     }
 
+    /// Whether one of its terms has the unit `latency`.
+    pub fn uses_latency(&self) -> bool {
+        self.0.iter().any(|(_, unit)| *unit == Unit::Latency)
+    }
+
     /// A fixed duration of cluster time, which depends on no timer.
     pub fn seconds(seconds: f64) -> DurationExpr {
         DurationExpr(vec![(seconds, Unit::Second)])
