@@ -5,6 +5,7 @@ use crate::file::drill::PodExpectation;
 use crate::history::kube::{ApiProbe, KubeRecord};
 use crate::history::record::Record;
 use crate::verdict::DrillOutcome;
+use crate::verdict::DrillOutcome::{Fail, Invalid};
 use ktcw_fault::kube::{ApiEndpoint, KubeSample, Lease, ObservedPod};
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::FaultTarget;
@@ -31,7 +32,6 @@ fn after(kube: &mut KubeRecord) -> &mut Vec<ObservedPod> {
 
 #[test]
 fn restarts_outside_the_fault_are_a_failure() {
-    use DrillOutcome::{Fail, Invalid};
     let fine = judged(|r| {
         with_pods(r);
     });
@@ -53,6 +53,10 @@ fn restarts_outside_the_fault_are_a_failure() {
     assert_outcome(Fail, "I11", Verdict::Fail, |r| {
         r.after.processes.as_mut().expect("seen").remove(2);
     });
+}
+
+#[test]
+fn bystanders_that_could_not_be_listed_make_the_run_invalid() {
     assert_outcome(Invalid, "I11", Verdict::Unknown, |r| with_pods(r).pods_before = Some(Err("timed out".to_owned())));
     assert_outcome(Invalid, "I11", Verdict::Unknown, |r| with_pods(r).pods_after = Some(Err("timed out".to_owned())));
     assert_outcome(Invalid, "I11", Verdict::Unknown, |r| with_pods(r).pods_after = None);
@@ -62,6 +66,10 @@ fn restarts_outside_the_fault_are_a_failure() {
     });
     assert_outcome(Invalid, "I11", Verdict::Unknown, |r| r.after.incarnations[1] = None);
     assert_outcome(Invalid, "I11", Verdict::Unknown, |r| r.processes = Err("no SSH".to_owned()));
+}
+
+#[test]
+fn restarts_on_the_target_or_with_a_waiver_pass() {
     // Processes on the target may restart.
     let on_target = judged(|r| r.after.processes.as_mut().expect("seen")[0].incarnation = "another".to_owned());
     assert_eq!(on_target.result, DrillOutcome::Pass, "{:?}", on_target.reasons);
@@ -178,9 +186,14 @@ fn with_api(r: &mut Record) -> &mut KubeRecord {
     r.kube.as_mut().expect("just made")
 }
 
+fn takes_no_write(r: &mut Record) {
+    for probe in with_api(r).probes.iter_mut().filter(|probe| probe.write && probe.sent > At(4_800_000)) {
+        probe.error = Some("timed out".to_owned());
+    }
+}
+
 #[test]
-fn expectations_for_the_api_are_checked() {
-    use DrillOutcome::Fail;
+fn kubernetes_must_be_healthy_after_the_repair() {
     // Running systemd units are not enough.
     assert_outcome(Fail, "kubernetes", Verdict::Fail, |r| {
         with_api(r);
@@ -190,6 +203,10 @@ fn expectations_for_the_api_are_checked() {
         with_api(r);
         r.kube_back = None;
     });
+}
+
+#[test]
+fn a_good_run_passes_with_the_expected_figures_for_the_api() {
     let fine = judged(|r| {
         with_api(r);
     });
@@ -200,7 +217,10 @@ fn expectations_for_the_api_are_checked() {
     let kept_or_not = &fine.etcd.as_ref().expect("watched").figures.api[0];
     assert_eq!((kept_or_not.gap.length(), kept_or_not.median_us), (Duration::from_millis(2050), 4000));
     assert_eq!(fine.etcd.clone().expect("watched").figures.api.len(), 3);
+}
 
+#[test]
+fn an_api_that_is_down_for_too_long_fails_the_run() {
     assert_outcome(Fail, "api-gap", Verdict::Fail, |r| {
         with_api(r);
         r.drill.expect.api_gap = "2 s".parse().ok();
@@ -213,13 +233,11 @@ fn expectations_for_the_api_are_checked() {
         r.drill.expect.api_gap = "60 s".parse().ok();
     });
     // The API reports ready, but accepts no writes.
-    let takes_no_write = |r: &mut Record| {
-        for probe in with_api(r).probes.iter_mut().filter(|probe| probe.write && probe.sent > At(4_800_000)) {
-            probe.error = Some("timed out".to_owned());
-        }
-    };
     assert_outcome(Fail, "api-gap", Verdict::Fail, takes_no_write);
-    let no_write = judged(takes_no_write).reasons.join("\n");
+}
+
+#[test]
+fn another_node_must_take_over_the_lease_in_time() {
     assert_outcome(Fail, "takeover", Verdict::Fail, |r| {
         with_api(r);
         r.drill.expect.takeover = "1.2 s".parse().ok();
@@ -249,12 +267,20 @@ fn expectations_for_the_api_are_checked() {
         r.kube.iter_mut().for_each(|kube| kube.samples.retain(|sample| sample.at < At(3_500_000)));
     });
     assert_outcome(DrillOutcome::Invalid, "takeover", Verdict::Unknown, |r| with_api(r).samples.retain(|s| s.at > At(2_000_000)));
+}
+
+#[test]
+fn a_lease_that_moved_before_the_fault_makes_the_run_invalid() {
     // Another node held the lease when the fault began.
     assert_outcome(DrillOutcome::Invalid, "V1", Verdict::Unknown, |r| {
         for sample in with_api(r).samples.iter_mut().filter(|sample| sample.at > At(1_400_000) && sample.at <= At(2_000_000)) {
             sample.leases.entry("kube-scheduler".to_owned()).or_default().holder = "controller-2_z".to_owned();
         }
     });
+}
+
+#[test]
+fn a_node_must_become_not_ready_within_the_bounds() {
     assert_outcome(Fail, "not-ready", Verdict::Fail, |r| {
         with_api(r);
         r.drill.expect.not_ready = Some(("1.6 s".parse().expect("a bound"), "2 s".parse().expect("a bound")));
@@ -264,6 +290,10 @@ fn expectations_for_the_api_are_checked() {
             sample.nodes.insert("worker-0".to_owned(), "True".to_owned());
         }
     });
+}
+
+#[test]
+fn pods_on_the_target_must_stay_or_restart_as_expected() {
     assert_outcome(Fail, "pods", Verdict::Fail, |r| after(with_api(r))[0].restarts = 1);
     assert_outcome(Fail, "pods", Verdict::Fail, |r| {
         after(with_api(r)).remove(0);
@@ -278,6 +308,16 @@ fn expectations_for_the_api_are_checked() {
         r.before.workers.clear();
         r.drill.expect.pods = Some(PodExpectation::Restart);
     });
+    let restarted = judged(|r| {
+        after(with_api(r))[0].restarts = 1;
+        r.drill.expect.pods = Some(PodExpectation::Restart);
+    });
+    assert_eq!(restarted.result, DrillOutcome::Pass, "{:?}", restarted.reasons);
+}
+
+#[test]
+fn messages_name_the_probe_that_failed_and_the_bystanders_that_were_checked() {
+    let no_write = judged(takes_no_write).reasons.join("\n");
     // If all workers are targets, there are no other pods to check.
     let everything = judged(|r| {
         with_api(r);
@@ -289,11 +329,6 @@ fn expectations_for_the_api_are_checked() {
     });
     let elsewhere = everything.checks.iter().find(|check| check.id.as_str() == "I11").map(|check| check.seen.clone());
     insta::assert_snapshot!(format!("{no_write}\n{}", elsewhere.expect("judged")));
-    let restarted = judged(|r| {
-        after(with_api(r))[0].restarts = 1;
-        r.drill.expect.pods = Some(PodExpectation::Restart);
-    });
-    assert_eq!(restarted.result, DrillOutcome::Pass, "{:?}", restarted.reasons);
 }
 
 #[test]

@@ -19,11 +19,13 @@ pub(crate) fn linearizable(ops: &[Op]) -> bool {
         })
         .collect();
     assert!(calls.len() <= 128, "only for up to 128 requests");
-    let must = calls.iter().enumerate().filter(|(_, c)| c.ret != u64::MAX).fold(0u128, |set, (i, _)| set | (1 << i));
+    // Sets of calls are bit masks. These calls have a response, so a linearization must contain them.
+    let required = calls.iter().enumerate().filter(|(_, c)| c.ret != u64::MAX).fold(0u128, |set, (i, _)| set | (1 << i));
     let mut seen = HashSet::new();
+    // Each state is a set of linearized calls, and the value that the register holds after them.
     let mut stack = vec![(0u128, 0u64)];
     while let Some((done, held)) = stack.pop() {
-        if done & must == must {
+        if done & required == required {
             return true;
         }
         if !seen.insert((done, held)) {

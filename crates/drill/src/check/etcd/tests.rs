@@ -6,6 +6,7 @@ use crate::history::etcd::LogSource;
 use crate::history::ops::{Change, Outcome, Session};
 use crate::history::record::Record;
 use crate::history::sample::leader_kill;
+use crate::verdict::DrillOutcome::Fail;
 use crate::verdict::{DrillOutcome, Judgement, judge};
 use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::At;
@@ -49,23 +50,34 @@ fn a_good_run_passes_with_the_expected_figures() {
 }
 
 #[test]
-fn violated_guarantees_fail_the_run() {
-    use DrillOutcome::Fail;
+fn a_lost_write_fails_the_run() {
     assert_outcome(Fail, "I1", Verdict::Fail, |r| {
         r.after.log.remove(20);
     });
     // All data is lost.
     assert_outcome(Fail, "I1", Verdict::Fail, |r| r.after.log.clear());
+}
+
+#[test]
+fn two_leaders_in_one_term_fail_the_run() {
     assert_outcome(Fail, "I2", Verdict::Fail, |r| {
         // Member 2 follows in term 3, but then also reports itself as leader of that term for a second and commits writes.
         for sample in r.samples.iter_mut().filter(|s| s.member == 2 && (At(3_300_000)..At(4_300_000)).contains(&s.sent)) {
             sample.status.as_mut().expect("it answers").leader = Id(3);
         }
     });
+}
+
+#[test]
+fn a_term_that_goes_back_fails_the_run() {
     assert_outcome(Fail, "I3", Verdict::Fail, |r| {
         let last = r.samples.iter_mut().rfind(|s| s.member == 1).expect("it is sampled");
         last.status.as_mut().expect("it answers").term = 2;
     });
+}
+
+#[test]
+fn a_write_with_an_old_revision_fails_the_run() {
     assert_outcome(Fail, "I4", Verdict::Fail, |r| {
         // The first write after the outage gets a revision from before the outage.
         let early = r.ops[0].clone();
@@ -85,7 +97,15 @@ fn violated_guarantees_fail_the_run() {
         }
         r.ops.remove(0);
     });
+}
+
+#[test]
+fn different_hashes_fail_the_run() {
     assert_outcome(Fail, "I5", Verdict::Fail, |r| r.after.hashes[1].hash = Ok((0xbad, 1)));
+}
+
+#[test]
+fn the_member_list_may_change_only_for_a_replaced_or_restored_member() {
     assert_outcome(Fail, "I6", Verdict::Fail, |r| r.after.lists[2].as_mut().expect("a list")[0].learner = true);
     // The member was replaced by another with the same name and address, or has other client URLs.
     let new_id = |r: &mut Record| r.after.lists.iter_mut().flatten().for_each(|list| list[2].id = Id(77));
@@ -108,7 +128,15 @@ fn violated_guarantees_fail_the_run() {
         });
         assert!(!not_passed(&target).iter().any(|(id, _)| id == "I6"), "{fault:?}: {:?}", not_passed(&target));
     }
+}
+
+#[test]
+fn a_panic_in_the_log_fails_the_run() {
     assert_outcome(Fail, "I7", Verdict::Fail, |r| r.after.alarming_logs = Ok(vec!["panic: tocommit is out of range".to_owned()]));
+}
+
+#[test]
+fn a_member_without_writes_after_the_repair_fails_the_run() {
     assert_outcome(Fail, "I8", Verdict::Fail, |r| {
         let settled = r.marks.settled.expect("settled");
         for op in r.ops.iter_mut().filter(|op| op.member == 2 && op.inv >= settled) {
@@ -130,7 +158,15 @@ fn violated_guarantees_fail_the_run() {
             log.retain(|change| !lost.contains(&change.value));
         }
     });
+}
+
+#[test]
+fn an_ack_that_the_drill_forbids_fails_the_run() {
     assert_outcome(Fail, "I9", Verdict::Fail, |r| r.drill.expect.no_acks = Some(crate::file::drill::NoAcks::Anywhere));
+}
+
+#[test]
+fn a_watch_that_differs_from_the_log_fails_the_run() {
     assert_outcome(Fail, "I10", Verdict::Fail, |r| {
         r.watches[1].changes.remove(40);
     });
@@ -142,6 +178,10 @@ fn violated_guarantees_fail_the_run() {
         r.after.log_revision = late.revision;
         r.watches[1].changes.push(late);
     });
+}
+
+#[test]
+fn a_leftover_of_the_fault_makes_the_run_invalid() {
     assert_outcome(DrillOutcome::Invalid, "repaired", Verdict::Unknown, |r| {
         let node = r.members[0].node.clone();
         let undo = ktcw_fault::model::act::Act::Uncut { node: node.clone() };
@@ -325,7 +365,6 @@ fn without_log(r: &mut Record) {
 
 #[test]
 fn contradicting_responses_fail_the_run_even_without_a_log() {
-    use DrillOutcome::Fail;
     let backwards = |r: &mut Record| {
         without_log(r);
         // The last write is acknowledged with the revision of the first one.
@@ -362,8 +401,7 @@ fn failures_after_switching_to_a_target_are_unknown_if_the_leader_stays() {
 }
 
 #[test]
-fn limits_are_checked_and_waived_invariants_are_ignored() {
-    use DrillOutcome::Fail;
+fn each_expectation_that_is_missed_fails_the_run() {
     assert_outcome(Fail, "write-gap", Verdict::Fail, |r| r.drill.expect.write_gap = "1 election".parse().ok());
     // The only gap is 1.25 s long.
     assert_outcome(Fail, "gap-total", Verdict::Fail, |r| r.drill.expect.gap_total = "1.2 election".parse().ok());
@@ -374,15 +412,27 @@ fn limits_are_checked_and_waived_invariants_are_ignored() {
     assert_outcome(Fail, "leader", Verdict::Fail, |r| r.drill.expect.leader = Some(LeaderExpectation::Stays));
     assert_outcome(Fail, "alarm", Verdict::Fail, |r| r.drill.expect.alarm = Some("NOSPACE".to_owned()));
     assert_outcome(Fail, "failed-writes", Verdict::Fail, |r| r.drill.expect.failed_writes = Some(0));
+}
+
+#[test]
+fn expectations_for_an_api_that_was_not_probed_are_unknown() {
     for gate in ["api-gap", "takeover", "not-ready", "pods"] {
         // The API was not probed.
         assert_outcome(DrillOutcome::Invalid, gate, Verdict::Unknown, expect_all_of_the_api);
     }
+}
+
+#[test]
+fn a_waived_invariant_is_ignored() {
     let waived = judged(|r| {
         r.after.alarming_logs = Ok(vec!["panic: expected".to_owned()]);
         r.drill.expect.waive = vec!["I7".to_owned()];
     });
     assert_eq!(waived.result, DrillOutcome::Pass, "{:?}", waived.reasons);
+}
+
+#[test]
+fn a_limit_follows_the_timers_of_the_cluster() {
     // With a five times longer election timeout, the same gap is within the limit.
     let slow = judged(|r| {
         r.drill.expect.write_gap = "1 election".parse().ok();

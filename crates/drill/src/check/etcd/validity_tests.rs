@@ -6,9 +6,11 @@ use crate::file::drill::{Expect, LeaderExpectation};
 use crate::history::host::Overload;
 use crate::history::record::Record;
 use crate::verdict::DrillOutcome;
+use crate::verdict::DrillOutcome::Invalid;
 use ktcw_adapters::etcd::Id;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
+use ktcw_model::event::Verdict::Unknown;
 use std::time::Duration;
 
 /// Keeps the log and the watches consistent after operations were removed from the record.
@@ -20,9 +22,7 @@ fn drop_unwritten_changes(r: &mut Record) {
 }
 
 #[test]
-fn a_run_without_proof_is_invalid() {
-    use DrillOutcome::Invalid;
-    use Verdict::Unknown;
+fn a_run_without_proof_of_the_fault_is_invalid() {
     assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.clear());
     assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.retain(|look| !look.before_repair));
     assert_outcome(Invalid, "V1", Unknown, |r| r.steps[0].proofs.iter_mut().for_each(|look| look.proof.held = false));
@@ -35,6 +35,10 @@ fn a_run_without_proof_is_invalid() {
             (status.leader, status.revision) = (Id(2), (sample.sent.0 / 1000) as i64);
         }
     });
+}
+
+#[test]
+fn a_run_without_enough_load_is_invalid() {
     assert_outcome(Invalid, "V2", Unknown, |r| r.baseline.acked = 9);
     assert_outcome(Invalid, "V2", Unknown, |r| {
         let fault = r.marks.fault();
@@ -59,6 +63,10 @@ fn a_run_without_proof_is_invalid() {
         drop_unwritten_changes(r);
         r.drill.expect.waive = ["I8", "membership", "first-write"].map(str::to_owned).to_vec();
     });
+}
+
+#[test]
+fn a_run_with_slow_writes_before_the_fault_is_invalid() {
     // Writes are so slow that elections may happen without a fault. With slower timers the same latency is fine.
     assert_outcome(Invalid, "V2", Unknown, |r| r.baseline.p99 = Duration::from_millis(501));
     let slow = judged(|r| {
@@ -66,7 +74,15 @@ fn a_run_without_proof_is_invalid() {
         r.environment.timing.election_ms = 5000;
     });
     assert!(!not_passed(&slow).iter().any(|(id, _)| id == "V2"), "{:?}", not_passed(&slow));
+}
+
+#[test]
+fn a_run_with_a_long_stall_of_the_host_is_invalid() {
     assert_outcome(Invalid, "host", Unknown, |r| r.host.stalls.push(Gap { from: At(2_500_000), to: At(4_000_000) }));
+}
+
+#[test]
+fn a_run_that_ended_early_is_invalid() {
     assert_eq!(
         judged(|r| r.aborted = Some(crate::history::failure::Failure::ours("the SSH connection was lost"))).result,
         Invalid
