@@ -1,5 +1,6 @@
 //! Answers DNS queries about the cluster from `Names`, so that a fault that stops CoreDNS does not stop the drill's clients. No I/O.
 
+use super::host::Transport;
 use super::names::{DOMAIN, Key, MAX_ALIASES, Meaning, Names, alias, cluster_ip, key, pod_ip};
 use k8s_openapi::api::core::v1::Service;
 use simple_dns::rdata::{CNAME, PTR, RData, SRV};
@@ -14,15 +15,15 @@ pub(crate) struct Lookup<'a> {
     query: Packet<'a>,
     answers: Vec<ResourceRecord<'a>>,
     code: RCODE,
-    /// The name that the host's resolver must look up: that of the query, or the end of its aliases.
+    /// The name that the host's resolver must look up, which is the name in the query or the end of its aliases.
     external: Option<String>,
     /// The headless Service whose endpoints are the answer.
     pub headless: Option<Key>,
 }
 
 impl<'a> Lookup<'a> {
-    /// `host_domains`: the search path of the host. `turn` chooses the first endpoint of a headless Service.
-    /// `None`: the message is no query.
+    /// Looks up the first question of a query, and follows its aliases. `host_domains` is the search path of the host, and `turn`
+    /// chooses the first endpoint of a headless Service. Returns `None` if the message is no query.
     pub(crate) fn new(message: &'a [u8], names: &Names, host_domains: &[String], turn: usize) -> Option<Lookup<'a>> {
         let query = Packet::parse(message).ok()?;
         let (mut name, wanted) = query.questions.first().map(|question| (question.qname.to_string(), question.qtype))?;
@@ -38,7 +39,9 @@ impl<'a> Lookup<'a> {
             if !records.is_empty() {
                 lookup.add(&name, records, wanted);
             } else if !is_reserved(names, &lower_case, host_domains) {
-                (lookup.code, lookup.external) = (RCODE::ServerFailure, Some(name));
+                // This code stays if the host's resolver does not answer.
+                lookup.code = RCODE::ServerFailure;
+                lookup.external = Some(name);
             }
             break;
         }
@@ -50,57 +53,50 @@ impl<'a> Lookup<'a> {
         self.answers.extend(records.into_iter().map(|data| record(name, data)).filter(|record| record.match_qtype(wanted)));
     }
 
-    /// The records of all types. Empty: the name does not exist in the cluster.
+    /// Returns the records of all types for a name. There are none if the name does not exist in the cluster.
     fn records(&mut self, names: &Names, name: &str, turn: usize) -> Vec<RData<'static>> {
         if let Some(reversed) = name.strip_suffix(".in-addr.arpa").and_then(|address| address.parse::<Ipv4Addr>().ok()) {
             let target = name_of(names, reversed.to_bits().swap_bytes().into());
             return Vec::from_iter(target.map(|target| RData::PTR(PTR(dns_name(&target)))));
         }
-        // As in `_sql._tcp.db.shop.svc.cluster.local`.
-        let (port, name) = match name.match_indices('.').nth(1).filter(|_| name.starts_with('_')) {
-            Some((dot, _)) => (Some(&name[..dot]), &name[dot + 1..]),
-            None => (None, name),
-        };
+        let (port, name) = split_port(name);
         match names.find(name) {
-            Some(Meaning::Service(service)) => self.service_records(names, service, name, port, turn),
+            Some(Meaning::Service(service)) => {
+                let question = ServiceQuestion { name, only_port: port };
+                self.service_records(names, service, &question, turn)
+            }
             Some(Meaning::Address(ip)) if port.is_none() => vec![RData::A(ip.into())],
             _ => Vec::new(),
         }
     }
 
-    /// `only_port`: such as `_sql._tcp`.
+    /// Returns the records of a Service: its alias, or its cluster IP and ports, or, if it is headless, those of its ready endpoints.
     fn service_records(
         &mut self,
         names: &Names,
         service: &Service,
-        name: &str,
-        only_port: Option<&str>,
+        question: &ServiceQuestion,
         turn: usize,
     ) -> Vec<RData<'static>> {
-        let address = |ip: Ipv4Addr| only_port.is_none().then(|| RData::A(ip.into()));
-        let srv = |target: &str, port: i32, port_name: Option<&str>, protocol: Option<&str>| {
-            let labels = format!("_{}._{}", port_name.unwrap_or_default(), protocol.unwrap_or("TCP").to_lowercase());
-            let record = SRV { priority: 0, weight: 100, port: port.try_into().ok()?, target: dns_name(target) };
-            only_port.is_none_or(|wanted| wanted == labels).then_some(RData::SRV(record))
-        };
         if let Some(target) = alias(service) {
             return vec![RData::CNAME(CNAME(dns_name(target)))];
         }
+        let mut records = Vec::new();
         if let Some(ip) = cluster_ip(service) {
-            let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-            return ports
-                .filter_map(|it| srv(name, it.port, it.name.as_deref(), it.protocol.as_deref()))
-                .chain(address(ip))
-                .collect();
+            for port in service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
+                records.extend(question.srv(question.name, port.port, port.name.as_deref(), port.protocol.as_deref()));
+            }
+            records.extend(question.address(ip));
+            return records;
         }
         self.headless = Some(key(&service.metadata));
-        let mut records = Vec::new();
         for endpoint in names.ready_endpoints(service, turn) {
-            let target = format!("{}.{name}", endpoint.hostname);
-            records.extend(address(endpoint.ip));
-            records.extend(
-                endpoint.ports.iter().filter_map(|it| srv(&target, it.port?, it.name.as_deref(), it.protocol.as_deref())),
-            );
+            let target = format!("{}.{}", endpoint.hostname, question.name);
+            records.extend(question.address(endpoint.ip));
+            for port in endpoint.ports {
+                let Some(number) = port.port else { continue };
+                records.extend(question.srv(&target, number, port.name.as_deref(), port.protocol.as_deref()));
+            }
         }
         records
     }
@@ -112,25 +108,59 @@ impl<'a> Lookup<'a> {
         query.build_bytes_vec().ok()
     }
 
-    /// `external`: the answer to `external_query`, if there was one.
-    pub(crate) fn reply(self, external: Option<&'a [u8]>, is_udp: bool) -> Option<Vec<u8>> {
+    /// Builds the reply. `external` is the answer to `external_query`, if there was one. A reply that is too large for UDP has no
+    /// records, and tells the client to ask again over TCP.
+    pub(crate) fn reply(self, external: Option<&'a [u8]>, transport: Transport) -> Option<Vec<u8>> {
         if let (Some(external), []) = (external, &self.answers[..]) {
             return Some(external.to_vec());
         }
         let limit = self.query.opt().map_or(0, |options| options.udp_packet_size).max(DEFAULT_UDP_BYTES);
         let mut reply = Packet::new_reply(self.query.id());
         reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_DESIRED | PacketFlag::RECURSION_AVAILABLE);
-        (reply.questions, reply.answers, *reply.rcode_mut()) = (self.query.questions, self.answers, self.code);
+        reply.questions = self.query.questions;
+        reply.answers = self.answers;
+        *reply.rcode_mut() = self.code;
         let mut is_truncated = false;
         if let Some(external) = external.and_then(|message| Packet::parse(message).ok()) {
-            (is_truncated, *reply.rcode_mut()) = (external.has_flags(PacketFlag::TRUNCATION), external.rcode());
+            is_truncated = external.has_flags(PacketFlag::TRUNCATION);
+            *reply.rcode_mut() = external.rcode();
             reply.answers.extend(external.answers);
         }
-        if is_truncated || is_udp && reply.build_bytes_vec_compressed().ok()?.len() > limit.into() {
+        if is_truncated || transport == Transport::Udp && reply.build_bytes_vec_compressed().ok()?.len() > limit.into() {
             reply.answers.clear();
             reply.set_flags(PacketFlag::TRUNCATION);
         }
         reply.build_bytes_vec_compressed().ok()
+    }
+}
+
+/// A question about a Service, or about one of its ports.
+struct ServiceQuestion<'a> {
+    /// The full name of the Service.
+    name: &'a str,
+    /// The labels of the port that is asked for, such as `_sql._tcp`.
+    only_port: Option<&'a str>,
+}
+
+impl ServiceQuestion<'_> {
+    /// Returns an A record, unless the question is about a port.
+    fn address(&self, ip: Ipv4Addr) -> Option<RData<'static>> {
+        self.only_port.is_none().then(|| RData::A(ip.into()))
+    }
+
+    /// Returns the SRV record of a port, unless the question is about another port.
+    fn srv(&self, target: &str, port: i32, port_name: Option<&str>, protocol: Option<&str>) -> Option<RData<'static>> {
+        let labels = format!("_{}._{}", port_name.unwrap_or_default(), protocol.unwrap_or("TCP").to_lowercase());
+        let record = SRV { priority: 0, weight: 100, port: port.try_into().ok()?, target: dns_name(target) };
+        self.only_port.is_none_or(|wanted| wanted == labels).then_some(RData::SRV(record))
+    }
+}
+
+/// Splits the labels of a port off a name, as in `_sql._tcp.db.shop.svc.cluster.local`.
+fn split_port(name: &str) -> (Option<&str>, &str) {
+    match name.match_indices('.').nth(1) {
+        Some((dot, _)) if name.starts_with('_') => (Some(&name[..dot]), &name[dot + 1..]),
+        _ => (None, name),
     }
 }
 
@@ -145,21 +175,20 @@ fn name_of(names: &Names, ip: Ipv4Addr) -> Option<String> {
     if let Some((namespace, name)) = names.service_at(ip).map(|service| key(&service.metadata)) {
         return Some(format!("{name}.{namespace}.svc.{DOMAIN}"));
     }
-    match names.services_of(ip).min_by_key(|(service, _)| cluster_ip(&names.services[*service])) {
-        Some(((namespace, service), hostname)) => Some(format!("{hostname}.{service}.{namespace}.svc.{DOMAIN}")),
-        None => names
-            .pods
-            .iter()
-            .find(|(_, pod)| pod_ip(pod) == Some(ip))
-            .map(|((namespace, name), _)| format!("{name}.{namespace}.pod.{DOMAIN}")),
+    // A headless Service comes first, because it has no cluster IP.
+    let endpoint = names.services_of(ip).min_by_key(|(service, _)| cluster_ip(&names.services[*service]));
+    if let Some(((namespace, service), hostname)) = endpoint {
+        return Some(format!("{hostname}.{service}.{namespace}.svc.{DOMAIN}"));
     }
+    let ((namespace, name), _) = names.pods.iter().find(|(_, pod)| pod_ip(pod) == Some(ip))?;
+    Some(format!("{name}.{namespace}.pod.{DOMAIN}"))
 }
 
 fn dns_name(name: &str) -> Name<'static> {
     Name::new_unchecked(name).into_owned()
 }
 
-/// With a lifetime of zero, so that each call sees the cluster as it is.
+/// Builds a record with a lifetime of zero, so that each call sees the cluster as it is.
 fn record<'a>(name: &str, data: RData<'a>) -> ResourceRecord<'a> {
     ResourceRecord::new(dns_name(name), CLASS::IN, 0, data)
 }
@@ -186,7 +215,7 @@ mod tests {
             reply.answers.push(record(&reply.questions[0].qname.to_string(), RData::A(Ipv4Addr::new(192, 0, 2, 1).into())));
             reply.build_bytes_vec().expect("a reply")
         });
-        let reply = lookup.reply(external.as_deref(), true).expect("a reply");
+        let reply = lookup.reply(external.as_deref(), Transport::Udp).expect("a reply");
         let reply = Packet::parse(&reply).expect("valid");
         let text = |record: &ResourceRecord| match &record.rdata {
             RData::A(data) => Ipv4Addr::from(data.address).to_string(),

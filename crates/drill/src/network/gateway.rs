@@ -31,9 +31,10 @@ const FIRST_SYNC: Duration = Duration::from_secs(6);
 const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(3);
 const PROXY_POLL: Duration = Duration::from_millis(500);
 
+/// Chooses the node through which connections enter the cluster, and replaces it when it fails.
 pub(crate) struct Gateway {
     guest: Arc<dyn Guest>,
-    /// Those with a kube-proxy. Not empty.
+    /// The controllers that run kube-proxy. There is at least one.
     controllers: Vec<NodeName>,
     workers: Vec<NodeName>,
     /// The addresses of the Services of the API and of DNS. A fault may have stopped either.
@@ -42,6 +43,7 @@ pub(crate) struct Gateway {
 }
 
 struct State {
+    /// The node that carries new connections.
     current: NodeName,
     /// This node has worked, and its kube-proxy has answered ever since.
     proven: Option<NodeName>,
@@ -49,7 +51,18 @@ struct State {
     avoided: BTreeSet<NodeName>,
     /// When each node's kube-proxy was last seen with a closed port.
     proxy_down: BTreeMap<NodeName, Instant>,
+    /// It is cancelled and replaced whenever the gateway moves.
     moved: CancellationToken,
+}
+
+/// Whether a node can carry connections.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeHealth {
+    Works,
+    /// The node answers, but its kube-proxy is down or has not written its rules yet.
+    ProxyNotReady,
+    /// The node does not answer.
+    Silent,
 }
 
 impl Gateway {
@@ -74,9 +87,11 @@ impl Gateway {
         let node = self.node();
         let waited = until("a controller to reach Services", PROXY_START, PROXY_POLL, &mut status, || async {
             match self.check(&node).await {
-                Some(true) => Readiness::Ready(&node),
-                Some(false) => Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start")),
-                None => match self.ready_controller().await {
+                NodeHealth::Works => Readiness::Ready(&node),
+                NodeHealth::ProxyNotReady => {
+                    Readiness::NotYet(format!("waiting for kube-proxy on {node}, which needs 30 s after each start"))
+                }
+                NodeHealth::Silent => match self.ready_controller().await {
                     Some(ready) => Readiness::Ready(ready),
                     None => Readiness::NotYet(format!("waiting for {node} to answer")),
                 },
@@ -105,7 +120,7 @@ impl Gateway {
         lock(&self.state).avoided.contains(node)
     }
 
-    /// Is cancelled when the connections that are open now must be closed, so that clients open new ones.
+    /// Returns a token that is cancelled when the connections that are open now must be closed, so that clients open new ones.
     pub(crate) fn moved(&self) -> CancellationToken {
         lock(&self.state).moved.clone()
     }
@@ -116,7 +131,8 @@ impl Gateway {
         std::mem::take(&mut state.moved).cancel();
     }
 
-    /// The best first. A disturbed worker is never one of them: what it cannot reach would look like an outage of the application.
+    /// The nodes that may carry connections, the best first. A disturbed worker is never one of them: what it cannot reach would
+    /// look like an outage of the application.
     fn candidates(&self) -> Vec<&NodeName> {
         let undisturbed = self.controllers.iter().chain(&self.workers).filter(|node| !self.is_avoided(node));
         undisturbed.chain(self.controllers.iter().filter(|node| self.is_avoided(node))).collect()
@@ -125,7 +141,9 @@ impl Gateway {
     /// Replaces the nodes to avoid. Returns whether another node has taken over.
     pub(crate) fn avoid(&self, avoided: &BTreeSet<NodeName>) -> bool {
         lock(&self.state).avoided.clone_from(avoided);
-        let (current, best) = (self.node(), self.candidates()[0]);
+        let current = self.node();
+        let best = self.candidates()[0];
+        // A disturbed controller keeps the job if no other node is better, but a disturbed worker never does.
         let must_move = avoided.contains(&current) && (!avoided.contains(best) || self.workers.contains(&current));
         if must_move {
             self.move_to(best);
@@ -151,45 +169,52 @@ impl Gateway {
     pub(crate) async fn is_settled(&self) -> bool {
         let node = self.node();
         let is_proven = lock(&self.state).proven.as_ref() == Some(&node);
-        let works = async { if is_proven { self.heartbeat(&node).await == Some(true) } else { self.works(&node).await } };
-        let better = self.controllers.iter().filter(|controller| self.workers.contains(&node) && !self.is_avoided(controller));
-        let (works, better) = tokio::join!(works, join_all(better.map(|controller| self.works(controller))));
+        let works = async { if is_proven { self.heartbeat(&node).await == NodeHealth::Works } else { self.works(&node).await } };
+        let reliefs = self.controllers.iter().filter(|controller| self.workers.contains(&node) && !self.is_avoided(controller));
+        let (works, reliefs_work) = tokio::join!(works, join_all(reliefs.map(|controller| self.works(controller))));
         lock(&self.state).proven = works.then_some(node);
-        works && !better.contains(&true)
+        works && !reliefs_work.contains(&true)
     }
 
     async fn works(&self, node: &NodeName) -> bool {
-        self.check(node).await == Some(true)
+        self.check(node).await == NodeHealth::Works
     }
 
-    /// Whether the node's kube-proxy runs and has written its rules. `None`: the node does not answer.
-    async fn check(&self, node: &NodeName) -> Option<bool> {
-        // A worker stands in when the API is down, and the cluster may have no other Service.
-        Some(self.heartbeat(node).await? && (self.workers.contains(node) || self.reaches_services(node).await))
+    /// Checks that the node's kube-proxy runs and has written its rules.
+    async fn check(&self, node: &NodeName) -> NodeHealth {
+        let health = self.heartbeat(node).await;
+        // A worker stands in when the API is down, and the cluster may have no other Service that could prove its rules.
+        if health != NodeHealth::Works || self.workers.contains(node) {
+            return health;
+        }
+        if self.reaches_services(node).await { NodeHealth::Works } else { NodeHealth::ProxyNotReady }
     }
 
     async fn reaches_services(&self, node: &NodeName) -> bool {
         select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok()
     }
 
-    /// Whether the node's kube-proxy runs, and has had time for its first sync. `None`: the node does not answer.
-    async fn heartbeat(&self, node: &NodeName) -> Option<bool> {
+    /// Checks that the node's kube-proxy runs, and has had time for its first sync.
+    async fn heartbeat(&self, node: &NodeName) -> NodeHealth {
         // With the longer inner timeout, a failed tunnel can only be the node's own answer.
         match cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await {
-            Ok(Ok(_)) => Some(lock(&self.state).proxy_down.get(node).is_none_or(|seen| seen.elapsed() >= FIRST_SYNC)),
+            Ok(Ok(_)) => {
+                let has_synced = lock(&self.state).proxy_down.get(node).is_none_or(|seen| seen.elapsed() >= FIRST_SYNC);
+                if has_synced { NodeHealth::Works } else { NodeHealth::ProxyNotReady }
+            }
             Ok(Err(GuestError::TunnelFailed { .. })) => {
                 lock(&self.state).proxy_down.insert(node.clone(), Instant::now());
-                Some(false)
+                NodeHealth::ProxyNotReady
             }
             _ => {
                 // After a reboot, the old connection would never answer.
                 self.guest.forget(node).await;
-                None
+                NodeHealth::Silent
             }
         }
     }
 
-    /// The pods that kube-proxy has chosen for the lasting connections to a Service. `None`: the node has not answered.
+    /// The pods that kube-proxy has chosen for the lasting connections to a Service. Returns `None` if the node has not answered.
     pub(crate) async fn translated_addresses(&self, service: SocketAddrV4) -> Option<Vec<Ipv4Addr>> {
         let line = format!("python3 -IS - {} {}", service.ip(), service.port());
         let command = Cmd { stdin: Some(include_bytes!("conntrack.py").to_vec()), ..Cmd::new(line, CONNTRACK_TIMEOUT) };
@@ -197,6 +222,7 @@ impl Gateway {
         output.stdout_text().lines().map(|line| line.parse().ok()).collect()
     }
 
+    /// Opens a connection from the current node. If the destination refuses it or is silent, the application is to blame.
     pub(crate) async fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<Tunnel, Failure> {
         self.guest.tunnel(&self.node(), to, timeout).await.map_err(|error| match error {
             GuestError::TunnelFailed { reason, .. } => Failure::application(reason),
@@ -211,7 +237,7 @@ mod tests {
     use crate::network::samples::{Nodes, plan};
     use ktcw_model::plan::{Accel, samples};
 
-    /// For one controller and two workers.
+    /// A gateway for one controller and two workers, with its nodes and the name of the controller.
     fn gateway() -> (Arc<Nodes>, Gateway, NodeName) {
         let nodes = Arc::new(Nodes::default());
         let gateway = Gateway::new(nodes.clone(), &plan());
@@ -233,7 +259,8 @@ mod tests {
                     nodes.serve(&address.to_string(), |_| String::new());
                 }
             };
-            let (began, mut lines) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut lines = 0;
             let wait = async {
                 gateway.await_proxy(|_| lines += 1).await;
                 began.elapsed().as_secs()

@@ -8,9 +8,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-/// For one name server, in real time. Resolvers wait five seconds for us.
+/// How long one name server may take, in real time. Resolvers wait five seconds for us.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const MAX_DATAGRAM: usize = 1 << 16;
+
+/// How a packet or a DNS message travels.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
+}
 
 pub(crate) async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     in_caller_network(if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })??.connect(to).await
@@ -29,7 +36,7 @@ pub(crate) fn connect_udp(to: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(in_caller_network(|| udp_socket(to))??)
 }
 
-/// Prefers IPv4, which is all that pods have.
+/// Resolves a name as the user's shell would. It prefers IPv4, which is all that pods have.
 pub(crate) async fn resolve(name: String, port: u16) -> io::Result<SocketAddr> {
     resolve_all((name, port)).await?.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
 }
@@ -39,18 +46,19 @@ pub(crate) async fn resolve_all(address: impl ToSocketAddrs + Send + 'static) ->
 }
 
 /// The reply of the first name server that answers.
-pub(crate) async fn ask_name_servers(servers: &[SocketAddr], query: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+pub(crate) async fn ask_name_servers(servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
     for server in servers {
-        if let Ok(Ok(reply)) = host_time::timeout(DNS_TIMEOUT, ask_name_server(*server, query, is_udp)).await {
+        if let Ok(Ok(reply)) = host_time::timeout(DNS_TIMEOUT, ask_name_server(*server, query, transport)).await {
             return Some(reply);
         }
     }
     None
 }
 
-async fn ask_name_server(server: SocketAddr, query: &[u8], is_udp: bool) -> io::Result<Vec<u8>> {
-    if is_udp {
-        let (socket, mut reply) = (connect_udp(server)?, Vec::with_capacity(MAX_DATAGRAM));
+async fn ask_name_server(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+    if transport == Transport::Udp {
+        let socket = connect_udp(server)?;
+        let mut reply = Vec::with_capacity(MAX_DATAGRAM);
         socket.send(query).await?;
         return socket.recv_buf(&mut reply).await.map(|_| reply);
     }

@@ -5,14 +5,14 @@
 
 use crate::history::failure::Failure;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort, ServiceSpec};
-use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{self as discovery, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use ktcw_adapters::kube::objects::has_ended;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub(crate) const DOMAIN: &str = "cluster.local";
-/// Ends a loop of `ExternalName` Services.
+/// How many aliases are followed, because `ExternalName` Services can form a loop.
 pub(crate) const MAX_ALIASES: usize = 8;
 
 /// A namespace and a name.
@@ -22,7 +22,7 @@ pub(crate) fn key(object: &ObjectMeta) -> Key {
     (object.namespace.clone().unwrap_or_default(), object.name.clone().unwrap_or_default())
 }
 
-/// The objects of all namespaces.
+/// The Services, endpoints and pods of all namespaces.
 #[derive(Default)]
 pub(crate) struct Names {
     /// The namespace of names that have none.
@@ -30,7 +30,7 @@ pub(crate) struct Names {
     pub(crate) services: BTreeMap<Key, Service>,
     pub(crate) slices: BTreeMap<Key, EndpointSlice>,
     pub(crate) pods: BTreeMap<Key, Pod>,
-    /// Every object so far. One that is missing now is an outage, not a mistake in the drill file.
+    /// Every object that has existed so far. One that is missing now is an outage, not a mistake in the drill file.
     pub(crate) seen: BTreeSet<Key>,
 }
 
@@ -58,18 +58,38 @@ pub(crate) struct Endpoint<'a> {
     pub ports: &'a [EndpointPort],
     /// With `publishNotReadyAddresses`, this is true even for a pod that does not serve.
     is_ready: bool,
+    /// Whether its pod passes its readiness probe, and is not terminating.
     pub is_serving: bool,
-    /// kube-proxy prefers it for some nodes or zones.
+    /// Whether kube-proxy prefers it for some nodes or zones.
     has_hints: bool,
 }
 
-impl Endpoint<'_> {
+impl<'a> Endpoint<'a> {
+    /// Returns `None` if the entry of the slice has no IPv4 address.
+    fn of(entry: &discovery::Endpoint, slice: &'a EndpointSlice) -> Option<Endpoint<'a>> {
+        let ip: Ipv4Addr = entry.addresses.first()?.parse().ok()?;
+        let conditions = entry.conditions.clone().unwrap_or_default();
+        Some(Endpoint {
+            ip,
+            hostname: entry.hostname.clone().unwrap_or_else(|| ip.to_string().replace('.', "-")),
+            ports: slice.ports.as_deref().unwrap_or_default(),
+            is_ready: conditions.ready != Some(false),
+            is_serving: conditions.serving != Some(false) && conditions.terminating != Some(true),
+            has_hints: entry.hints.is_some(),
+        })
+    }
+
     /// Its own address for a port of its Service.
     pub(crate) fn address(&self, port: &ServicePort) -> Option<SocketAddrV4> {
         let name = port.name.as_deref().unwrap_or_default();
         let own = self.ports.iter().find(|own| own.name.as_deref().unwrap_or_default() == name)?;
         Some(SocketAddrV4::new(self.ip, own.port?.try_into().ok()?))
     }
+}
+
+fn belongs_to(slice: &EndpointSlice, service: &Service) -> bool {
+    let owner = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
+    slice.metadata.namespace == service.metadata.namespace && owner == service.metadata.name.as_ref()
 }
 
 pub(crate) fn tcp_ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
@@ -85,7 +105,7 @@ fn setting(service: &Service, field: fn(&ServiceSpec) -> &Option<String>) -> Opt
     field(service.spec.as_ref()?).as_deref()
 }
 
-/// `None`: the Service is headless, or an alias.
+/// Returns `None` if the Service is headless, or an alias.
 pub(crate) fn cluster_ip(service: &Service) -> Option<Ipv4Addr> {
     setting(service, |spec| &spec.cluster_ip)?.parse().ok()
 }
@@ -96,7 +116,7 @@ pub(crate) fn alias(service: &Service) -> Option<&str> {
     (setting(service, |spec| &spec.type_) == Some("ExternalName")).then_some(name)
 }
 
-/// kube-proxy drops connections to it on a node without one of its pods, such as our gateway.
+/// Whether kube-proxy drops connections to the Service on a node without one of its pods, such as our gateway.
 fn is_node_local(service: &Service) -> bool {
     setting(service, |spec| &spec.internal_traffic_policy) == Some("Local")
 }
@@ -105,7 +125,7 @@ fn is_sticky(service: &Service) -> bool {
     setting(service, |spec| &spec.session_affinity) == Some("ClientIP")
 }
 
-/// The address of a pod that has ended may already belong to another.
+/// The pod's address. A pod that has ended has none, because its address may already belong to another.
 pub(crate) fn pod_ip(pod: &Pod) -> Option<Ipv4Addr> {
     pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok().filter(|_| !has_ended(pod))
 }
@@ -116,26 +136,39 @@ impl Names {
         [format!("{}.svc.{DOMAIN}", self.home), format!("svc.{DOMAIN}"), DOMAIN.to_owned()]
     }
 
-    /// `name`: a full name in lower case, without the last dot. A Service comes before a pod of the same name.
+    /// Returns what a full name means. It must be in lower case, without the last dot. A Service comes before a pod of the same
+    /// name.
     pub(crate) fn find(&self, name: &str) -> Option<Meaning<'_>> {
         let labels: Vec<&str> = name.strip_suffix(DOMAIN)?.strip_suffix('.')?.split('.').collect();
-        let service = |namespace: &str, name: &str| self.services.get(&(namespace.to_owned(), name.to_owned()));
         match labels[..] {
-            [name, namespace, "svc"] => service(namespace, name).map(Meaning::Service).or_else(|| self.find_pod(namespace, name)),
-            [host, name, namespace, "svc"] if self.seen.contains(&(namespace.to_owned(), name.to_owned())) => {
-                let endpoints = service(namespace, name).map(|service| self.endpoints(service)).unwrap_or_default();
-                let endpoint = endpoints.iter().filter(|it| it.hostname == host).max_by_key(|it| it.is_ready);
-                match self.find_pod(namespace, host) {
-                    // The endpoints lag behind a pod that has moved.
-                    Some(pod @ Meaning::Address(_)) => Some(pod),
-                    other => endpoint.map(|endpoint| Meaning::Address(endpoint.ip)).or(other),
-                }
+            [name, namespace, "svc"] => {
+                self.service(namespace, name).map(Meaning::Service).or_else(|| self.find_pod(namespace, name))
             }
+            [host, service, namespace, "svc"] => self.find_endpoint(namespace, service, host),
             [name, namespace, "pod"] => {
+                // The name may be an address with hyphens, as in `10-0-2-1`.
                 name.replace('-', ".").parse().ok().map(Meaning::Address).or_else(|| self.find_pod(namespace, name))
             }
             _ => None,
         }
+    }
+
+    fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
+        self.services.get(&(namespace.to_owned(), name.to_owned()))
+    }
+
+    /// Returns what `HOST.SERVICE` means. A pod with that name comes first, because the endpoints lag behind a pod that has moved.
+    fn find_endpoint(&self, namespace: &str, service: &str, host: &str) -> Option<Meaning<'_>> {
+        if !self.seen.contains(&(namespace.to_owned(), service.to_owned())) {
+            return None;
+        }
+        let pod = self.find_pod(namespace, host);
+        if matches!(pod, Some(Meaning::Address(_))) {
+            return pod;
+        }
+        let endpoints = self.service(namespace, service).map(|service| self.endpoints(service)).unwrap_or_default();
+        let endpoint = endpoints.iter().filter(|endpoint| endpoint.hostname == host).max_by_key(|endpoint| endpoint.is_ready);
+        endpoint.map(|endpoint| Meaning::Address(endpoint.ip)).or(pod)
     }
 
     fn find_pod(&self, namespace: &str, name: &str) -> Option<Meaning<'_>> {
@@ -143,7 +176,7 @@ impl Names {
         self.pods.get(&key).and_then(pod_ip).map(Meaning::Address).or(self.seen.contains(&key).then_some(Meaning::Absent))
     }
 
-    /// Like `find`, for any name that a pod can use.
+    /// Like `find`, for any name that a pod can use. It goes through the search path, and prefers a meaning that has an address.
     pub(crate) fn search(&self, name: &str) -> Option<Meaning<'_>> {
         let name = name.trim_end_matches('.').to_lowercase();
         let candidates = self.search_path().map(|domain| format!("{name}.{domain}"));
@@ -154,34 +187,17 @@ impl Names {
             .min_by_key(|meaning| matches!(meaning, Meaning::Absent))
     }
 
-    /// Ready or not, in the order of their addresses.
+    /// The endpoints of a Service, ready or not, in the order of their addresses.
     fn endpoints(&self, service: &Service) -> Vec<Endpoint<'_>> {
-        let belongs = |slice: &&EndpointSlice| {
-            let owner = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
-            slice.metadata.namespace == service.metadata.namespace && owner == service.metadata.name.as_ref()
-        };
         let mut all = Vec::new();
-        for slice in self.slices.values().filter(belongs) {
-            for endpoint in slice.endpoints.iter().flatten() {
-                let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.parse::<Ipv4Addr>().ok()) else { continue };
-                all.push(Endpoint {
-                    ip,
-                    hostname: endpoint.hostname.clone().unwrap_or_else(|| ip.to_string().replace('.', "-")),
-                    ports: slice.ports.as_deref().unwrap_or_default(),
-                    is_ready: endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true),
-                    is_serving: endpoint
-                        .conditions
-                        .as_ref()
-                        .is_none_or(|it| it.serving != Some(false) && it.terminating != Some(true)),
-                    has_hints: endpoint.hints.is_some(),
-                });
-            }
+        for slice in self.slices.values().filter(|slice| belongs_to(slice, service)) {
+            all.extend(slice.endpoints.iter().flatten().filter_map(|endpoint| Endpoint::of(endpoint, slice)));
         }
         all.sort_by_key(|endpoint| endpoint.ip);
         all
     }
 
-    /// Each consecutive `turn` begins with the next one that serves.
+    /// The ready endpoints of a Service. Those that serve come first, and each consecutive `turn` begins with the next of them.
     pub(crate) fn ready_endpoints(&self, service: &Service, turn: usize) -> Vec<Endpoint<'_>> {
         let mut ready = self.endpoints(service);
         ready.retain(|endpoint| endpoint.is_ready);
@@ -199,12 +215,17 @@ impl Names {
             || self.endpoints(service).iter().any(|endpoint| endpoint.has_hints)
     }
 
-    /// What the host of a URL means in the end, after any aliases. `None`: it is not in the cluster.
+    /// What a name or an address means, without following aliases.
+    fn meaning_of(&self, host: &str) -> Option<Meaning<'_>> {
+        match host.parse() {
+            Ok(ip) => Some(self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service)),
+            Err(_) => self.search(host),
+        }
+    }
+
+    /// What the host of a URL means in the end, after any aliases. Returns `None` if it is not in the cluster.
     pub(crate) fn follow(&self, host: &str) -> Option<Meaning<'_>> {
-        let mut meaning = match host.parse() {
-            Ok(ip) => self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service),
-            Err(_) => self.search(host)?,
-        };
+        let mut meaning = self.meaning_of(host)?;
         for _ in 0..MAX_ALIASES {
             let Meaning::Service(service) = meaning else { break };
             let Some(name) = alias(service) else { break };
@@ -218,7 +239,8 @@ impl Names {
         self.ready_endpoints(service, 0).iter().filter(|endpoint| endpoint.is_serving).map(|endpoint| endpoint.ip).collect()
     }
 
-    /// `None`: no pod has this address, or several share it, as those in the network of their node do.
+    /// The pod with this address. Returns `None` if there is none, or if several share it, as those in the network of their node
+    /// do.
     pub(crate) fn pod_at(&self, ip: Ipv4Addr) -> Option<&Key> {
         let mut pods = self.pods.iter().filter(|(_, pod)| pod_ip(pod) == Some(ip));
         let (key, _) = pods.next()?;
@@ -233,7 +255,7 @@ impl Names {
     /// treated like a pod that stays on one node.
     ///
     /// # Errors
-    /// The application's failure, if we must choose and no endpoint is ready.
+    /// `Blame::Application` if we must choose and no endpoint is ready.
     pub(crate) fn route(&self, service: &Service, port: u16, turn: Option<usize>) -> Result<SocketAddrV4, Failure> {
         let must_choose = is_node_local(service) || turn.is_some() && self.hides_endpoints(service);
         match cluster_ip(service) {
@@ -249,23 +271,20 @@ impl Names {
         if let Some(ip) = ip.filter(|_| declared.is_none()) {
             return Ok(SocketAddrV4::new(ip, port));
         }
-        // A headless Service stands for the addresses of its pods, on any port.
-        let address = |endpoint: &Endpoint| {
-            declared
-                .and_then(|declared| endpoint.address(declared))
-                .or(ip.is_none().then_some(SocketAddrV4::new(endpoint.ip, port)))
-        };
-        let chosen = self.ready_endpoints(service, turn).iter().find_map(address);
+        let chosen = self.ready_endpoints(service, turn).iter().find_map(|endpoint| {
+            let translated = declared.and_then(|declared| endpoint.address(declared));
+            // A headless Service stands for the addresses of its pods, on any port.
+            translated.or(ip.is_none().then_some(SocketAddrV4::new(endpoint.ip, port)))
+        });
         chosen.ok_or_else(|| Failure::application(format!("Service {} has no ready endpoint", key(&service.metadata).1)))
     }
 
     /// Where a probe's attempt number `turn` must connect.
     ///
     /// # Errors
-    /// The application's failure if nothing is behind the name now. The user's if it means nothing; that lists what exists.
+    /// `Blame::Application` if nothing is behind the name now. `Blame::User` if it means nothing; that error lists what exists.
     pub(crate) fn resolve(&self, host: &str, port: u16, turn: usize) -> Result<Destination, Failure> {
-        let by_address = |ip| self.service_at(ip).map_or(Meaning::Address(ip), Meaning::Service);
-        let mut meaning = host.parse().map_or_else(|_| self.search(host), |ip| Some(by_address(ip)));
+        let mut meaning = self.meaning_of(host);
         for _ in 0..MAX_ALIASES {
             meaning = match meaning.ok_or_else(|| self.unknown(host, Some(port)))? {
                 Meaning::Absent => break,
@@ -273,6 +292,7 @@ impl Names {
                 Meaning::Service(service) => match alias(service) {
                     Some(name) if name.ends_with(DOMAIN) => self.find(name).or(Some(Meaning::Absent)),
                     Some(name) => return Ok(Destination::External(name.to_owned())),
+                    // The Service lacks this port, but a pod with the same name may have it.
                     None if cluster_ip(service).is_some() && tcp_port(service, port).is_none() => {
                         self.pods.get(&key(&service.metadata)).map(|pod| pod_ip(pod).map_or(Meaning::Absent, Meaning::Address))
                     }
@@ -283,12 +303,14 @@ impl Names {
         Err(Failure::application(format!("{host} has no address")))
     }
 
+    /// The error for a name that means nothing. It lists the Services and pods of the home namespace.
     pub(super) fn unknown(&self, host: &str, port: Option<u16>) -> Failure {
         let at_home = self.services.iter().filter(|((namespace, _), _)| *namespace == self.home);
         let services =
             at_home.flat_map(|((_, name), service)| tcp_ports(service).map(move |port| format!("{name}:{}", port.port)));
         let pods = self.pods.keys().filter(|(namespace, _)| *namespace == self.home).map(|(_, name)| name.as_str());
-        let (services, pods) = (services.collect::<Vec<_>>().join(", "), pods.collect::<Vec<_>>().join(", "));
+        let services = services.collect::<Vec<_>>().join(", ");
+        let pods = pods.collect::<Vec<_>>().join(", ");
         let port = port.map(|port| format!(" with port {port}")).unwrap_or_default();
         Failure::user(format!("there is no Service {host}{port}, and no such pod; Services: [{services}]; pods: [{pods}]"))
     }

@@ -6,6 +6,7 @@
 use super::host;
 use std::net::SocketAddr;
 
+/// The servers outside the cluster that a router lets through.
 pub(crate) enum Outside {
     /// Everything that the user's shell reaches.
     Open,
@@ -14,7 +15,7 @@ pub(crate) enum Outside {
 }
 
 impl Outside {
-    /// Looks up names for each connection, because their addresses may change during a run.
+    /// Whether a program may connect to this server. It looks up names for each connection, because their addresses may change during a run.
     pub(super) async fn allows(&self, server: SocketAddr) -> bool {
         if self.allows_without_lookup(server) {
             return true;
@@ -28,6 +29,7 @@ impl Outside {
         false
     }
 
+    /// Like `allows`, but ignores the entries that have a name instead of an address.
     pub(super) fn allows_without_lookup(&self, server: SocketAddr) -> bool {
         match self {
             Outside::Open => true,

@@ -4,7 +4,7 @@
 //! For a SYN, we connect to the real destination, and then send the SYN again with a mark that leads it to our listener or to a closed port.
 //! So `connect` succeeds only after the pod has accepted, and the data flows through an ordinary socket.
 
-use super::host::MAX_DATAGRAM;
+use super::host::{MAX_DATAGRAM, Transport};
 use super::router::Router;
 use crate::workload::lock;
 use etherparse::{IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket, TcpHeader, TransportSlice};
@@ -39,7 +39,7 @@ enum Mark {
     Delivered = 4,
 }
 
-/// The variables of `sandbox.sh`.
+/// The environment variables that `sandbox.sh` needs for its rules.
 pub(crate) fn rule_variables() -> impl Iterator<Item = (&'static str, String)> {
     let marks = [("ACCEPTED", Mark::Accepted), ("REFUSED", Mark::Refused), ("HELD", Mark::Held)];
     let addresses = ["ADDRESS_V4", "ADDRESS_V6"].into_iter().zip(OWN_ADDRESSES.map(|ip| ip.to_string()));
@@ -52,10 +52,12 @@ pub(crate) struct Sockets {
     pub capture: OwnedFd,
     /// Sends whole IP packets.
     pub inject: OwnedFd,
+    /// Accepts the connections whose SYN we have let through.
     pub listener: OwnedFd,
 }
 
 impl Sockets {
+    /// Opens the sockets in the calling process's network namespace.
     pub(crate) fn open(family: Domain) -> io::Result<Sockets> {
         let listener = Socket::new(family, Type::STREAM.nonblocking(), None)?;
         let (any, ethernet_type): (IpAddr, _) = if family == Domain::IPV4 {
@@ -67,23 +69,28 @@ impl Sockets {
         listener.bind(&SocketAddr::new(any, Mark::Accepted as u16).into())?;
         listener.listen(libc::SOMAXCONN)?;
 
-        let capture =
-            Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(i32::from((ethernet_type as u16).to_be()).into()))?;
-        // Classic BPF for "keep the whole packet if it is held, and otherwise nothing".
-        capture.attach_filter(&[
-            SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned()),
-            SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, Mark::Held as u32),
-            SockFilter::new(libc::BPF_RET as u16, 0, 0, u32::MAX),
-            SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
-        ])?;
-        // After a failover, all clients connect at once.
-        capture.set_recv_buffer_size(4 << 20)?;
-
+        let capture = capture_socket(ethernet_type as u16)?;
         let inject = Socket::new(family, Type::RAW.nonblocking(), Some(libc::IPPROTO_RAW.into()))?;
         Ok(Sockets { capture: capture.into(), inject: inject.into(), listener: listener.into() })
     }
 }
 
+/// Opens a packet socket that gets a copy of each held packet of one protocol, such as IPv4.
+fn capture_socket(ethernet_type: u16) -> io::Result<Socket> {
+    let capture = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(i32::from(ethernet_type.to_be()).into()))?;
+    // Classic BPF for "keep the whole packet if it is held, and otherwise nothing".
+    capture.attach_filter(&[
+        SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned()),
+        SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, Mark::Held as u32),
+        SockFilter::new(libc::BPF_RET as u16, 0, 0, u32::MAX),
+        SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
+    ])?;
+    // After a failover, all clients connect at once.
+    capture.set_recv_buffer_size(4 << 20)?;
+    Ok(capture)
+}
+
+/// The two ends of a connection, or of an exchange of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Flow {
     from: SocketAddr,
@@ -95,7 +102,7 @@ impl Flow {
         Flow { from: self.to, to: self.from }
     }
 
-    /// Packets are built again because those on a loopback device have no valid checksum.
+    /// Begins a packet of this flow. Packets are built again because those on a loopback device have no valid checksum.
     fn packet(self) -> Option<PacketBuilderStep<IpHeaders>> {
         const HOPS: u8 = 64;
         match (self.from.ip(), self.to.ip()) {
@@ -106,10 +113,10 @@ impl Flow {
     }
 }
 
-/// Methods that return `None` have lost a packet or a connection, as any network may.
+/// Serves one version of IP in one sandbox. Methods that return `None` have lost a packet or a connection, as any network may.
 pub(crate) struct Relay {
     router: Arc<Router>,
-    /// A process in the sandbox.
+    /// The ID of a process in the sandbox.
     process: u32,
     capture: UdpSocket,
     inject: Mutex<Socket>,
@@ -135,9 +142,10 @@ impl Relay {
         }))
     }
 
-    /// Never returns.
+    /// Handles held packets and accepted connections. It never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut tasks, mut packet) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
+        let mut tasks = JoinSet::new();
+        let mut packet = vec![0; MAX_DATAGRAM];
         loop {
             tokio::select! {
                 length = self.capture.recv(&mut packet) => length.ok().and_then(|length| self.dispatch(&packet[..length], &mut tasks)),
@@ -147,6 +155,7 @@ impl Relay {
         }
     }
 
+    /// Handles a held packet, which is a SYN or a datagram.
     fn dispatch(self: &Arc<Self>, packet: &[u8], tasks: &mut JoinSet<Option<()>>) -> Option<()> {
         let SlicedPacket { net, transport, .. } = SlicedPacket::from_ip(packet).ok()?;
         let (from, to): (IpAddr, IpAddr) = match net? {
@@ -156,19 +165,7 @@ impl Relay {
         };
         let flow = |from_port, to_port| Flow { from: SocketAddr::new(from, from_port), to: SocketAddr::new(to, to_port) };
         match transport? {
-            TransportSlice::Tcp(syn) => {
-                let (relay, flow, syn) = (self.clone(), flow(syn.source_port(), syn.destination_port()), syn.to_header());
-                if self.is_served_inside("tcp", flow.to) {
-                    return self.send_syn(flow, &syn, Mark::Delivered);
-                }
-                if lock(&self.connections).insert((flow, syn.sequence_number)) {
-                    tasks.spawn(async move {
-                        relay.forward_connection(flow, &syn).await;
-                        lock(&relay.connections).take(&(flow, syn.sequence_number)).map(drop)
-                    });
-                }
-                Some(())
-            }
+            TransportSlice::Tcp(syn) => self.forward_syn(flow(syn.source_port(), syn.destination_port()), syn.to_header(), tasks),
             TransportSlice::Udp(udp) => {
                 self.forward_datagram(flow(udp.source_port(), udp.destination_port()), udp.payload(), tasks)
             }
@@ -176,20 +173,42 @@ impl Relay {
         }
     }
 
-    /// Whether a program in the sandbox, such as `kubectl port-forward`, has this local port. The other ones lead to the host.
-    fn is_served_inside(&self, protocol: &str, to: SocketAddr) -> bool {
-        const LISTENING: &str = "0A";
-        let has_port = |line: &str| {
-            let columns: Vec<&str> = line.split_whitespace().take(4).collect();
-            matches!(columns[..], [_, local, _, state] if local.ends_with(&format!(":{:04X}", to.port())) && (protocol == "udp" || state == LISTENING))
-        };
-        let table =
-            |version| std::fs::read_to_string(format!("/proc/{}/net/{protocol}{version}", self.process)).unwrap_or_default();
-        to.port() != Mark::Accepted as u16
-            && (OWN_ADDRESSES.contains(&to.ip())
-                || to.ip().is_loopback() && ["", "6"].iter().any(|it| table(it).lines().any(has_port)))
+    /// Starts a task for a new connection. A SYN that a waiting program repeats starts no second one.
+    fn forward_syn(self: &Arc<Self>, flow: Flow, syn: TcpHeader, tasks: &mut JoinSet<Option<()>>) -> Option<()> {
+        if self.is_served_inside(Transport::Tcp, flow.to) {
+            return self.send_syn(flow, &syn, Mark::Delivered);
+        }
+        if lock(&self.connections).insert((flow, syn.sequence_number)) {
+            let relay = self.clone();
+            tasks.spawn(async move {
+                relay.forward_connection(flow, &syn).await;
+                lock(&relay.connections).take(&(flow, syn.sequence_number)).map(drop)
+            });
+        }
+        Some(())
     }
 
+    /// Whether a program in the sandbox, such as `kubectl port-forward`, serves this address. Other local ports lead to the host.
+    fn is_served_inside(&self, transport: Transport, to: SocketAddr) -> bool {
+        if to.port() == Mark::Accepted as u16 {
+            return false;
+        }
+        OWN_ADDRESSES.contains(&to.ip()) || to.ip().is_loopback() && self.has_server_on(transport, to.port())
+    }
+
+    /// Looks for a server in the sandbox's tables of sockets, such as `/proc/PID/net/tcp`.
+    fn has_server_on(&self, transport: Transport, port: u16) -> bool {
+        let tables = match transport {
+            Transport::Tcp => ["tcp", "tcp6"],
+            Transport::Udp => ["udp", "udp6"],
+        };
+        tables.iter().any(|table| {
+            let text = std::fs::read_to_string(format!("/proc/{}/net/{table}", self.process)).unwrap_or_default();
+            text.lines().any(|line| is_server_socket(line, transport, port))
+        })
+    }
+
+    /// Connects to the real destination, lets the program's SYN through or refuses it accordingly, and then copies the data.
     async fn forward_connection(&self, flow: Flow, syn: &TcpHeader) -> Option<()> {
         let closing = self.router.closing(flow.to);
         let Some(Ok(server)) = closing.run_until_cancelled(self.router.connect(flow.to)).await else {
@@ -216,13 +235,18 @@ impl Relay {
         handshakes.remove(index).1.send(stream).ok()
     }
 
+    /// Answers a DNS query, or passes the datagram on. Each flow gets a socket of its own, so that the answers find their way
+    /// back.
     fn forward_datagram(self: &Arc<Self>, flow: Flow, data: &[u8], tasks: &mut JoinSet<Option<()>>) -> Option<()> {
         if self.router.is_name_server(flow.to) {
-            let (relay, query) = (self.clone(), data.to_vec());
-            tasks.spawn(async move { relay.send_datagram(flow.reversed(), &relay.router.answer_dns(&query, true).await?) });
+            let relay = self.clone();
+            let query = data.to_vec();
+            tasks.spawn(
+                async move { relay.send_datagram(flow.reversed(), &relay.router.answer_dns(&query, Transport::Udp).await?) },
+            );
             return Some(());
         }
-        if self.is_served_inside("udp", flow.to) {
+        if self.is_served_inside(Transport::Udp, flow.to) {
             return self.send_datagram(flow, data);
         }
         let mut flows = lock(&self.udp_flows);
@@ -233,6 +257,7 @@ impl Relay {
         SockRef::from(&*flows[&flow]).send(data).ok().map(drop)
     }
 
+    /// Passes the answers of a flow back to the program, until the flow is idle.
     async fn return_datagrams(self: Arc<Self>, flow: Flow, socket: Arc<UdpSocket>) -> Option<()> {
         let mut data = vec![0; MAX_DATAGRAM];
         while let Ok(Ok(length)) = host_time::timeout(UDP_IDLE, socket.recv(&mut data)).await {
@@ -258,4 +283,12 @@ impl Relay {
         socket.set_mark(mark as u32).ok()?;
         socket.send_to(packet, &SocketAddr::new(flow.to.ip(), 0).into()).ok().map(drop)
     }
+}
+
+/// Whether a line of a table in `/proc/net` is that of a server on this port.
+fn is_server_socket(line: &str, transport: Transport, port: u16) -> bool {
+    const LISTENING: &str = "0A";
+    let columns: Vec<&str> = line.split_whitespace().take(4).collect();
+    let [_number, local, _remote, state] = columns[..] else { return false };
+    local.ends_with(&format!(":{port:04X}")) && (transport == Transport::Udp || state == LISTENING)
 }

@@ -2,7 +2,7 @@
 
 use super::dns::Lookup;
 use super::gateway::Gateway;
-use super::host;
+use super::host::{self, Transport};
 use super::names::{Key, Meaning, Names, key};
 use super::outside::Outside;
 use super::resolver_files::HostResolver;
@@ -36,6 +36,7 @@ const API_PORT: u16 = 6443;
 /// Our end of a connection of one of the user's programs. It calls a function with each piece of data that the program sends.
 pub(crate) type ProgramSocket = Join<InspectReader<OwnedReadHalf, Box<dyn Fn(&[u8]) + Send>>, OwnedWriteHalf>;
 
+/// A connection to a server, directly or through the gateway.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Copies in both directions until the connection ends.
     fn splice(mut self: Box<Self>, mut socket: ProgramSocket) -> BoxFuture<'static, ()> {
@@ -51,6 +52,7 @@ impl Stream for Tunnel {
     }
 }
 
+/// Opens the connections of one probe, or of the clients, and remembers where they went.
 pub(crate) struct Router {
     pub names: watch::Receiver<Names>,
     pub plan: NetworkPlan,
@@ -69,12 +71,12 @@ pub(crate) struct Router {
 struct Traffic {
     /// When they have last sent data to each Service or pod.
     last_sent: BTreeMap<SocketAddr, Instant>,
-    /// A cluster IP and an endpoint that it had when a connection was opened → when such a connection has last carried data.
+    /// When a connection has last carried data, by its cluster IP and by each endpoint that this IP had when it was opened.
     possible_endpoints: BTreeMap<(Ipv4Addr, Ipv4Addr), Instant>,
 }
 
 impl Traffic {
-    /// `endpoints`: those that `server` had when the connection was opened, if it is a Service.
+    /// Notes that data was just sent to `server`. If that is a Service, it had these `endpoints` when the connection was opened.
     fn note(&mut self, server: SocketAddrV4, endpoints: &[Ipv4Addr]) {
         self.last_sent.insert(server.into(), Instant::now());
         self.possible_endpoints.extend(endpoints.iter().map(|endpoint| ((*server.ip(), *endpoint), Instant::now())));
@@ -90,13 +92,21 @@ impl Traffic {
 /// Which endpoint a Service that [hides its endpoints](Names::hides_endpoints) leads to.
 #[derive(Default)]
 struct Steering {
-    /// `None`: as for a pod.
+    /// The number of the endpoint. Without one, the program is treated like a pod.
     turn: Option<usize>,
-    /// Such Services that have been used so far.
+    /// The Services with hidden endpoints that have been used so far.
     services: BTreeSet<Key>,
     /// The Services and ports whose endpoint of this turn has refused a connection. Programs then try the other addresses
     /// of a headless Service, which would hide the failure.
     refused: BTreeSet<(Key, u16)>,
+}
+
+/// A steered Service that has the destination of a connection as one of its endpoints.
+struct SteeredService {
+    /// The Service, and the port of the connection.
+    port: (Key, u16),
+    /// Whether it is the turn of that endpoint.
+    is_due: bool,
 }
 
 impl Router {
@@ -115,7 +125,8 @@ impl Router {
         }
     }
 
-    /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
+    /// Leads new connections to the hidden endpoint with this number, modulo the number of endpoints. So a session keeps its
+    /// affinity until the next call.
     pub(crate) fn steer(&self, turn: Option<usize>) {
         let mut steering = lock(&self.steering);
         steering.turn = turn;
@@ -166,7 +177,7 @@ impl Router {
         tokio::io::join(InspectReader::new(reader, Box::new(on_data)), writer)
     }
 
-    /// Empty unless it is a cluster IP.
+    /// The serving endpoints behind a cluster IP. Any other address has none.
     fn endpoints_of(&self, ip: Ipv4Addr) -> Vec<Ipv4Addr> {
         let names = self.names.borrow();
         names.service_at(ip).map(|service| names.serving_addresses(service)).unwrap_or_default()
@@ -177,7 +188,8 @@ impl Router {
         lock(&self.traffic).last_sent.iter().filter(|(_, sent)| **sent >= time).map(|(server, _)| *server).collect()
     }
 
-    /// The addresses of the pods that the open connections to `server` may lead to.
+    /// The addresses of the pods that the open connections to `server` may lead to. If the Service of the client's URL has
+    /// several, it asks the gateway's node which of them kube-proxy has chosen.
     pub(crate) async fn endpoints_at(&self, server: SocketAddrV4) -> Vec<Ipv4Addr> {
         let (candidates, is_service_of_url) = {
             let names = self.names.borrow();
@@ -234,7 +246,8 @@ impl Router {
         matches!(ip, IpAddr::V4(ip) if self.plan.pod_cidr.contains(&ip) || self.plan.service_cidr.contains(&ip))
     }
 
-    /// Nodes must be reached from our own namespace. In the user's, the addresses of a fork lead to the original cluster.
+    /// Whether it is an address of a node. Nodes must be reached from our own namespace: in the user's, the addresses of a fork
+    /// lead to the original cluster.
     fn is_node(&self, ip: IpAddr) -> bool {
         matches!(ip, IpAddr::V4(ip) if self.plan.subnet.contains(&ip))
     }
@@ -243,11 +256,12 @@ impl Router {
         self.is_internal(ip) || self.is_node(ip)
     }
 
-    /// This computer has an address in the network of the nodes too.
+    /// Whether the address is outside the cluster. That includes this computer's own address in the network of the nodes.
     fn is_outside(&self, ip: IpAddr) -> bool {
         !self.is_in_cluster(ip) || ip == self.plan.gateway
     }
 
+    /// Notes that a program has tried to reach a forbidden server, and returns the error for it.
     fn refuse(&self, server: SocketAddr) -> io::Error {
         lock(&self.contacts).refused.insert(server.to_string());
         io::ErrorKind::PermissionDenied.into()
@@ -257,63 +271,76 @@ impl Router {
         address == (self.plan.dns_service, 53).into()
     }
 
-    /// Is cancelled when a connection to `to` that begins now must be closed.
+    /// Returns a token that is cancelled when a connection to `to` that begins now must be closed.
     pub(super) fn closing(&self, to: SocketAddr) -> CancellationToken {
         if self.is_internal(to.ip()) && !self.is_name_server(to) { self.gateway.moved() } else { CancellationToken::new() }
     }
 
-    /// Returns when the other side has accepted the connection.
+    /// Connects to the name server, to a Service or a pod, to a node, or to a server outside the cluster. Returns when the other side
+    /// has accepted the connection.
     ///
     /// # Errors
-    /// Ours if the gateway does not answer, and otherwise the application's.
+    /// `Blame::KtcwVm` if the gateway does not answer, and otherwise `Blame::Application`.
     pub(crate) async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
-        let direct = match to {
-            _ if self.is_name_server(to) => {
-                let (ours, theirs) = tokio::io::duplex(host::MAX_DATAGRAM);
-                tokio::spawn(self.clone().serve_dns(ours));
-                return Ok(Box::new(theirs));
-            }
-            SocketAddr::V4(internal) if self.is_internal(to.ip()) => {
-                return self.connect_internal(internal).await.inspect(|_| self.note_contact(to));
-            }
-            _ if self.is_outside(to.ip()) && !self.outside.allows(to).await => Err(self.refuse(to)),
-            _ if self.is_node(to.ip()) => TcpStream::connect(to).await,
-            _ => host::connect(to).await,
-        };
+        if self.is_name_server(to) {
+            let (ours, theirs) = tokio::io::duplex(host::MAX_DATAGRAM);
+            tokio::spawn(self.clone().serve_dns(ours));
+            return Ok(Box::new(theirs));
+        }
+        if let SocketAddr::V4(internal) = to
+            && self.is_internal(to.ip())
+        {
+            return self.connect_internal(internal).await.inspect(|_| self.note_contact(to));
+        }
+        if self.is_outside(to.ip()) && !self.outside.allows(to).await {
+            return Err(Failure::application(self.refuse(to)));
+        }
+        let direct = if self.is_node(to.ip()) { TcpStream::connect(to).await } else { host::connect(to).await };
         let stream = direct.map_err(Failure::application)?;
         self.note_contact(to);
         stream.set_nodelay(true).map_err(Failure::ours)?;
         Ok(Box::new(stream))
     }
 
+    /// Connects to a Service or a pod through the gateway. Once the endpoint of this turn has refused a connection, the other
+    /// endpoints of its Service are refused too, so that a program cannot hide the failure by trying them.
     async fn connect_internal(&self, to: SocketAddrV4) -> Result<Box<dyn Stream>, Failure> {
-        let (turn, services) = (self.turn(), self.steered_services(to));
-        if services.iter().any(|(service, is_due)| !is_due && lock(&self.steering).refused.contains(service)) {
+        let turn = self.turn();
+        let services = self.steered_services(to);
+        if services.iter().any(|service| !service.is_due && lock(&self.steering).refused.contains(&service.port)) {
             return Err(Failure::application("another endpoint has refused the connection"));
         }
         let tunnel = self.gateway.connect(self.route(to)?.into(), CONNECT_TIMEOUT).await;
         let mut steering = lock(&self.steering);
+        // The result says nothing about a turn that has begun meanwhile.
         if steering.turn == turn {
-            for (service, _) in services.into_iter().filter(|(_, is_due)| *is_due) {
+            for service in services.into_iter().filter(|service| service.is_due) {
                 if tunnel.is_ok() {
-                    steering.refused.remove(&service)
+                    steering.refused.remove(&service.port);
                 } else {
-                    steering.refused.insert(service)
-                };
+                    steering.refused.insert(service.port);
+                }
             }
         }
         Ok(Box::new(tunnel?))
     }
 
-    /// The steered Services that have `to` as an endpoint, each with the port, and whether it is the turn of `to`.
-    fn steered_services(&self, to: SocketAddrV4) -> Vec<((Key, u16), bool)> {
+    /// The steered Services that have `to` as a ready endpoint.
+    fn steered_services(&self, to: SocketAddrV4) -> Vec<SteeredService> {
         let Some(turn) = self.turn() else { return Vec::new() };
-        let services = lock(&self.steering).services.clone();
+        let used = lock(&self.steering).services.clone();
         let names = self.names.borrow();
-        let position = |key: &Key| names.ready_endpoints(names.services.get(key)?, turn).iter().position(|it| it.ip == *to.ip());
-        services.into_iter().filter_map(|key| position(&key).map(|nth| ((key, to.port()), nth == 0))).collect()
+        let mut steered = Vec::new();
+        for key in used {
+            let Some(service) = names.services.get(&key) else { continue };
+            if let Some(position) = names.ready_endpoints(service, turn).iter().position(|endpoint| endpoint.ip == *to.ip()) {
+                steered.push(SteeredService { port: (key, to.port()), is_due: position == 0 });
+            }
+        }
+        steered
     }
 
+    /// The address to which the gateway must connect for `to`. That is one of its endpoints if `to` is a steered Service.
     fn route(&self, to: SocketAddrV4) -> Result<SocketAddrV4, Failure> {
         let names = self.names.borrow();
         let Some(service) = names.service_at(*to.ip()) else { return Ok(to) };
@@ -326,7 +353,7 @@ impl Router {
         }
     }
 
-    /// Fails for Services and pods, because SSH carries no datagrams.
+    /// Opens a socket for datagrams to `to`. It fails for Services and pods, because SSH carries no datagrams.
     pub(super) fn connect_udp(&self, to: SocketAddr) -> io::Result<UdpSocket> {
         match to.ip() {
             ip if self.is_internal(ip) => Err(io::ErrorKind::Unsupported.into()),
@@ -336,8 +363,8 @@ impl Router {
         }
     }
 
-    /// `None`: the message is no query.
-    pub(super) async fn answer_dns(&self, message: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+    /// Answers a DNS query, with the help of the host's name servers if need be. Returns `None` if the message is no query.
+    pub(super) async fn answer_dns(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         // CoreDNS shuffles its answers too.
         let turn = self.turn().unwrap_or_else(|| rand::random::<u16>().into());
         let lookup = Lookup::new(message, &self.names.borrow(), &self.host_resolver.domains, turn)?;
@@ -345,16 +372,16 @@ impl Router {
             self.note_use(service.clone());
         }
         let external = match lookup.external_query() {
-            Some(query) => host::ask_name_servers(&self.host_resolver.servers, &query, is_udp).await,
+            Some(query) => host::ask_name_servers(&self.host_resolver.servers, &query, transport).await,
             None => None,
         };
-        lookup.reply(external.as_deref(), is_udp)
+        lookup.reply(external.as_deref(), transport)
     }
 
     async fn serve_dns(self: Arc<Self>, mut stream: DuplexStream) -> Option<()> {
         loop {
             let query = host::read_dns_message(&mut stream).await.ok()?;
-            host::write_dns_message(&mut stream, &self.answer_dns(&query, false).await?).await.ok()?;
+            host::write_dns_message(&mut stream, &self.answer_dns(&query, Transport::Tcp).await?).await.ok()?;
         }
     }
 }

@@ -34,7 +34,8 @@ pub(crate) fn router(nodes: &Arc<Nodes>, names: Names) -> Router {
 
 /// The namespace `shop`, with three replicas behind each kind of Service. db-2 is not ready. No Service has a selector.
 pub(crate) fn names() -> Names {
-    let (mut names, replicas) = (Names { home: "shop".to_owned(), ..Names::default() }, ["db-0", "db-1", "db-2"]);
+    let mut names = Names { home: "shop".to_owned(), ..Names::default() };
+    let replicas = ["db-0", "db-1", "db-2"];
     replicas.iter().enumerate().for_each(|(nth, name)| names.add_pod(name, &format!("10.0.{nth}.1")));
     names.add_pod("maintenance-0", "10.0.3.1");
     names.add_service("db", json!({ "clusterIP": "None" }), &replicas);
@@ -51,7 +52,7 @@ fn key(name: &str) -> Key {
 }
 
 impl Names {
-    /// Its name begins with that of its StatefulSet.
+    /// Adds a pod. Its name begins with the name of its StatefulSet.
     pub(crate) fn add_pod(&mut self, name: &str, ip: &str) {
         let owners = json!([{ "kind": "StatefulSet", "name": name.split('-').next() }]);
         let metadata = json!({ "name": name, "namespace": "shop", "ownerReferences": owners });
@@ -63,7 +64,7 @@ impl Names {
         self.seen.insert(key(name));
     }
 
-    /// It leads from port 80 to 8080.
+    /// Adds a Service that leads from port 80 to 8080.
     pub(crate) fn add_service(&mut self, name: &str, mut spec: Value, pods: &[&str]) {
         spec["ports"] = json!([{ "name": "http", "port": 80, "targetPort": 8080 }]);
         let metadata = json!({ "name": name, "namespace": "shop", "labels": { "kubernetes.io/service-name": name } });

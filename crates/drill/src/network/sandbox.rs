@@ -26,12 +26,12 @@ use tokio::task::JoinSet;
 
 /// The arguments with which this program calls [`send_sockets`].
 const SEND_SOCKETS: &str = if cfg!(test) { "--ignored --exact network::tests::send_sockets" } else { "drill send-sockets" };
-/// In real time.
+/// How long a sandbox may take to start, in real time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Three each for IPv4 and IPv6.
+/// A sandbox has three [`Sockets`] for IPv4, and three for IPv6.
 const MAX_SOCKETS: usize = 6;
 
-/// When it is dropped, programs inside lose their connections.
+/// A running sandbox. When it is dropped, programs inside lose their connections.
 #[derive(Debug)]
 pub struct Sandbox {
     holder: Holder,
@@ -49,7 +49,8 @@ struct Holder {
 
 /// Writes the files that the sandboxes of a cluster replace. Returns each one's path, followed by the path that it replaces.
 pub(crate) fn write_resolver_files(router: &Router, files: &UserFiles) -> io::Result<Vec<PathBuf>> {
-    let (names, original) = (router.names.borrow(), |path| std::fs::read_to_string(path).unwrap_or_default());
+    let names = router.names.borrow();
+    let original = |path| std::fs::read_to_string(path).unwrap_or_default();
     let mut paths = Vec::new();
     for (path, content) in [
         ("/etc/resolv.conf", resolv_conf(router.plan.dns_service, &names, &router.host_resolver)),
@@ -64,10 +65,11 @@ pub(crate) fn write_resolver_files(router: &Router, files: &UserFiles) -> io::Re
 }
 
 impl Sandbox {
-    /// `replaced_files`: from [`write_resolver_files`].
+    /// Starts a sandbox whose traffic goes through `router`. `replaced_files` is the result of [`write_resolver_files`].
     pub(crate) async fn create(router: &Arc<Router>, replaced_files: &[PathBuf]) -> io::Result<Sandbox> {
         let (holder, sockets) = Holder::start(replaced_files).await?;
-        let (mut sockets, mut relays) = (sockets.into_iter(), JoinSet::new());
+        let mut sockets = sockets.into_iter();
+        let mut relays = JoinSet::new();
         while let (Some(capture), Some(inject), Some(listener)) = (sockets.next(), sockets.next(), sockets.next()) {
             relays.spawn(Relay::new(Sockets { capture, inject, listener }, holder.id, router.clone())?.run());
         }
@@ -88,6 +90,8 @@ impl Sandbox {
 }
 
 impl Holder {
+    /// Runs `sandbox.sh` in new namespaces, and receives the sockets that were opened there. The script runs this program for
+    /// that, which it finds on its standard output. If it sends no sockets, the error has its error output.
     async fn start(replaced_files: &[PathBuf]) -> io::Result<(Holder, Vec<OwnedFd>)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let user_namespace: &[&str] = if geteuid().is_root() { &[] } else { &["--map-current-user", "--keep-caps"] };
@@ -108,13 +112,14 @@ impl Holder {
         ours.set_nonblocking(true)?;
         let ours = UnixStream::from_std(ours)?;
         let sockets = host_time::timeout(START_TIMEOUT, ours.async_io(Interest::READABLE, || receive_sockets(&ours))).await??;
-        match process.id().filter(|_| !sockets.is_empty()) {
-            Some(id) => Ok((Holder { id, _process: process, _lifeline: ours }, sockets)),
-            None => {
-                drop(ours);
-                Err(io::Error::other(one_line(&String::from_utf8_lossy(&process.wait_with_output().await?.stderr))))
-            }
+        if let Some(id) = process.id()
+            && !sockets.is_empty()
+        {
+            return Ok((Holder { id, _process: process, _lifeline: ours }, sockets));
         }
+        drop(ours);
+        let output = process.wait_with_output().await?;
+        Err(io::Error::other(one_line(&String::from_utf8_lossy(&output.stderr))))
     }
 }
 
@@ -123,21 +128,21 @@ impl Holder {
 /// # Errors
 /// The host does not allow it. The hint says what to change.
 pub async fn check_host() -> Result<(), OpError> {
-    let hint = match geteuid().is_root() {
-        true => "install iproute2, nftables and util-linux; a container also needs --privileged",
-        false => {
-            "install iproute2 and nftables, and allow user namespaces: sudo sysctl --ignore user.max_user_namespaces=10000 \
-             kernel.unprivileged_userns_clone=1 kernel.apparmor_restrict_unprivileged_userns=0; \
-             or use only http, tcp and condition probes, and no command"
-        }
+    if let Err(error) = std::fs::metadata("/etc/resolv.conf") {
+        return Err(no_sandbox(format!("/etc/resolv.conf: {error}")).hint("sudo touch /etc/resolv.conf"));
+    }
+    let hint = if geteuid().is_root() {
+        "install iproute2, nftables and util-linux; a container also needs --privileged"
+    } else {
+        "install iproute2 and nftables, and allow user namespaces: sudo sysctl --ignore user.max_user_namespaces=10000 \
+         kernel.unprivileged_userns_clone=1 kernel.apparmor_restrict_unprivileged_userns=0; \
+         or use only http, tcp and condition probes, and no command"
     };
-    let started = match std::fs::metadata("/etc/resolv.conf") {
-        Ok(_) => Holder::start(&[]).await.map(drop).map_err(|error| (error.to_string(), hint)),
-        Err(error) => Err((format!("/etc/resolv.conf: {error}"), "sudo touch /etc/resolv.conf")),
-    };
-    started.map_err(|(why, hint)| {
-        OpError::new(Kind::Host, format!("could not create a network namespace for your commands: {why}")).hint(hint)
-    })
+    Holder::start(&[]).await.map(drop).map_err(|error| no_sandbox(error).hint(hint))
+}
+
+fn no_sandbox(why: impl std::fmt::Display) -> OpError {
+    OpError::new(Kind::Host, format!("could not create a network namespace for your commands: {why}"))
 }
 
 /// Runs inside a new sandbox, and passes its sockets to the parent through standard input. A socket stays in the namespace where it
@@ -148,8 +153,11 @@ pub async fn check_host() -> Result<(), OpError> {
 pub fn send_sockets() -> io::Result<()> {
     // The host may have turned IPv6 off.
     let families = [Some(Sockets::open(Domain::IPV4)?), Sockets::open(Domain::IPV6).ok()];
-    let sockets: Vec<_> =
-        families.iter().flatten().flat_map(|it| [it.capture.as_fd(), it.inject.as_fd(), it.listener.as_fd()]).collect();
+    let sockets: Vec<_> = families
+        .iter()
+        .flatten()
+        .flat_map(|family| [family.capture.as_fd(), family.inject.as_fd(), family.listener.as_fd()])
+        .collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&sockets));
@@ -157,7 +165,7 @@ pub fn send_sockets() -> io::Result<()> {
     Ok(())
 }
 
-/// Empty if the other side has ended.
+/// Receives what [`send_sockets`] has sent. The list is empty if the other side has ended.
 fn receive_sockets(from: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

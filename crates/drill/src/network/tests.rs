@@ -49,7 +49,8 @@ async fn cluster(names: Names) -> Arc<Router> {
     ] {
         nodes.serve(address, move |_| name.to_owned());
     }
-    let (mut router, server) = (router(&nodes, names), UdpSocket::bind("127.0.0.1:0").await.expect("bound"));
+    let mut router = router(&nodes, names);
+    let server = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
     router.host_resolver =
         HostResolver { servers: vec![server.local_addr().expect("bound")], domains: vec!["corp.example".to_owned()] };
     tokio::spawn(async move {
@@ -124,7 +125,8 @@ print(sorted(set(ThreadPoolExecutor(32).map(lambda n: ask_from(20000 + n // 2, [
 
 #[tokio::test]
 async fn a_long_answer_arrives_over_tcp() {
-    let (mut names, pods) = (names(), Vec::from_iter((0..100).map(|nth| format!("web-{nth}"))));
+    let mut names = names();
+    let pods = Vec::from_iter((0..100).map(|nth| format!("web-{nth}")));
     pods.iter().enumerate().for_each(|(nth, name)| names.add_pod(name, &format!("10.0.9.{nth}")));
     names.add_service("web", json!({ "clusterIP": "None" }), &Vec::from_iter(pods.iter().map(String::as_str)));
     assert_eq!(python(&cluster(names).await, "print(len(socket.getaddrinfo('web', 80, type=socket.SOCK_STREAM)))").await, "100");
@@ -136,7 +138,8 @@ async fn the_hosts_names_and_ports_stay_reachable_beside_the_programs_own() {
     let has_ipv6 = std::net::UdpSocket::bind("[::1]:0").is_ok();
     for (ip, name, family) in [("127.0.0.1", "wiki", "AF_INET")].into_iter().chain(has_ipv6.then_some(("::1", "::1", "AF_INET6")))
     {
-        let (tcp, udp) = (TcpListener::bind((ip, 0)).await.expect("bound"), UdpSocket::bind((ip, 0)).await.expect("bound"));
+        let tcp = TcpListener::bind((ip, 0)).await.expect("bound");
+        let udp = UdpSocket::bind((ip, 0)).await.expect("bound");
         let [tcp_port, udp_port] = [tcp.local_addr(), udp.local_addr()].map(|address| address.expect("bound").port());
         tokio::spawn(async move {
             udp.send_to(b"udp", udp.recv_from(&mut [0]).await?.1).await?;

@@ -15,7 +15,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The part of `Names` that has the objects of one kind.
 type Table<K> = fn(&mut Names) -> &mut BTreeMap<Key, K>;
 
-/// Returns when the names are complete. They follow the cluster while `tasks` run. `home`: the namespace of short names.
+/// Lists the Services, endpoints and pods, and returns when the names are complete. They follow the cluster while `tasks` run.
+/// `home` is the namespace of short names.
 pub(crate) async fn start(api: &Api, home: &str, tasks: &mut JoinSet<()>) -> Result<watch::Receiver<Names>, ApiError> {
     let (names, receiver) = watch::channel(Names { home: home.to_owned(), ..Names::default() });
     let watcher = Watcher { api: api.clone(), names };
@@ -33,11 +34,12 @@ struct Watcher {
 
 impl Watcher {
     async fn start<K: Watchable>(&self, table: Table<K>, tasks: &mut JoinSet<()>) -> Result<(), ApiError> {
-        tasks.spawn(self.clone().follow(table, retry_read(|| self.list(table)).await?));
+        let position = retry_read(|| self.list(table)).await?;
+        tasks.spawn(self.clone().follow(table, position));
         Ok(())
     }
 
-    /// Returns the position from which a watch continues.
+    /// Replaces the table with a new list. Returns the position from which a watch continues.
     async fn list<K: Watchable>(&self, table: Table<K>) -> Result<String, ApiError> {
         let (objects, position) = self.api.list_with_position().await?;
         self.names.send_modify(|names| {
@@ -47,6 +49,7 @@ impl Watcher {
         Ok(position)
     }
 
+    /// Applies changes to the table forever. It lists again whenever the server no longer accepts the position.
     async fn follow<K: Watchable>(self, table: Table<K>, mut position: String) {
         let api = self.api.within(MAX_SILENCE);
         loop {
