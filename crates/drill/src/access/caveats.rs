@@ -1,11 +1,13 @@
 //! What keeps an application from working in this cluster, or a drill from testing it as it is shipped.
 
+use super::network_policies::{enforces_policies, policy_warning};
 use super::pods::containers;
 use super::scope::Scope;
 use crate::file::drill::Drill;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use ktcw_adapters::kube::Api;
-use ktcw_engine::observe::addon_warnings::{Warning, elements};
+use ktcw_engine::observe::addon_warnings::Warning;
 use ktcw_engine::observe::pending::{self, PendingPod};
 use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::target::FaultTarget;
@@ -13,23 +15,23 @@ use ktcw_fault::model::view::PodView;
 use ktcw_model::plan::Plan;
 use ktcw_model::plural::examples;
 use ktcw_model::sanitize::one_line;
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Warnings about what is installed now, and about the drill's target. They are advice, so one whose requests fail is left out.
 pub async fn find(api: &Api, plan: &Plan, drill: &Drill) -> Vec<Warning> {
     let selector = drill.target.as_ref().and_then(|target| target.selector()).unwrap_or_default();
     let installed = Installed::read(api, plan, drill, selector).await;
-    let is_any_node = drill.rounds == 1 && matches!(&drill.target, Some(FaultTarget::NodeOf(of)) if of.starts_with("service/"));
+    let hits_one_node_of_a_service =
+        drill.rounds == 1 && matches!(&drill.target, Some(FaultTarget::NodeOf(pods)) if pods.starts_with("service/"));
     let others = [
         policy_warning(plan, &installed.policies),
         storage_warning(&installed.pods),
-        target_warning(&installed.pods).filter(|_| is_any_node),
+        target_warning(&installed.pods).filter(|_| hits_one_node_of_a_service),
     ];
     installed.pending.into_iter().map(|pod| pod.warning).chain(others.into_iter().flatten()).collect()
 }
 
-/// Those warnings that limit what any verdict says, for a report. The report itself says what its target has missed.
+/// The warnings that limit what any verdict says, for a report. The report itself says what its target has missed.
 pub async fn limits_of_a_verdict(api: &Api, plan: &Plan, drill: &Drill) -> Vec<String> {
     let installed = Installed::read(api, plan, drill, "").await;
     // A policy that blocks the probes leaves no verdict to limit.
@@ -39,21 +41,19 @@ pub async fn limits_of_a_verdict(api: &Api, plan: &Plan, drill: &Drill) -> Vec<S
     warnings.map(|warning| warning.summary).collect()
 }
 
+/// The parts of the application that the warnings are about.
 struct Installed {
     pending: Vec<PendingPod>,
-    policies: Vec<Value>,
-    /// Empty without a client, because only a client shows what happens to data.
+    policies: Vec<NetworkPolicy>,
+    /// The running pods. The list is empty if the drill has no client, because only a client shows what happens to data.
     pods: Vec<PodView>,
 }
 
 impl Installed {
     async fn read(api: &Api, plan: &Plan, drill: &Drill, selector: &str) -> Installed {
         let scope = Scope::of(drill);
-        let (pending, policies, pods) = tokio::join!(
-            pending_pods(api, plan, &scope),
-            scope.objects(api, "/apis/networking.k8s.io/v1", "networkpolicies"),
-            scope.views(api, selector)
-        );
+        let (pending, policies, pods) =
+            tokio::join!(pending_pods(api, plan, &scope), scope.list::<NetworkPolicy>(api), scope.views(api, selector));
         Installed {
             pending,
             policies: policies.unwrap_or_default(),
@@ -62,7 +62,7 @@ impl Installed {
     }
 }
 
-/// Behind a Service with several pods, only a primary or one shard may have the client's data.
+/// Warns if the target's pods are on several nodes. Behind a Service, only a primary or one shard may have the client's data.
 fn target_warning(pods: &[PodView]) -> Option<Warning> {
     let nodes: BTreeSet<_> = pods.iter().filter(|view| view.is_match).map(|view| &view.pod.node).collect();
     (nodes.len() > 1).then(|| Warning {
@@ -87,67 +87,19 @@ pub fn image_warning(pods: &[Pod]) -> Option<Warning> {
     })
 }
 
-/// The application's pods that cannot get a node. Empty if the API does not answer.
+/// The application's pods that cannot get a node. The list is empty if the API does not answer.
 pub async fn pending_pods(api: &Api, plan: &Plan, scope: &Scope) -> Vec<PendingPod> {
     let mut pods = pending::find(api, &plan.spec).await.unwrap_or_default();
     pods.retain(|pod| scope.namespaces.contains(&pod.namespace));
     pods
 }
 
-/// Most network plugins enforce policies themselves.
-fn enforces_policies(plan: &Plan) -> bool {
-    !plan.spec.network.cni.is_built_in() || plan.spec.settings.has_addon("network-policies")
-}
-
-fn policy_warning(plan: &Plan, policies: &[Value]) -> Option<Warning> {
-    let name = |policy: &Value| one_line(policy["metadata"]["name"].as_str().unwrap_or_default());
-    if !enforces_policies(plan) {
-        return Some(Warning {
-            summary: format!(
-                "NetworkPolicy {} has no effect in this cluster, so the drill does not test it",
-                name(policies.first()?)
-            ),
-            hint: format!("to enforce it: ktcw-vm up -c {} --addons network-policies", plan.cluster),
-        });
-    }
-    let subnet = plan.network.subnet;
-    let admits_nodes = |rule: &Value| {
-        let has_the_subnet = |peer: &Value| {
-            peer["ipBlock"]["cidr"]
-                .as_str()
-                .and_then(|cidr| cidr.parse::<ipnet::Ipv4Net>().ok())
-                .is_some_and(|cidr| cidr.contains(&subnet))
-        };
-        elements(&rule["from"]).next().is_none() || elements(&rule["from"]).any(has_the_subnet)
-    };
-    let isolating = policies.iter().filter(|policy| elements(&policy["spec"]["policyTypes"]).any(|kind| kind == "Ingress"));
-    // Policies add up, so another one for the same pods, or for all, may admit the nodes.
-    let is_open = |policy: &Value| {
-        let covers = |other: &&Value| {
-            let selector = &other["spec"]["podSelector"];
-            *selector == policy["spec"]["podSelector"] || selector.as_object().is_none_or(serde_json::Map::is_empty)
-        };
-        let rules = isolating.clone().filter(covers).flat_map(|other| elements(&other["spec"]["ingress"]));
-        let (open, restricted): (Vec<&Value>, Vec<&Value>) = rules.partition(|rule| admits_nodes(rule));
-        // Charts often open only the port of their metrics to everyone.
-        let is_open_port = |port: &Value| open.iter().any(|rule| elements(&rule["ports"]).any(|own| own == port));
-        let has_all_ports = |rule: &&Value| elements(&rule["ports"]).next().is_none();
-        open.iter().any(has_all_ports)
-            || !open.is_empty()
-                && restricted.iter().all(|rule| !has_all_ports(rule) && elements(&rule["ports"]).all(is_open_port))
-    };
-    let closed = isolating.clone().find(|policy| !is_open(policy))?;
-    Some(Warning {
-        summary: format!("NetworkPolicy {} can block the probes and the client, because they connect from a node", name(closed)),
-        hint: format!("if they fail, add a policy for its pods with: ingress: [{{from: [{{ipBlock: {{cidr: {subnet}}}}}]}}]"),
-    })
-}
-
-/// Only if none of the targets has a lasting volume, because most pods also have an `emptyDir` for temporary files.
+/// Warns if none of the target pods has a lasting volume. An `emptyDir` beside a claim is fine, because most pods have one for
+/// temporary files.
 fn storage_warning(pods: &[PodView]) -> Option<Warning> {
     let targets: Vec<&PodView> = pods.iter().filter(|pod| pod.is_match && pod.owner.is_some()).collect();
-    let volumes = || targets.iter().flat_map(|view| view.volumes.iter().map(|volume| (volume, &view.pod.name)));
-    if targets.is_empty() || volumes().any(|(volume, _)| !matches!(volume, Volume::EmptyDir(_))) {
+    let has_lasting_volume = targets.iter().flat_map(|view| &view.volumes).any(|volume| !matches!(volume, Volume::EmptyDir(_)));
+    if targets.is_empty() || has_lasting_volume {
         return None;
     }
     let with_claims: Vec<&str> = pods.iter().filter(|pod| pod.keeps_data()).map(|view| view.pod.name.as_str()).collect();
@@ -160,7 +112,8 @@ fn storage_warning(pods: &[PodView]) -> Option<Warning> {
             hint: "to hit the data, set target = \"each-data-node\"".to_owned(),
         });
     }
-    let places: Vec<String> = volumes().map(|(volume, pod): (&Volume, _)| format!("{volume} of {pod}")).collect();
+    let places: Vec<String> =
+        targets.iter().flat_map(|view| view.volumes.iter().map(|volume| format!("{volume} of {}", view.pod.name))).collect();
     let place = if places.is_empty() { "their containers".to_owned() } else { examples(&places) };
     Some(Warning {
         summary: format!(
@@ -174,28 +127,7 @@ fn storage_warning(pods: &[PodView]) -> Option<Warning> {
 mod tests {
     use super::*;
     use crate::access::pods::view;
-    use ktcw_model::plan::samples;
-    use serde_json::json;
-
-    #[test]
-    fn a_policy_is_named_if_it_has_no_effect_or_blocks_the_nodes() {
-        let mut plan = samples::plan("lab", 1, 1, samples::kvm());
-        plan.spec.settings.addons.clear();
-        let policy =
-            |from: Value| json!({ "spec": { "podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{ "from": from }] } });
-        let (for_pods, for_nodes) =
-            (policy(json!([{ "podSelector": {} }])), policy(json!([{ "ipBlock": { "cidr": "0.0.0.0/0" } }])));
-        let says = |plan: &Plan, policies: &[&Value]| {
-            policy_warning(plan, &Vec::from_iter(policies.iter().copied().cloned())).map(|it| it.summary)
-        };
-        assert!(says(&plan, &[]).is_none() && says(&plan, &[&for_nodes]).is_some_and(|text| text.contains("no effect")));
-        plan.spec.settings.addons.extend(["network-policies".to_owned()]);
-        assert!(says(&plan, &[&for_pods]).is_some_and(|text| text.contains("block")));
-        let mut for_metrics = policy(Value::Null);
-        for_metrics["spec"]["ingress"][0]["ports"] = json!([{ "port": 9121 }]);
-        assert!(says(&plan, &[&for_metrics]).is_none() && says(&plan, &[&for_metrics, &for_pods]).is_some());
-        assert_eq!([says(&plan, &[&for_pods, &for_nodes]), says(&plan, &[&policy(Value::Null)])], [None, None]);
-    }
+    use serde_json::{Value, json};
 
     #[test]
     fn only_images_that_cannot_be_pulled_are_named() {
@@ -209,8 +141,8 @@ mod tests {
 
     fn running(node: &str, volumes: &Value) -> PodView {
         let status = json!({ "containerStatuses": [{ "containerID": "containerd://1", "state": { "running": {} } }] });
-        let (metadata, spec) =
-            (json!({ "name": "db-0", "namespace": "default" }), json!({ "nodeName": node, "volumes": volumes }));
+        let metadata = json!({ "name": "db-0", "namespace": "default" });
+        let spec = json!({ "nodeName": node, "volumes": volumes });
         view(&serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod"), true)
             .expect("it runs")
     }

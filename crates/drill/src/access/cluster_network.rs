@@ -6,6 +6,7 @@ use super::shell::Shell;
 use super::variables::{proxy_exceptions, replicas, variables};
 use crate::history::failure::Failure;
 use crate::network::gateway::Gateway;
+use crate::network::names::Names;
 use crate::network::router::Router;
 use crate::network::sandbox::{Sandbox, write_resolver_files};
 use crate::network::watches;
@@ -17,8 +18,9 @@ use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::Plan;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const REPLICAS: &str = "replicas.json";
@@ -26,7 +28,7 @@ const REPLICAS: &str = "replicas.json";
 /// Follows the cluster's Services and pods until it is dropped. Valid until the next restore.
 pub struct ClusterNetwork {
     pub(super) gateway: Arc<Gateway>,
-    /// For all programs except probes and the client.
+    /// The router of all programs except the probes and the client.
     router: Arc<Router>,
     scope: Scope,
     resolver_files: Vec<PathBuf>,
@@ -35,8 +37,32 @@ pub struct ClusterNetwork {
     _files: Arc<UserFiles>,
 }
 
+/// The file that `KTCW_REPLICAS` names, which lists the application's pods.
+struct ReplicasFile {
+    names: watch::Receiver<Names>,
+    scope: Scope,
+    /// A task must not keep the credentials on disk, because this process may exit before an aborted task is dropped.
+    files: Weak<UserFiles>,
+}
+
+impl ReplicasFile {
+    /// Writes the file, and returns its path.
+    fn write(&self) -> std::io::Result<PathBuf> {
+        let content = replicas(&self.names.borrow(), &self.scope).to_string();
+        self.files.upgrade().ok_or(std::io::ErrorKind::NotFound)?.write(REPLICAS, content.as_bytes())
+    }
+
+    async fn keep_current(mut self) {
+        while self.names.changed().await.is_ok() {
+            // The next change tries again.
+            let _ = self.write();
+        }
+    }
+}
+
 impl ClusterNetwork {
-    /// Needs neither root nor namespaces. Waits for a controller that has just started, and tells `status` about that.
+    /// Starts to follow the cluster's Services and pods, and writes the files that sandboxes need. It needs neither root nor namespaces.
+    /// If a controller has just started, it waits for that controller, and tells `status` so.
     ///
     /// # Errors
     /// The API does not answer, or `files` cannot be written.
@@ -48,24 +74,15 @@ impl ClusterNetwork {
         files: Arc<UserFiles>,
         status: impl FnMut(&str),
     ) -> Result<ClusterNetwork, Failure> {
-        let (gateway, mut tasks) = (Arc::new(Gateway::new(guest, plan)), JoinSet::new());
-        let mut names = watches::start(api, &scope.namespaces[0], &mut tasks).await.map_err(Failure::ours)?;
+        let gateway = Arc::new(Gateway::new(guest, plan));
+        let mut tasks = JoinSet::new();
+        let names = watches::start(api, &scope.namespaces[0], &mut tasks).await.map_err(Failure::ours)?;
         gateway.await_proxy(status).await;
         let router = Arc::new(Router::new(gateway.clone(), names.clone(), plan.network.clone()));
         let resolver_files = write_resolver_files(&router, &files).map_err(Failure::ours)?;
-        // The task must not keep the credentials on disk: this process may exit before an aborted task is dropped.
-        let (current, own_scope, weak_files) = (names.clone(), scope.clone(), Arc::downgrade(&files));
-        let write_replicas = move || {
-            let content = replicas(&current.borrow(), &own_scope).to_string();
-            weak_files.upgrade().ok_or(std::io::ErrorKind::NotFound)?.write(REPLICAS, content.as_bytes())
-        };
-        let replicas_file = write_replicas().map_err(Failure::ours)?;
-        tasks.spawn(async move {
-            while names.changed().await.is_ok() {
-                // The next change tries again.
-                let _ = write_replicas();
-            }
-        });
+        let replicas = ReplicasFile { names, scope: scope.clone(), files: Arc::downgrade(&files) };
+        let replicas_file = replicas.write().map_err(Failure::ours)?;
+        tasks.spawn(replicas.keep_current());
         Ok(ClusterNetwork { gateway, router, scope, resolver_files, replicas_file, _tasks: tasks, _files: files })
     }
 
@@ -75,12 +92,12 @@ impl ClusterNetwork {
         public_words(names.services.values(), names.pods.values())
     }
 
-    /// A router that is steered by itself.
+    /// Creates a router that is steered independently of all others.
     pub(super) fn new_router(&self) -> Router {
         Router::new(self.gateway.clone(), self.router.names.clone(), self.router.plan.clone())
     }
 
-    /// The same shell in a new sandbox, with variables for the Services and pods that exist now.
+    /// Returns the same shell in a new sandbox, with variables for the Services and pods that exist now.
     ///
     /// # Errors
     /// The host does not allow a sandbox. [`check_host`](crate::network::sandbox::check_host) finds that out beforehand.
@@ -88,6 +105,7 @@ impl ClusterNetwork {
         self.attach_to(&self.router, shell).await
     }
 
+    /// Like `attach`, but the sandbox's connections go through the given router.
     pub(super) async fn attach_to(&self, router: &Arc<Router>, shell: &Shell) -> Result<Shell, Failure> {
         let sandbox = Sandbox::create(router, &self.resolver_files).await;
         let sandbox = sandbox.map_err(|error| Failure::ours(error).during("could not create a network namespace"))?;
@@ -96,8 +114,10 @@ impl ClusterNetwork {
         Ok(shell)
     }
 
+    /// Adds the variables that describe the application, and keeps the user's HTTP proxy away from the cluster.
     fn set_variables(&self, shell: &mut Shell) {
-        let (names, plan) = (self.router.names.borrow(), &self.router.plan);
+        let names = self.router.names.borrow();
+        let plan = &self.router.plan;
         for (_, exceptions) in shell.environment.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("no_proxy")) {
             exceptions.push(format!(
                 ",{},{},{}",

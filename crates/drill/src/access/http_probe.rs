@@ -11,6 +11,7 @@ use http::HeaderMap;
 use http::header::{HOST, LOCATION};
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::tls::connect_unverified;
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 use tokio_util::either::Either;
 
 const MAX_REDIRECTS: usize = 5;
+const MAX_BODY_BYTES: usize = 16 << 20;
 
 /// The end of a GET request.
 enum Page {
@@ -47,24 +49,27 @@ impl HttpProbe {
         HttpProbe { request, router: self.router.clone(), usual_end: self.usual_end.clone() }
     }
 
-    /// `turn` counts the attempts.
+    /// Opens a connection and closes it again. `turn` is the number of the attempt.
     pub(crate) async fn connect_only(&self, turn: usize) -> Result<(), Failure> {
         self.router.connect(self.resolve(&self.request.address, turn).await?).await.map(drop)
     }
 
-    /// Returns the body.
+    /// Follows the redirects to the last page, and returns its body. `turn` is the number of the attempt.
+    ///
+    /// # Errors
+    /// The request fails, or ends on another page than before the fault.
     pub(crate) async fn fetch(&self, turn: usize) -> Result<String, Failure> {
         let mut address = self.request.address.clone();
         let mut server = self.resolve(&address, turn).await?;
-        let first = groups(&self.router.names.borrow(), &address, server);
-        let mut current = first.clone();
+        let first_groups = groups(&self.router.names.borrow(), &address, server);
+        let mut current_groups = first_groups.clone();
         for _ in 0..=MAX_REDIRECTS {
             // The login is only meant for the probed server and its replicas.
-            let is_trusted = address.host == self.request.address.host || !current.is_disjoint(&first);
+            let is_trusted = address.host == self.request.address.host || !current_groups.is_disjoint(&first_groups);
             let headers = if is_trusted { self.request.headers.clone() } else { HeaderMap::new() };
             let page = get(self.router.connect(server).await?, &address, headers).await;
             let location = match page.map_err(|why| Failure::application(one_line(&why.to_string())))? {
-                Page::Body(body) => return self.check_end(&address, &current).map(|()| body),
+                Page::Body(body) => return self.check_end(&address, &current_groups).map(|()| body),
                 Page::Redirect(location) => location,
             };
             address = address.join(&location).ok_or_else(|| self.out_of_reach("a page that is neither HTTP nor HTTPS"))?;
@@ -76,11 +81,12 @@ impl HttpProbe {
                 Blame::User => self.out_of_reach(&address.without_query()),
                 _ => failure,
             })?;
-            current = groups(&self.router.names.borrow(), &address, server);
+            current_groups = groups(&self.router.names.borrow(), &address, server);
         }
         Err(Failure::application(format!("more than {MAX_REDIRECTS} redirects")))
     }
 
+    /// Returns the server to which this attempt must connect for an address.
     async fn resolve(&self, Address { host, port, .. }: &Address, turn: usize) -> Result<SocketAddr, Failure> {
         if host.parse::<IpAddr>().is_ok_and(|ip| !self.router.is_in_cluster(ip)) {
             return Err(Failure::user(format!("{host} is not an address of the cluster; use the name of a Service or a pod")));
@@ -113,18 +119,14 @@ impl HttpProbe {
     }
 }
 
+/// Finds the groups of the server that answers for `address`.
 fn groups(names: &Names, address: &Address, server: SocketAddr) -> Groups {
     let mut groups = Groups::from([(address.host.clone(), address.port)]);
     let SocketAddr::V4(server) = server else { return groups };
     for endpoint in names.servers(server) {
         let pods = names.pods.iter().filter(|(_, pod)| pod_ip(pod) == Some(*endpoint.ip()));
         let owners = pods.flat_map(|((namespace, _), pod)| {
-            let label = |key: &str| pod.metadata.labels.as_ref()?.get(key);
-            // Some operators give each replica a StatefulSet of its own.
-            let program = label("app.kubernetes.io/name")
-                .or(label("app"))
-                .map(|name| format!("{name}/{:?}", label("app.kubernetes.io/component")));
-            owner(pod).into_iter().chain(program).map(move |group| format!("{group}.{namespace}"))
+            owner(pod).into_iter().chain(program_of(pod)).map(move |group| format!("{group}.{namespace}"))
         });
         let services = names.services_of(*endpoint.ip()).map(|((namespace, name), _)| format!("Service/{name}.{namespace}"));
         groups.extend(owners.chain(services).map(|group| (group, endpoint.port())));
@@ -132,28 +134,37 @@ fn groups(names: &Names, address: &Address, server: SocketAddr) -> Groups {
     groups
 }
 
+/// The program that a pod runs, according to its labels. The owner does not always tell, because some operators give each replica a
+/// StatefulSet of its own.
+fn program_of(pod: &Pod) -> Option<String> {
+    let labels = pod.metadata.labels.as_ref()?;
+    let name = labels.get("app.kubernetes.io/name").or(labels.get("app"))?;
+    Some(format!("{name}/{:?}", labels.get("app.kubernetes.io/component")))
+}
+
+/// Sends one GET request over an open connection, with TLS if the address asks for it. Any status other than a success or a redirect
+/// is an error.
 async fn get(
     connection: Box<dyn Stream>,
     address: &Address,
     headers: HeaderMap,
 ) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
-    let connection = match address.is_tls {
-        true => Either::Left(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?),
-        false => Either::Right(connection),
+    let connection = if address.is_tls {
+        Either::Left(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?)
+    } else {
+        Either::Right(connection)
     };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let exchange = async move {
-        let host = match (address.is_tls, address.port) {
-            (false, 80) | (true, 443) => address.host.clone(),
-            (_, port) => format!("{}:{port}", address.host),
-        };
+        let default_port = if address.is_tls { 443 } else { 80 };
+        let host = if address.port == default_port { address.host.clone() } else { format!("{}:{}", address.host, address.port) };
         let mut request = http::Request::get(&address.path).header(HOST, host).body(String::new())?;
         request.headers_mut().extend(headers);
         let response = sender.send_request(request).await?;
         match (response.status(), response.headers().get(LOCATION)) {
             (status, Some(location)) if status.is_redirection() => Ok(Page::Redirect(location.to_str()?.to_owned())),
             (status, _) if status.is_success() => {
-                let body = Limited::new(response.into_body(), 16 << 20).collect().await?.to_bytes();
+                let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await?.to_bytes();
                 Ok(Page::Body(String::from_utf8_lossy(&body).into_owned()))
             }
             (status, _) => Err(format!("HTTP {status} for {}", address.without_query()).into()),
@@ -173,8 +184,8 @@ mod tests {
 
     impl Test {
         fn new(url: &str) -> Test {
-            let (nodes, probe) =
-                (Arc::new(Nodes::default()), toml::from_str::<Probe>(&format!("http = '{url}'")).expect("a probe"));
+            let nodes = Arc::new(Nodes::default());
+            let probe = toml::from_str::<Probe>(&format!("http = '{url}'")).expect("a probe");
             let request = probe.request(&|_| Err("unused".to_owned())).expect("valid").expect("a request");
             Test(nodes.clone(), HttpProbe::new(request, Arc::new(router(&nodes, names()))))
         }

@@ -1,10 +1,10 @@
 //! Follows the logs of the application's containers through the API, and keeps their newest lines in memory.
 
-use super::pods::containers;
+use super::pods::{containers, is_running};
 use crate::file::secrets::Secrets;
 use crate::history::log::LogLine;
 use crate::workload::lock;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use ktcw_adapters::kube::Api;
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_model::cluster_time::{Instant, sleep_until};
@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// For all containers together.
+/// The most bytes that are kept, for all containers together.
 const MAX_BYTES: usize = 4 << 20;
-/// Each costs the API server a connection to a kubelet.
+/// The most containers that are followed at once. Each costs the API server a connection to a kubelet.
 const MAX_CONTAINERS: usize = 32;
 /// A request for a log begins with this many old lines, to bridge the time since the last one.
 const OVERLAP: usize = 100;
@@ -28,19 +28,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The lines as the API has sent them, so they still have their secrets.
 #[derive(Default)]
 pub(super) struct LogBuffer {
-    /// By `POD/CONTAINER`.
+    /// The lines of each container, by `POD/CONTAINER`.
     sources: BTreeMap<String, Source>,
 }
 
 #[derive(Default)]
 struct Source {
-    /// Each begins with the node's time in nanoseconds, so no two are equal.
+    /// Each line, and when it arrived. A line begins with the node's time in nanoseconds, so no two are equal.
     lines: VecDeque<(At, String)>,
     bytes: usize,
 }
 
 impl LogBuffer {
-    /// Ignores a line that an earlier request has brought. The container with the most bytes loses its oldest lines.
+    /// Adds a line, unless an earlier request has brought it. If the buffer is full, the container with the most bytes loses its
+    /// oldest lines.
     fn add(&mut self, source: &str, at: At, line: &str) {
         let own = self.sources.entry(source.to_owned()).or_default();
         if own.lines.iter().rev().take(OVERLAP * 2).any(|(_, known)| known == line) {
@@ -73,14 +74,20 @@ impl LogBuffer {
     }
 }
 
-/// One task for each container. They end when this is dropped.
+/// Runs one task for each container, which reads its log. The tasks end when this is dropped.
 pub(super) struct Followers {
     api: Api,
     clock: Clock,
     buffer: Arc<Mutex<LogBuffer>>,
     tasks: JoinSet<()>,
-    /// By the ID of the container.
-    known: BTreeMap<String, AbortHandle>,
+    known: BTreeMap<Instance, AbortHandle>,
+}
+
+/// A container in one state. One that has ended counts as a new instance, so that it gets one more request.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Instance {
+    container_id: String,
+    is_running: bool,
 }
 
 impl Followers {
@@ -95,34 +102,41 @@ impl Followers {
         let all = pods.iter().flat_map(|(name, pod)| containers(pod).map(move |container| (name, pod, container)));
         for (name, pod, container) in all {
             let Some(id) = &container.container_id else { continue };
-            let is_running = container.state.as_ref().is_some_and(|state| state.running.is_some());
-            // A container that has ended gets one more request.
-            let key = format!("{id} {is_running}");
-            if let Some(task) = old.remove(&key) {
-                self.known.insert(key, task);
+            let instance = Instance { container_id: id.clone(), is_running: is_running(container) };
+            if let Some(task) = old.remove(&instance) {
+                self.known.insert(instance, task);
             } else if self.tasks.len() < MAX_CONTAINERS {
-                let (api, clock, buffer, pod) = (self.api.clone(), self.clock, self.buffer.clone(), pod.clone());
-                let (source, container) = (format!("{name}/{}", container.name), container.name.clone());
-                let follow = async move {
-                    loop {
-                        let next = Instant::now() + PAUSE;
-                        let on_line = |line: &str| lock(&buffer).add(&source, clock.now(), line);
-                        // The kubelet may be down, or the container gone.
-                        let _ = api.follow_log(&pod, &container, OVERLAP as i64, REQUEST_BYTES, on_line).await;
-                        if !is_running {
-                            return;
-                        }
-                        sleep_until(next).await;
-                    }
-                };
-                self.known.insert(key, self.tasks.spawn(follow));
+                let follower = self.follower(name, pod, container);
+                self.known.insert(instance, self.tasks.spawn(follower));
                 has_new = true;
             }
         }
-        // After a power cut, nothing closes their connections.
+        // The other containers are gone. After a power cut, nothing would close the connections of their tasks.
         old.values().for_each(AbortHandle::abort);
         while self.tasks.try_join_next().is_some() {}
         has_new
+    }
+
+    /// Returns the task that copies a container's log into the buffer. It asks only once if the container does not run.
+    fn follower(&self, pod_name: &str, pod: &Pod, container: &ContainerStatus) -> impl Future<Output = ()> + use<> {
+        let api = self.api.clone();
+        let clock = self.clock;
+        let buffer = self.buffer.clone();
+        let source = format!("{pod_name}/{}", container.name);
+        let pod = pod.clone();
+        let container = container.clone();
+        async move {
+            loop {
+                let next = Instant::now() + PAUSE;
+                let on_line = |line: &str| lock(&buffer).add(&source, clock.now(), line);
+                // The kubelet may be down, or the container gone.
+                let _ = api.follow_log(&pod, &container.name, OVERLAP as i64, REQUEST_BYTES, on_line).await;
+                if !is_running(&container) {
+                    return;
+                }
+                sleep_until(next).await;
+            }
+        }
     }
 }
 
@@ -132,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_line_is_kept_once_and_without_its_secrets() {
-        let (mut buffer, long) = (LogBuffer::default(), format!("T3 {}", "sesame".repeat(2000)));
+        let mut buffer = LogBuffer::default();
+        let long = format!("T3 {}", "sesame".repeat(2000));
         for (at, line) in [(1, "T1 ready"), (3, "T1 ready"), (3, "T2 ready\u{1b}\r"), (4, &long)] {
             buffer.add("db-0/db", At(at), line);
         }
@@ -147,7 +162,8 @@ mod tests {
         let mut buffer = LogBuffer::default();
         buffer.add("quiet/app", At(0), "T hello");
         (0..600).for_each(|nth| buffer.add("noisy/app", At(nth), &format!("{nth} {}", "x".repeat(10_000))));
-        let (quiet, noisy) = (&buffer.sources["quiet/app"], &buffer.sources["noisy/app"]);
+        let quiet = &buffer.sources["quiet/app"];
+        let noisy = &buffer.sources["noisy/app"];
         assert!(quiet.lines.len() == 1 && noisy.bytes <= MAX_BYTES && noisy.lines.back().is_some_and(|(at, _)| *at == At(599)));
     }
 }

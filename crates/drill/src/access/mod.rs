@@ -2,19 +2,23 @@
 
 pub mod caveats;
 pub mod cluster_network;
+mod conditions;
+pub(crate) mod custom_resources;
 mod http_probe;
 mod logs;
+mod managers;
 pub mod masking;
-pub(crate) mod owners;
+mod network_policies;
 pub mod pods;
 mod probes;
 pub mod scope;
 pub mod shell;
 mod variables;
+pub(crate) mod workloads;
 
 use crate::access::cluster_network::ClusterNetwork;
+use crate::access::custom_resources::Resources;
 use crate::access::logs::{Followers, LogBuffer};
-use crate::access::owners::Resources;
 use crate::access::probes::Prober;
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
@@ -53,18 +57,21 @@ use std::time::Duration;
 /// How old the list of workloads and nodes in a frame may be. They rarely change, and each request costs an emulated API server.
 const WORKLOADS_MAX_AGE: Duration = Duration::from_secs(2);
 
+/// The time limit of each request to the API during a run.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How often the last frame is searched for new containers, which costs no request.
 const LOG_POLL: Duration = Duration::from_millis(200);
 
 /// The implementation of [`Application`] for a cluster of VMs.
 pub struct Access {
     network: ClusterNetwork,
-    /// In the cluster's network, if the drill has any command.
+    /// The shell for the drill's commands. It is in the cluster's network if the drill has any command.
     pub shell: Shell,
-    /// The client has a router of its own, so that other commands cannot vouch for it.
     client_shell: Shell,
+    /// The client has a router of its own, so that other commands cannot vouch for it.
     client_router: Arc<Router>,
-    /// With its references. The error says why the client must not start.
+    /// The client's URL, with its references still unresolved. The error says why the client must not start.
     client_url: Option<Result<String, Failure>>,
     probers: Vec<Prober>,
     /// The keys of Secrets that the client's URL and the probes refer to.
@@ -73,7 +80,7 @@ pub struct Access {
     secret_data: Mutex<SecretData>,
     /// One reload runs at a time, so that an old answer never replaces a newer one.
     reloading: tokio::sync::Mutex<()>,
-    /// Those of the probes, and the values of the application's Secrets.
+    /// Everything to mask: the logins of the probes, and the values of the application's Secrets.
     all_secrets: Mutex<Arc<Secrets>>,
     log: Arc<Mutex<LogBuffer>>,
     /// The pods of the last frame, with their names in it.
@@ -92,10 +99,11 @@ struct Cache {
 }
 
 impl Access {
-    /// `shell`: outside the cluster's network. `status`: as for [`ClusterNetwork::open`].
+    /// Joins the cluster's network, reads the application's Secrets, and prepares the probes and the sandboxes for commands and for the
+    /// client. `shell` must be outside the cluster's network. `status` is told while this waits for a controller.
     ///
     /// # Errors
-    /// Ours if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the command of a
+    /// `Blame::KtcwVm` if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the command of a
     /// setup may still create it.
     pub async fn open(
         drill: &Drill,
@@ -112,21 +120,15 @@ impl Access {
             probers.push(Prober::new(probe, &network, &shell, &secrets).await?);
         }
         let client_router = Arc::new(client_router(drill, &network)?);
-        let client_url = drill.client_url().map(|url| {
-            // The first read may create a table, so it is too late to ask afterwards which server has answered.
-            if let Some(host) =
-                client_router.url_host.as_ref().filter(|_| drill.client.as_ref().is_some_and(|it| !it.through_api))
-            {
-                client_router.check_in_cluster(host).map_err(|failure| failure.during("client.url"))?;
-            }
-            Ok(url.to_owned())
-        });
+        let client_url = drill.client_url().map(|url| check_url_host(drill, &client_router).map(|()| url.to_owned()));
         let all_secrets = Secrets::of(drill).and_data(&secrets).except(network.public_words());
+        let client_shell = if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() };
+        let shell = if drill.commands().is_empty() { shell } else { network.attach(&shell).await? };
         Ok(Access {
-            client_shell: if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() },
+            client_shell,
             client_router,
             client_url,
-            shell: if drill.commands().is_empty() { shell } else { network.attach(&shell).await? },
+            shell,
             network,
             probers,
             referenced_keys: drill.secret_keys(),
@@ -135,17 +137,18 @@ impl Access {
             all_secrets: Mutex::new(Arc::new(all_secrets)),
             log: Arc::default(),
             last_pods: Mutex::default(),
-            api: api.within(Duration::from_secs(5)),
+            api: api.within(REQUEST_TIMEOUT),
             scope: Scope::of(drill),
             has_setup: drill.setup.is_some(),
             cache: tokio::sync::Mutex::default(),
         })
     }
 
-    /// One attempt of one of the drill's probes. Returns the response or the output, which only the terminal may show.
+    /// Tries one of the drill's probes once. Returns the response or the output, which only the terminal may show.
     ///
     /// # Errors
-    /// The user's if the probe names a Secret that is missing, or nothing that has ever existed. Ours if the gateway or the API does not answer.
+    /// `Blame::User` if the probe names a Secret that is missing, or nothing that has ever existed. `Blame::KtcwVm` if the gateway or
+    /// the API does not answer.
     pub async fn attempt(&self, probe: &Probe, timeout: Duration) -> Result<String, Failure> {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
@@ -158,8 +161,8 @@ impl Access {
         names.pod_at(ip).map_or_else(|| ip.to_string(), |(namespace, name)| self.scope.qualify(name, Some(namespace)))
     }
 
-    /// Adds the Secrets that the run has created, and keeps those that it has deleted. `None`: the API has not answered, so no log
-    /// line is safe to keep.
+    /// Adds the Secrets that the run has created, and keeps those that it has deleted. Returns `None` if the API has not
+    /// answered, in which case no log line is safe to keep.
     async fn current_secrets(&self) -> Option<Arc<Secrets>> {
         let values = self.scope.secrets(&self.api).await.ok()?;
         let known = &mut *lock(&self.all_secrets);
@@ -167,7 +170,7 @@ impl Access {
         Some(known.clone())
     }
 
-    /// Returns whether the key has a new value.
+    /// Reads one key of a Secret again, and gives a new value to the probes. Returns whether the value has changed.
     async fn reload_secret(&self, referenced: &SecretKey) -> bool {
         let (name, namespace) = self.scope.split(&referenced.secret);
         let Ok(Some(value)) = self.api.secret_value(namespace, name, &referenced.key).await else { return false };
@@ -183,26 +186,32 @@ impl Access {
         true
     }
 
-    /// One frame is read at a time, so that an old answer never replaces a newer one.
+    /// Reads the pods, and their owners and the nodes too unless the cache has those. One frame is read at a time, so that an old
+    /// answer never replaces a newer one.
     async fn read_frame(&self) -> Result<Frame, Failure> {
-        let (Access { api, scope, .. }, mut cache) = (self, self.cache.lock().await);
-        let (objects, unready) = (scope.pods(api, "").await.map_err(Failure::ours)?, scope.unready_pods(api).await?);
+        let Access { api, scope, .. } = self;
+        let mut cache = self.cache.lock().await;
+        let objects = scope.pods(api, "").await.map_err(Failure::ours)?;
+        let unready = scope.unready_pods(api).await?;
         let pods: Vec<PodState> = objects.iter().map(|pod| scope.state(pod, &unready)).collect();
         *lock(&self.last_pods) = pods.iter().map(|pod| pod.name.clone()).zip(objects.iter().cloned()).collect();
         // A pod that is scaled away must not appear beside the old number of replicas, so the owners are read after any change.
-        if let Some((_, frame)) =
-            cache.frame.as_ref().filter(|(read, frame)| read.elapsed() < WORKLOADS_MAX_AGE && frame.pods == pods)
+        if let Some((read_at, frame)) = &cache.frame
+            && read_at.elapsed() < WORKLOADS_MAX_AGE
+            && frame.pods == pods
         {
             return Ok(frame.clone());
         }
         let mut owners = scope.owners_and_nodes(api, &objects, &mut cache.resources).await.map_err(Failure::ours)?;
         // An operator may quote a login in the condition of its resource.
         owners.incomplete.values_mut().for_each(|problem| *problem = self.mask(problem));
-        Ok(cache.frame.insert((cluster_time::Instant::now(), Frame { pods, ..owners })).1.clone())
+        let frame = Frame { pods, ..owners };
+        cache.frame = Some((cluster_time::Instant::now(), frame.clone()));
+        Ok(frame)
     }
 }
 
-/// A client with a URL needs nothing outside the cluster, unless the drill says so.
+/// Creates the router of the client. A client with a URL needs nothing outside the cluster, unless the drill says so.
 fn client_router(drill: &Drill, network: &ClusterNetwork) -> Result<Router, Failure> {
     let mut router = network.new_router();
     if let Some((client, url)) = drill.client.as_ref().zip(drill.client_url()) {
@@ -210,6 +219,16 @@ fn client_router(drill: &Drill, network: &ClusterNetwork) -> Result<Router, Fail
         router.outside = Outside::Only(client.allow_outside.clone());
     }
     Ok(router)
+}
+
+/// Fails if the client's URL leads out of the cluster. This must be known before the client starts: its first read may create a table,
+/// so it is too late to ask afterwards which server has answered.
+fn check_url_host(drill: &Drill, router: &Router) -> Result<(), Failure> {
+    let connects_directly = drill.client.as_ref().is_some_and(|client| !client.through_api);
+    match &router.url_host {
+        Some(host) if connects_directly => router.check_in_cluster(host).map_err(|failure| failure.during("client.url")),
+        _ => Ok(()),
+    }
 }
 
 impl Application for Access {
@@ -326,7 +345,10 @@ impl Application for Access {
             let mut may_have_new_secrets = false;
             loop {
                 may_have_new_secrets |= followers.update(&lock(&self.last_pods));
-                may_have_new_secrets = may_have_new_secrets && self.current_secrets().await.is_none();
+                // A new container may print a new Secret. If the API does not answer, the next round asks again.
+                if may_have_new_secrets && self.current_secrets().await.is_some() {
+                    may_have_new_secrets = false;
+                }
                 cluster_time::sleep(LOG_POLL).await;
             }
         }

@@ -3,7 +3,8 @@
 use crate::file::secrets::Secrets;
 use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
+use k8s_openapi::api::core::v1::{self, Container, ContainerStatus, Event, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_serving};
 use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_fault::model::disk::Volume;
@@ -15,18 +16,16 @@ use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// For how many containers a message quotes the log.
 const MAX_LOGS: usize = 6;
+/// How many of a container's last lines a message quotes.
 pub(super) const LOG_LINES: i64 = 8;
-/// The kinds of owners that say how many replicas they want, and where.
-pub(crate) const WORKLOADS: [(&str, &str); 3] =
-    [("Deployment", "/spec/replicas"), ("StatefulSet", "/spec/replicas"), ("DaemonSet", "/status/desiredNumberScheduled")];
+/// A Deployment names each of its ReplicaSets after itself and the value of this label. Argo's Rollouts do the same with another one.
+const TEMPLATE_HASH_LABELS: [(&str, &str); 2] = [("pod-template-hash", "Deployment"), ("rollouts-pod-template-hash", "Rollout")];
 
-/// Who must replace the pod, such as `StatefulSet/db`. `None`: it belongs to a Job, or has finished its work.
+/// Who must replace the pod, such as `StatefulSet/db`. Returns `None` if the pod belongs to a Job, or has finished its work.
 pub fn owner(pod: &Pod) -> Option<String> {
-    let may_finish = pod.spec.as_ref().is_some_and(|spec| matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure")));
-    // A server may exit with 0 when it is deleted.
-    let may_finish = may_finish && pod.metadata.deletion_timestamp.is_none();
-    if may_finish && pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Succeeded")) {
+    if has_finished_its_work(pod) {
         return None;
     }
     // All static pods of a node name it as their owner, but one cannot stand in for another.
@@ -34,123 +33,178 @@ pub fn owner(pod: &Pod) -> Option<String> {
     let Some(owner) = references.max_by_key(|owner| owner.controller == Some(true)) else {
         return Some(format!("Pod/{}", pod.metadata.name.as_deref().unwrap_or_default()));
     };
-    // A Deployment names each of its ReplicaSets after itself and this label. Argo's Rollouts do the same with a longer one.
-    let parent = pod.metadata.labels.iter().flatten().find_map(|(key, hash)| {
-        let kind = [("pod-template-hash", "Deployment"), ("rollouts-pod-template-hash", "Rollout")]
-            .into_iter()
-            .find(|(label, _)| label == key)?
-            .1;
-        Some(format!("{kind}/{}", owner.name.strip_suffix(hash)?.strip_suffix('-')?))
-    });
-    match owner.kind.as_str() {
-        "Job" => None,
-        "ReplicaSet" if parent.is_some() => parent,
-        kind => Some(format!("{kind}/{}", owner.name)),
+    if owner.kind == "Job" {
+        return None;
     }
+    if owner.kind == "ReplicaSet"
+        && let Some(parent) = parent_of_replica_set(pod, owner)
+    {
+        return Some(parent);
+    }
+    Some(format!("{}/{}", owner.kind, owner.name))
 }
 
-/// Sidecars are init containers.
+/// Whether the pod was meant to end, and has succeeded. A server that exits with 0 because it is deleted has not finished anything.
+fn has_finished_its_work(pod: &Pod) -> bool {
+    let may_finish = pod.spec.as_ref().is_some_and(|spec| matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure")));
+    let has_succeeded = pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Succeeded"));
+    may_finish && has_succeeded && pod.metadata.deletion_timestamp.is_none()
+}
+
+/// The Deployment or Rollout that owns the pod's ReplicaSet, as far as the names tell.
+fn parent_of_replica_set(pod: &Pod, replica_set: &OwnerReference) -> Option<String> {
+    let labels = pod.metadata.labels.as_ref()?;
+    TEMPLATE_HASH_LABELS.into_iter().find_map(|(label, kind)| {
+        let name = replica_set.name.strip_suffix(labels.get(label)?)?.strip_suffix('-')?;
+        Some(format!("{kind}/{name}"))
+    })
+}
+
+/// The status of each container. It includes the init containers, because sidecars are among them.
 pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses).flatten())
 }
 
-/// `None` for an init container that has done its work: it runs again after a reboot.
+/// The specification of each container, including the init containers.
+pub(super) fn container_specs(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
+}
+
+pub(super) fn is_running(container: &ContainerStatus) -> bool {
+    container.state.as_ref().is_some_and(|state| state.running.is_some())
+}
+
+/// Strips the runtime from an ID such as `containerd://3f1c…`.
+fn bare_id(container_id: &str) -> Option<String> {
+    container_id.split_once("://").map(|(_runtime, id)| id.to_owned())
+}
+
+/// How the container's previous instance has ended. An init container that has done its work does not count, because it runs again
+/// after a reboot.
 fn exit(pod: &Pod, container: &ContainerStatus) -> Option<Exit> {
     let end = container.last_state.as_ref()?.terminated.as_ref()?;
     let mut init_containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let has_finished =
-        end.exit_code == 0 && init_containers.any(|init| init.name == container.name && init.restart_policy.is_none());
-    let (id, reason) =
-        (end.container_id.as_ref()?.split_once("://")?.1.to_owned(), one_line(end.reason.as_deref().unwrap_or_default()));
-    (!has_finished).then(|| Exit { container: container.name.clone(), id, code: end.exit_code, reason })
+    if end.exit_code == 0 && init_containers.any(|init| init.name == container.name && init.restart_policy.is_none()) {
+        return None;
+    }
+    Some(Exit {
+        container: container.name.clone(),
+        id: bare_id(end.container_id.as_ref()?)?,
+        code: end.exit_code,
+        reason: one_line(end.reason.as_deref().unwrap_or_default()),
+    })
 }
 
+/// What a run's history keeps about a pod.
 pub(crate) fn state(pod: &Pod) -> PodState {
-    let status = pod.status.clone().unwrap_or_default();
-    let states = status.container_statuses.iter().flatten().filter_map(|container| container.state.clone());
-    let mut reasons =
-        states.filter_map(|state| state.waiting.and_then(|it| it.reason).or(state.terminated.and_then(|it| it.reason)));
-    let terminating = pod.metadata.deletion_timestamp.as_ref().map(|_| "Terminating".to_owned());
-    let running = containers(pod).filter(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
+    let running = containers(pod).filter(|container| is_running(container));
     PodState {
         name: pod.metadata.name.clone().unwrap_or_default(),
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         owner: owner(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
         ready: is_serving(pod),
-        active: !has_ended(pod) && terminating.is_none(),
-        status: one_line(&terminating.or(status.reason).or(reasons.next()).or(status.phase).unwrap_or_default()),
+        active: !has_ended(pod) && pod.metadata.deletion_timestamp.is_none(),
+        status: one_line(short_status(pod).unwrap_or_default()),
         restarts: containers(pod).map(|container| container.restart_count).sum(),
         claims: volumes(pod).iter().filter_map(Volume::claim).map(str::to_owned).collect(),
         exits: containers(pod).filter_map(|container| exit(pod, container)).collect(),
-        containers: running
-            .filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned()))
-            .collect(),
+        containers: running.filter_map(|container| bare_id(container.container_id.as_ref()?)).collect(),
     }
+}
+
+/// One word like that in the column STATUS of `kubectl get pods`.
+fn short_status(pod: &Pod) -> Option<&str> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return Some("Terminating");
+    }
+    let status = pod.status.as_ref()?;
+    let container_reason = status.container_statuses.iter().flatten().find_map(|container| {
+        let state = container.state.as_ref()?;
+        let waiting = state.waiting.as_ref().and_then(|waiting| waiting.reason.as_deref());
+        waiting.or_else(|| state.terminated.as_ref()?.reason.as_deref())
+    });
+    status.reason.as_deref().or(container_reason).or(status.phase.as_deref())
 }
 
 /// Whether the pod has started, and none of its containers has stopped since.
 pub(super) fn runs_completely(pod: &Pod) -> bool {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
-    let runs = |container: &ContainerStatus| container.state.as_ref().is_some_and(|state| state.running.is_some());
-    pod.metadata.deletion_timestamp.is_none() && !has_ended(pod) && !statuses.is_empty() && statuses.iter().all(runs)
+    pod.metadata.deletion_timestamp.is_none() && !has_ended(pod) && !statuses.is_empty() && statuses.iter().all(is_running)
 }
 
 /// What Kubernetes says about a pod that cannot start. A container that has never run has no log, so nothing else explains it.
 /// A termination message may be the end of a log, so the caller must mask the text, and only then shorten it.
 pub(crate) fn obstacle(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let unscheduled = status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
-    let describe = |reason: &Option<String>, message: &Option<String>| {
-        Some([reason.as_deref(), Some(message.as_deref()?)].into_iter().flatten().collect::<Vec<_>>().join(": "))
+    let mut conditions = status.conditions.iter().flatten();
+    let unscheduled = conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
+    unscheduled
+        .and_then(|condition| explanation(condition.reason.as_deref(), condition.message.as_deref()))
+        .or_else(|| explanation(status.reason.as_deref(), status.message.as_deref()))
+        .or_else(|| containers(pod).find_map(container_obstacle))
+}
+
+/// Why a container does not run: how it has failed, or else what it waits for.
+fn container_obstacle(container: &ContainerStatus) -> Option<String> {
+    let state = container.state.as_ref().filter(|state| state.running.is_none())?;
+    let end = state.terminated.as_ref().or(container.last_state.as_ref().and_then(|last| last.terminated.as_ref()));
+    let why = if let Some(end) = end.filter(|end| end.exit_code != 0) {
+        let message = end.message.clone().unwrap_or_else(|| format!("exit code {}", end.exit_code));
+        explanation(end.reason.as_deref(), Some(&message))?
+    } else {
+        let waiting = state.waiting.as_ref()?;
+        explanation(waiting.reason.as_deref(), waiting.message.as_deref())?
     };
-    let of_container = |container: &ContainerStatus| {
-        let state = container.state.as_ref().filter(|state| state.running.is_none())?;
-        let end = state.terminated.as_ref().or(container.last_state.as_ref().and_then(|last| last.terminated.as_ref()));
-        let why = match end.filter(|end| end.exit_code != 0) {
-            Some(ContainerStateTerminated { reason, message, exit_code, .. }) => {
-                describe(reason, &message.clone().or(Some(format!("exit code {exit_code}"))))
-            }
-            None => state.waiting.as_ref().and_then(|waiting| describe(&waiting.reason, &waiting.message)),
-        };
-        Some(format!("container {}: {}", container.name, why?))
-    };
-    let of_pod = unscheduled.and_then(|it| describe(&it.reason, &it.message)).or(describe(&status.reason, &status.message));
-    of_pod.or_else(|| containers(pod).find_map(of_container))
+    Some(format!("container {}: {why}", container.name))
+}
+
+/// Joins a reason and a message of Kubernetes. A reason without a message explains nothing.
+fn explanation(reason: Option<&str>, message: Option<&str>) -> Option<String> {
+    let message = message?;
+    Some(reason.map_or_else(|| message.to_owned(), |reason| format!("{reason}: {message}")))
 }
 
 /// The volumes in which the pod can keep data through a reboot.
 pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let is_read_only = |name: &str| {
-        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten()).filter(|mount| mount.name == name);
-        mounts.map(|mount| mount.read_only == Some(true)).min() == Some(true)
-    };
-    let describe = |volume: &k8s_openapi::api::core::v1::Volume| {
-        let name = &volume.name;
-        if let Some(claim) = &volume.persistent_volume_claim {
-            Some(Volume::Claim(claim.claim_name.clone()))
-        } else if volume.ephemeral.is_some() {
-            Some(Volume::Claim(format!("{}-{name}", pod.metadata.name.as_ref()?)))
-        } else if let Some(host) = &volume.host_path {
-            Some(Volume::HostPath(one_line(&host.path)))
-        } else if let Some(directory) = &volume.empty_dir {
-            directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::EmptyDir(name.clone()))
-        } else {
-            (volume.nfs.is_some() || volume.iscsi.is_some() || volume.csi.is_some())
-                .then(|| Volume::Other(format!("volume {name}")))
-        }
-    };
-    spec.volumes.iter().flatten().filter(|volume| !is_read_only(&volume.name)).filter_map(describe).collect()
+    let declared = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    declared.filter(|volume| !is_read_only(pod, &volume.name)).filter_map(|volume| storage_of(pod, volume)).collect()
 }
 
-/// `None` unless the pod has a running container, and is not being deleted.
+/// Whether the volume is mounted, and no container can write to it.
+fn is_read_only(pod: &Pod, volume: &str) -> bool {
+    let all_mounts = container_specs(pod).flat_map(|container| container.volume_mounts.iter().flatten());
+    let mut mounts = all_mounts.filter(|mount| mount.name == volume).peekable();
+    mounts.peek().is_some() && mounts.all(|mount| mount.read_only == Some(true))
+}
+
+/// Where a volume keeps its data. Returns `None` for a volume that is not on any disk, such as a ConfigMap.
+fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Volume> {
+    let name = &volume.name;
+    if let Some(claim) = &volume.persistent_volume_claim {
+        Some(Volume::Claim(claim.claim_name.clone()))
+    } else if volume.ephemeral.is_some() {
+        Some(Volume::Claim(format!("{}-{name}", pod.metadata.name.as_ref()?)))
+    } else if let Some(host) = &volume.host_path {
+        Some(Volume::HostPath(one_line(&host.path)))
+    } else if let Some(directory) = &volume.empty_dir {
+        directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::EmptyDir(name.clone()))
+    } else if volume.nfs.is_some() || volume.iscsi.is_some() || volume.csi.is_some() {
+        Some(Volume::Other(format!("volume {name}")))
+    } else {
+        None
+    }
+}
+
+/// The pod as a possible target of a fault. Returns `None` if it has no running container, or is being deleted.
 pub(crate) fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
-    let (volumes, is_static) = (volumes(pod), is_mirror(pod));
-    let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None, volumes, is_static })
+    if !active || containers.is_empty() {
+        return None;
+    }
+    let target =
+        TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
+    Some(PodView { pod: target, owner, is_match, replica: None, volumes: volumes(pod), is_static: is_mirror(pod) })
 }
 
 /// Like `view`, with the pod's number among the pods that match a selector.
@@ -161,38 +215,45 @@ pub(crate) fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
     Some(PodView { replica: replicas.iter().position(is_same), ..view(pod, matching.iter().any(is_same))? })
 }
 
-/// Never returns. The caller must mask and shorten the events.
+/// Returns `OBJECT: REASON: MESSAGE`. The caller must mask and shorten it.
+pub(crate) fn describe_event(event: Event) -> String {
+    [event.involved_object.name, event.reason, event.message].map(Option::unwrap_or_default).join(": ")
+}
+
+/// Reports the events about these namespaces and about the whole cluster. It never returns. The caller must mask and shorten them.
 pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(String) + Sync)) {
-    let describe = |Event { involved_object: object, reason, message, .. }: Event| {
-        if object.namespace.is_none_or(|own| namespaces.contains(&own)) {
-            let [name, reason, message] = [object.name, reason, message].map(Option::unwrap_or_default);
-            on_event(format!("{name}: {reason}: {message}"));
+    let report = |event: Event| {
+        if event.involved_object.namespace.as_ref().is_none_or(|namespace| namespaces.contains(namespace)) {
+            on_event(describe_event(event));
         }
     };
     let mut position = String::new();
     loop {
-        let _ = api.watch_events(&mut position, describe).await;
+        let _ = api.watch_events(&mut position, report).await;
         cluster_time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+/// The last log lines of the pods that look worst, by `POD/CONTAINER (STATUS)`.
 pub async fn last_logs(api: &Api, mut pods: Vec<Pod>, secrets: &Secrets) -> BTreeMap<String, Vec<String>> {
     let api = &api.within(Duration::from_secs(5));
     pods.sort_by_key(|pod| (has_ended(pod), is_serving(pod), -state(pod).restarts));
-    let containers = pods.iter().flat_map(|pod| {
-        let all = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        all.map(|container| (state(pod), pod.metadata.namespace.as_deref().unwrap_or_default(), &container.name))
-    });
-    let logs = containers.take(MAX_LOGS).map(async |(pod, namespace, container)| {
-        let tail = |run| api.log_tail(namespace, &pod.name, container, LOG_LINES, run);
-        let text = match tail(ContainerRun::Current).await {
-            Ok(text) if !text.is_empty() => text,
-            current => tail(ContainerRun::Previous).await.or(current).unwrap_or_else(|error| error.to_string()),
-        };
-        (format!("{}/{container} ({})", pod.name, pod.status), secrets.mask(&text).lines().map(one_line).collect())
+    let containers = pods.iter().flat_map(|pod| container_specs(pod).map(move |container| (pod, &container.name)));
+    let logs = containers.take(MAX_LOGS).map(async |(pod, container)| {
+        let PodState { name, status, .. } = state(pod);
+        let text = log_tail(api, pod.metadata.namespace.as_deref().unwrap_or_default(), &name, container).await;
+        (format!("{name}/{container} ({status})"), secrets.mask(&text).lines().map(one_line).collect())
     });
     join_all(logs).await.into_iter().collect()
+}
+
+/// The end of the container's log. Without one, it is the log of the previous instance, or else the error of the request.
+async fn log_tail(api: &Api, namespace: &str, pod: &str, container: &str) -> String {
+    let tail = |run| api.log_tail(namespace, pod, container, LOG_LINES, run);
+    match tail(ContainerRun::Current).await {
+        Ok(text) if !text.is_empty() => text,
+        current => tail(ContainerRun::Previous).await.or(current).unwrap_or_else(|error| error.to_string()),
+    }
 }
 
 #[cfg(test)]
@@ -231,7 +292,8 @@ mod tests {
     #[test]
     fn a_pod_that_ends_well_has_finished_its_work_unless_it_was_deleted() {
         let owner_if_deleted = |at: Option<&str>| {
-            let (metadata, spec) = (json!({ "name": "db", "deletionTimestamp": at }), json!({ "restartPolicy": "Never" }));
+            let metadata = json!({ "name": "db", "deletionTimestamp": at });
+            let spec = json!({ "restartPolicy": "Never" });
             owner(
                 &serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": { "phase": "Succeeded" } }))
                     .expect("a pod"),

@@ -1,6 +1,7 @@
 //! Asks whether the application works: over HTTP, HTTPS or TCP, with a command, or by a Kubernetes condition.
 
 use super::cluster_network::ClusterNetwork;
+use super::conditions::holds;
 use super::http_probe::HttpProbe;
 use super::shell::Shell;
 use crate::file::application::Probe;
@@ -21,9 +22,9 @@ use std::time::Duration;
 pub(super) struct Prober {
     pub probe: Probe,
     router: Arc<Router>,
-    /// In a sandbox of its own if the probe is a command.
+    /// The shell is in a sandbox of its own if the probe is a command.
     shell: Shell,
-    /// Also for `tcp`. The error: a reference has no value.
+    /// The client of an `http` or `tcp` probe. It is an error while a reference in the probe has no value.
     http: Mutex<Result<Option<Arc<HttpProbe>>, Failure>>,
     turns: AtomicUsize,
     has_passed: AtomicBool,
@@ -49,15 +50,17 @@ impl Prober {
     pub(crate) fn log_in_with(&self, secrets: &SecretData) {
         let mut http = lock(&self.http);
         let earlier = http.clone().ok().flatten();
-        let probe_for = |request| match &earlier {
-            Some(earlier) => earlier.with_request(request),
-            None => HttpProbe::new(request, self.router.clone()),
+        *http = match self.probe.request(&|reference| reference.resolve(secrets)) {
+            Ok(Some(request)) => Ok(Some(Arc::new(match earlier {
+                Some(earlier) => earlier.with_request(request),
+                None => HttpProbe::new(request, self.router.clone()),
+            }))),
+            Ok(None) => Ok(None),
+            Err(why) => Err(Failure::user(why)),
         };
-        let request = self.probe.request(&|reference| reference.resolve(secrets)).map_err(Failure::user);
-        *http = request.map(|request| request.map(probe_for).map(Arc::new));
     }
 
-    /// Returns the response or the output.
+    /// Tries the probe once, and checks the answer against its `contains`. Returns the response or the output.
     pub(crate) async fn attempt(&self, timeout: Duration) -> Result<String, Failure> {
         let output = self.ask(self.turns.fetch_add(1, Relaxed), timeout).await.map_err(|failure| match failure.blame {
             // The command of a probe speaks for the application, and an address that has worked is no typo.
@@ -73,6 +76,7 @@ impl Prober {
         Ok(output)
     }
 
+    /// Asks the application in the way of this kind of probe. `turn` chooses among the endpoints that a Service hides.
     async fn ask(&self, turn: usize, timeout: Duration) -> Result<String, Failure> {
         let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
         let http = lock(&self.http).clone()?;
@@ -91,7 +95,7 @@ impl Prober {
         }
     }
 
-    /// kubectl knows all kinds of objects, including custom resources.
+    /// Reads the objects with kubectl, because it knows all kinds, including custom resources.
     async fn check_condition(&self, condition: &str, objects: &[String], timeout: Duration) -> Result<(), Failure> {
         let words: Vec<String> = objects.iter().map(|word| quote(word)).collect();
         let line = format!("kubectl get --ignore-not-found --output=json {}", words.join(" "));
@@ -103,54 +107,10 @@ impl Prober {
     }
 }
 
-/// Whether all objects have the condition, as in `kubectl wait --for=condition=NAME[=STATUS]`. `found`: one object, or a list.
-/// In a list, pods of Jobs and pods that have ended do not count, because they will never be ready again.
-fn holds(condition: &str, found: &Value) -> Result<(), String> {
-    let (wanted, status) = condition.split_once('=').unwrap_or((condition, "True"));
-    let is = |value: &Value, text: &str| value.as_str().is_some_and(|value| value.eq_ignore_ascii_case(text));
-    let is_temporary = |object: &&Value| {
-        let of_a_job = object["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(|owner| owner["kind"] == "Job");
-        object["kind"] == "Pod" && (of_a_job || ["Succeeded", "Failed"].iter().any(|phase| object["status"]["phase"] == *phase))
-    };
-    let objects: Vec<&Value> = match found["items"].as_array() {
-        Some(items) => items.iter().filter(|object| !is_temporary(object)).collect(),
-        None => Vec::from_iter(found.is_object().then_some(found)),
-    };
-    let has_it = |object: &Value| {
-        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-        conditions.find(|condition| is(&condition["type"], wanted)).is_some_and(|condition| {
-            let observed = condition["observedGeneration"].as_i64().or(object["status"]["observedGeneration"].as_i64());
-            is(&condition["status"], status)
-                && observed.is_none_or(|observed| Some(observed) >= object["metadata"]["generation"].as_i64())
-        })
-    };
-    match objects.iter().find(|object| !has_it(object)) {
-        Some(object) => Err(format!("{} is not {condition}", object["metadata"]["name"].as_str().unwrap_or_default())),
-        None if objects.is_empty() => Err("no object matches".to_owned()),
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn a_condition_ignores_the_pods_of_jobs_but_needs_some_object() {
-        let pod = |name: &str, owner: &str, ready: &str| {
-            let status = json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": ready }] });
-            json!({ "kind": "Pod", "metadata": { "name": name, "ownerReferences": [{ "kind": owner }] }, "status": status })
-        };
-        let (web, job, down) =
-            (pod("web-0", "StatefulSet", "True"), pod("migration", "Job", "False"), pod("web-1", "StatefulSet", "False"));
-        assert_eq!(holds("ready", &json!({ "items": [web, job] })), Ok(()));
-        assert_eq!(holds("Ready", &json!({ "items": [web, down] })), Err("web-1 is not Ready".to_owned()));
-        assert_eq!(holds("Ready=false", &down), Ok(()));
-        assert!(holds("Ready", &json!({ "items": [job] })).is_err() && holds("Ready", &Value::Null).is_err());
-        let outdated = json!({ "metadata": { "generation": 2 }, "status": { "observedGeneration": 1, "conditions": web["status"]["conditions"] } });
-        assert!(holds("Ready", &outdated).is_err());
-    }
 
     #[test]
     fn a_selector_in_a_condition_is_one_argument() {

@@ -1,20 +1,23 @@
 //! Which pods belong to the application, and what they are called in a run's history.
 
-use super::owners::{Resources, condition, is_autoscaled, is_managed, outdated_pods, sizes, text};
-use super::pods::{self, WORKLOADS};
+use super::custom_resources::Resources;
+use super::managers::{is_autoscaled, is_managed};
+use super::pods;
+use super::workloads::WorkloadObject;
 use crate::file::drill::Drill;
 use crate::file::references::SecretData;
 use crate::history::failure::Failure;
 use crate::history::pods::{Frame, PodState, Workload};
 use crate::network::names::pod_ip;
 use futures::future::try_join_all;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use ktcw_adapters::kube::objects::{node_name, ready_condition};
-use ktcw_adapters::kube::{Api, ApiError, retry_read};
-use ktcw_engine::observe::addon_warnings::elements;
+use ktcw_adapters::kube::{Api, ApiError, Watchable, retry_read};
 use ktcw_fault::model::view::PodView;
 use ktcw_model::plural::counted;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The part of the cluster that counts as the application.
@@ -23,7 +26,8 @@ use std::collections::BTreeSet;
 /// cannot be reached in time, or with [`ApiError::Status`] if it refuses the request.
 #[derive(Debug, Clone)]
 pub struct Scope {
-    /// Not empty. Objects of the first are known by their plain names, and all others as `NAME.NAMESPACE`.
+    /// The namespaces, of which there is at least one. Objects in the first are known by their plain names, and all others as
+    /// `NAME.NAMESPACE`.
     pub namespaces: Vec<String>,
     /// A label selector for pods that are not ready by design.
     pub unready: Option<String>,
@@ -38,28 +42,44 @@ fn blame(selector: &str, error: ApiError) -> Failure {
 }
 
 /// The pods that get a Service's connections. If none is ready, as during a fault, all of its pods.
-fn endpoint_pods(slices: &[Value], mut pods: Vec<Pod>) -> Vec<Pod> {
-    let endpoints = slices.iter().flat_map(|slice| elements(&slice["endpoints"]));
-    let (ready, others): (Vec<&Value>, Vec<&Value>) = endpoints.partition(|endpoint| endpoint["conditions"]["ready"] != false);
-    let addresses: Vec<&Value> =
-        if ready.is_empty() { others } else { ready }.iter().flat_map(|it| elements(&it["addresses"])).collect();
-    pods.retain(|pod| pod_ip(pod).is_some_and(|ip| addresses.iter().any(|address| **address == ip.to_string())));
+fn endpoint_pods(slices: &[EndpointSlice], mut pods: Vec<Pod>) -> Vec<Pod> {
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let (ready, others): (Vec<&Endpoint>, Vec<&Endpoint>) =
+        endpoints.partition(|endpoint| endpoint.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
+    let chosen = if ready.is_empty() { others } else { ready };
+    pods.retain(|pod| pod_ip(pod).is_some_and(|ip| chosen.iter().any(|endpoint| endpoint.addresses.contains(&ip.to_string()))));
     pods
 }
 
 impl Scope {
-    /// From the drill's keys `namespace`, `other_namespaces` and `unready`.
+    /// The scope that the drill's keys `namespace`, `other_namespaces` and `unready` describe.
     pub fn of(drill: &Drill) -> Scope {
         Scope { namespaces: drill.namespaces(), unready: drill.unready.clone() }
     }
 
+    /// Whether the object is in one of the application's namespaces.
+    pub(crate) fn contains(&self, object: &ObjectMeta) -> bool {
+        object.namespace.as_ref().is_some_and(|namespace| self.namespaces.contains(namespace))
+    }
+
+    /// What an object is called in a run's history.
+    pub(crate) fn name_of(&self, object: &ObjectMeta) -> String {
+        self.qualify(object.name.as_deref().unwrap_or_default(), object.namespace.as_deref())
+    }
+
+    /// What an owner of pods is called in a run's history, such as `StatefulSet/db`.
+    fn owner_name(&self, kind: &str, owner: &ObjectMeta) -> String {
+        format!("{kind}/{}", self.name_of(owner))
+    }
+
+    /// Appends the namespace to a name, unless it is the application's first one.
     pub(crate) fn qualify(&self, name: &str, namespace: Option<&str>) -> String {
         namespace
             .filter(|namespace| *namespace != self.namespaces[0])
             .map_or_else(|| name.to_owned(), |other| format!("{name}.{other}"))
     }
 
-    /// The reverse of `qualify`: the name and the namespace.
+    /// The reverse of `qualify`. Returns the name and the namespace.
     pub(super) fn split<'a>(&'a self, name: &'a str) -> (&'a str, &'a str) {
         name.rsplit_once('.')
             .filter(|(_, last)| self.namespaces[1..].iter().any(|other| other == last))
@@ -74,30 +94,12 @@ impl Scope {
         Ok(try_join_all(self.namespaces.iter().map(|namespace| api.pods_in(namespace, selector))).await?.concat())
     }
 
-    /// The objects of a namespaced resource. `group`: such as `/api/v1` or `/apis/apps/v1`.
-    ///
-    /// # Errors
-    /// See [`Scope`]. The API refuses a group or a resource that it does not know.
-    pub async fn objects(&self, api: &Api, group: &str, resource: &str) -> Result<Vec<Value>, ApiError> {
-        let list = async |namespace| api.list(&format!("{group}/namespaces/{namespace}/{resource}")).await;
-        Ok(try_join_all(self.namespaces.iter().map(list)).await?.concat())
-    }
-
-    /// The Deployments, StatefulSets and DaemonSets, in the order of `WORKLOADS`.
-    ///
-    /// # Errors
-    /// One of the three lists has failed; see [`Scope`].
-    pub async fn workloads(&self, api: &Api) -> Result<Vec<Vec<Value>>, ApiError> {
-        try_join_all(
-            WORKLOADS.map(async |(kind, _)| self.objects(api, "/apis/apps/v1", &format!("{}s", kind.to_lowercase())).await),
-        )
-        .await
+    /// The objects of a built-in kind.
+    pub(super) async fn list<K: Watchable<Scope = NamespaceResourceScope>>(&self, api: &Api) -> Result<Vec<K>, ApiError> {
+        Ok(try_join_all(self.namespaces.iter().map(|namespace| api.list_in::<K>(namespace))).await?.concat())
     }
 
     /// All Secrets with their values.
-    ///
-    /// # Errors
-    /// See [`Scope`].
     pub async fn secrets(&self, api: &Api) -> Result<SecretData, ApiError> {
         let lists = try_join_all(self.namespaces.iter().map(|namespace| retry_read(|| api.secrets_in(namespace)))).await?;
         let mut all = SecretData::new();
@@ -125,11 +127,13 @@ impl Scope {
         };
         let matching = matching.map_err(|error| blame(selector, error))?;
         let matching: Vec<&Pod> = matching.iter().collect();
-        let view = |pod: &Pod| {
-            let view = pods::view_among(pod, &matching)?;
-            Some(PodView { owner: self.state(pod, &BTreeSet::new()).owner, ..view })
-        };
-        Ok(retry_read(|| self.pods(api, "")).await.map_err(Failure::ours)?.iter().filter_map(view).collect())
+        let mut views = Vec::new();
+        for pod in &retry_read(|| self.pods(api, "")).await.map_err(Failure::ours)? {
+            if let Some(view) = pods::view_among(pod, &matching) {
+                views.push(PodView { owner: self.state(pod, &BTreeSet::new()).owner, ..view });
+            }
+        }
+        Ok(views)
     }
 
     /// Asks the Service's endpoints instead of its selector, because some operators write them by themselves.
@@ -138,12 +142,16 @@ impl Scope {
         let query = format!("endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D{name}");
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/{query}");
         let (slices, pods) = tokio::try_join!(api.list(&path), self.pods(api, ""))?;
+        let slices: Vec<EndpointSlice> = serde_json::from_value(slices.into())
+            .map_err(|error| ApiError::Invalid { what: format!("the response for {path}"), reason: error.to_string() })?;
         Ok(endpoint_pods(&slices, pods))
     }
 
-    /// `unready`: see `unready_pods`.
+    /// The state of a pod, with qualified names. A pod whose UID is in `unready` (see `unready_pods`) counts as ready while it
+    /// runs.
     pub(crate) fn state(&self, pod: &Pod, unready: &BTreeSet<String>) -> PodState {
-        let (state, namespace) = (pods::state(pod), pod.metadata.namespace.as_deref());
+        let state = pods::state(pod);
+        let namespace = pod.metadata.namespace.as_deref();
         PodState {
             name: self.qualify(&state.name, namespace),
             owner: state.owner.as_ref().map(|owner| self.qualify(owner, namespace)),
@@ -153,49 +161,50 @@ impl Scope {
         }
     }
 
-    /// A frame without pods and nodes. `lists`: the workloads, in the order of `WORKLOADS`.
-    pub(crate) fn describe_owners(&self, lists: &[Vec<Value>], resources: &Resources) -> Frame {
-        let name_of = |kind: &str, object: &Value| {
-            format!("{kind}/{}", self.qualify(text(object, "/metadata/name"), object["metadata"]["namespace"].as_str()))
-        };
+    /// Describes the owners of pods: their sizes, what keeps each from being complete, and the custom resource at the top of each.
+    /// The frame has neither pods nor nodes.
+    pub(crate) fn describe_owners(&self, workloads: &[WorkloadObject], resources: &Resources) -> Frame {
         let mut frame = Frame::default();
-        let mut add = |name: &str, object: &Value, problem: Option<String>| {
-            frame.roots.extend(resources.root_of(object).map(|root| (name.to_owned(), name_of(text(root, "/kind"), root))));
-            frame.incomplete.extend(problem.map(|problem| (name.to_owned(), format!("{name} {problem}"))));
-        };
-        for ((kind, path), list) in WORKLOADS.into_iter().zip(lists) {
-            for object in list {
-                let replicas = object.pointer(path).and_then(Value::as_u64).and_then(|count| count.try_into().ok()).unwrap_or(0);
-                let (name, outdated) = (name_of(kind, object), outdated_pods(kind, object) as usize);
-                add(
-                    &name,
-                    object,
-                    (outdated > 0).then(|| format!("has not finished its rollout ({} left)", counted(outdated, "old pod"))),
-                );
-                let is_autoscaled = is_autoscaled(object) || resources.root_of(object).is_some_and(is_autoscaled);
-                frame.workloads.insert(name, Workload { replicas, is_managed: is_managed(object), is_autoscaled });
-            }
+        for workload in workloads {
+            self.add_workload(&mut frame, workload, resources);
         }
         for resource in resources.objects.values() {
-            let name = name_of(text(resource, "/kind"), resource);
-            add(
-                &name,
-                resource,
-                condition(resource, &["Ready", "Available"], "False").map(|why| format!("is not ready ({why})")),
-            );
-            frame.resources.insert(name, sizes(&resource["spec"], ""));
+            let name = self.owner_name(&resource.kind, &resource.metadata);
+            if let Some(root) = resources.root_of(&resource.metadata) {
+                frame.roots.insert(name.clone(), self.owner_name(&root.kind, &root.metadata));
+            }
+            if let Some(why) = resource.why_not_ready() {
+                frame.incomplete.insert(name.clone(), format!("{name} is not ready ({why})"));
+            }
+            frame.resources.insert(name, resource.sizes());
         }
         frame
     }
 
-    /// A frame without its pods. Brings `resources` up to date.
+    fn add_workload(&self, frame: &mut Frame, workload: &WorkloadObject, resources: &Resources) {
+        let metadata = workload.metadata();
+        let name = self.owner_name(workload.kind(), metadata);
+        let root = resources.root_of(metadata);
+        if let Some(root) = root {
+            frame.roots.insert(name.clone(), self.owner_name(&root.kind, &root.metadata));
+        }
+        let outdated = workload.outdated_pods();
+        if outdated > 0 {
+            let problem = format!("{name} has not finished its rollout ({} left)", counted(outdated, "old pod"));
+            frame.incomplete.insert(name.clone(), problem);
+        }
+        let is_autoscaled = is_autoscaled(metadata) || root.is_some_and(|root| is_autoscaled(&root.metadata));
+        frame.workloads.insert(name, Workload { replicas: workload.replicas(), is_managed: is_managed(metadata), is_autoscaled });
+    }
+
+    /// Reads everything for a frame except its pods, and brings `resources` up to date.
     pub(super) async fn owners_and_nodes(&self, api: &Api, pods: &[Pod], resources: &mut Resources) -> Result<Frame, ApiError> {
-        let (lists, nodes) = tokio::try_join!(self.workloads(api), api.nodes())?;
-        let replicas = pods.iter().filter(|pod| pods::owner(pod).is_some()).map(|pod| json!({ "metadata": pod.metadata }));
-        let children = replicas.chain(lists.concat()).collect();
+        let (workloads, nodes) = tokio::try_join!(WorkloadObject::list_in(api, self), api.nodes())?;
+        let replicas = pods.iter().filter(|pod| pods::owner(pod).is_some()).map(|pod| &pod.metadata);
+        let children = replicas.chain(workloads.iter().map(WorkloadObject::metadata)).cloned().collect();
         resources.refresh(api, children).await?;
         let not_ready = nodes.iter().filter(|node| ready_condition(node).is_none_or(|ready| ready.status != "True"));
-        Ok(Frame { not_ready_nodes: not_ready.filter_map(node_name).collect(), ..self.describe_owners(&lists, resources) })
+        Ok(Frame { not_ready_nodes: not_ready.filter_map(node_name).collect(), ..self.describe_owners(&workloads, resources) })
     }
 }
 
@@ -210,7 +219,8 @@ mod tests {
             let pod = |n| json!({ "metadata": { "name": format!("db-{n}") }, "status": { "podIP": format!("10.0.0.{n}") } });
             let endpoint = |n: usize| json!({ "addresses": [format!("10.0.0.{n}")], "conditions": { "ready": ready[n] } });
             let pods = serde_json::from_value(json!([pod(0), pod(1), pod(2)])).expect("pods");
-            let found = endpoint_pods(&[json!({ "endpoints": [endpoint(0), endpoint(1)] })], pods);
+            let slice = serde_json::from_value(json!({ "endpoints": [endpoint(0), endpoint(1)] })).expect("a slice");
+            let found = endpoint_pods(&[slice], pods);
             found.into_iter().filter_map(|pod| pod.metadata.name).collect::<Vec<_>>().join(" ")
         };
         assert_eq!([behind([false, true]), behind([false, false])], ["db-1", "db-0 db-1"]);

@@ -23,13 +23,13 @@ pub struct Shell {
     pub directory: PathBuf,
     /// Variables in addition to those of this program. A later entry overrides an earlier one.
     pub environment: Vec<(OsString, OsString)>,
-    /// The user as whom commands run. `None`: the same as this program.
+    /// The user as whom commands run, if that is not the user of this program.
     pub caller: Option<Caller>,
-    /// `None`: commands run in this program's own network.
+    /// The sandbox in which commands run. Without one, they run in this program's own network.
     pub sandbox: Option<Arc<Sandbox>>,
 }
 
-/// Dropping it kills the command, and everything that it has started.
+/// A running command. Dropping it kills the command, and everything that it has started.
 struct Process {
     child: Child,
     group: Option<Pid>,
@@ -60,6 +60,7 @@ impl Shell {
         Ok(command)
     }
 
+    /// Starts a line in a process group of its own, with pipes for all three streams.
     fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
         let mut command = self.command().map_err(Failure::ours)?;
         command.args(["/bin/sh", "-ec", line]).process_group(0);
@@ -69,6 +70,7 @@ impl Shell {
         Ok((Process { group: child.id().map(|id| Pid::from_raw(id.cast_signed())), child }, output, errors))
     }
 
+    /// Starts a client, which runs until its pipes are dropped.
     pub(crate) fn start(&self, line: &str) -> Result<ClientPipes, Failure> {
         let (mut process, output, errors) = self.spawn(line)?;
         let input = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
@@ -97,7 +99,10 @@ impl Shell {
         self.execute(line, String::new(), timeout, |code| !matches!(code, Some(126 | 127))).await
     }
 
-    /// `blames_application` gets the exit code, or `None` after a signal or the timeout.
+    /// Runs a line to its end or to the timeout, with `input` on its standard input. Returns its standard output.
+    ///
+    /// If it fails, `blames_application` decides whether the application or the user is responsible. It gets the exit code, or
+    /// `None` after a signal or the timeout.
     async fn execute(
         &self,
         line: &str,
@@ -109,7 +114,8 @@ impl Shell {
         let mut stdin = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
         // The command need not read its input.
         let feeding = async move { stdin.write_all(input.as_bytes()).await.is_ok() };
-        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let mut output = Vec::new();
+        let mut errors = Vec::new();
         // Background processes must end with the command, because they would keep its pipes open.
         let status = async move {
             let status = process.child.wait().await;
@@ -119,7 +125,8 @@ impl Shell {
         let all = async { tokio::join!(status, feeding, keep_end(stdout, &mut output), keep_end(stderr, &mut errors)).0 };
         let (code, message) = match cluster_time::timeout(timeout, all).await {
             Ok(Ok(status)) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
-            Ok(status) => status.map(|status| (status.code(), status.to_string())).map_err(Failure::ours)?,
+            Ok(Ok(status)) => (status.code(), status.to_string()),
+            Ok(Err(error)) => return Err(Failure::ours(error)),
             Err(_) => (None, format!("it did not end within {}", human(timeout))),
         };
         let failure = if blames_application(code) { Failure::application(message) } else { Failure::user(message) };
@@ -134,8 +141,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
-        let (shell, minute) =
-            (Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None }, Duration::from_secs(60));
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let minute = Duration::from_secs(60);
         assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
         let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
         assert_eq!((failure.to_string(), failure.with_its_output()), ("exit status: 1".into(), "exit status: 1\n    why".into()));

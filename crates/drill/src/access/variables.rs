@@ -1,6 +1,6 @@
 //! Tells the user's programs which Services and pods the application has. No I/O.
 
-use super::pods::owner;
+use super::pods::{container_specs, owner};
 use super::scope::Scope;
 use crate::network::names::{DOMAIN, Key, Names, alias, cluster_ip, pod_ip, tcp_ports};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
@@ -23,6 +23,7 @@ fn pods<'a>(names: &'a Names, scope: &Scope) -> impl Iterator<Item = (&'a Key, &
         .filter(|((namespace, _), pod)| scope.namespaces.contains(namespace) && owner(pod).is_some() && !has_ended(pod))
 }
 
+/// The port on the pods that a Service's port leads to. Returns `None` if the Service gives only its name.
 fn target_number(port: &ServicePort) -> Option<i32> {
     match port.target_port {
         Some(IntOrString::Int(number)) => Some(number),
@@ -31,27 +32,35 @@ fn target_number(port: &ServicePort) -> Option<i32> {
     }
 }
 
-/// Nothing translates the ports of a headless Service, so its clients need those of the pods.
+/// The ports that clients of a Service must use. Nothing translates the ports of a headless Service, so its clients need those of
+/// the pods.
 fn service_ports<'a>(names: &Names, service: &'a Service) -> Vec<Port<'a>> {
     let is_headless = cluster_ip(service).is_none() && alias(service).is_none();
-    let of_pods = |port| {
-        let listed = names.ready_endpoints(service, 0).iter().find_map(|endpoint| endpoint.address(port));
-        listed.map(|address| address.port().into()).or(target_number(port))
-    };
-    tcp_ports(service).map(|port| (of_pods(port).filter(|_| is_headless).unwrap_or(port.port), port.name.as_deref())).collect()
+    let mut ports = Vec::new();
+    for port in tcp_ports(service) {
+        let number = if is_headless { port_of_pods(names, service, port).unwrap_or(port.port) } else { port.port };
+        ports.push((number, port.name.as_deref()));
+    }
+    ports
+}
+
+/// The port on the pods according to the Service's endpoints, or else according to its specification.
+fn port_of_pods(names: &Names, service: &Service, port: &ServicePort) -> Option<i32> {
+    let listed = names.ready_endpoints(service, 0).iter().find_map(|endpoint| endpoint.address(port));
+    listed.map(|address| address.port().into()).or(target_number(port))
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {
-    let has = |(key, value): (&String, &String)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value);
+    let has_label =
+        |(key, value): (&String, &String)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value);
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     service.metadata.namespace == pod.metadata.namespace
-        && selector.is_some_and(|terms| !terms.is_empty() && terms.iter().all(has))
+        && selector.is_some_and(|terms| !terms.is_empty() && terms.iter().all(has_label))
 }
 
 /// The ports that the pod declares, and then those that only its Services name.
 fn pod_ports<'a>(names: &'a Names, pod: &'a Pod) -> Vec<Port<'a>> {
-    let containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let declared = containers.flat_map(|container| container.ports.iter().flatten());
+    let declared = container_specs(pod).flat_map(|container| container.ports.iter().flatten());
     let declared = declared.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
     let mut ports: Vec<Port> = declared.map(|port| (port.container_port, port.name.as_deref())).collect();
     for port in names.services.values().filter(|service| selects(service, pod)).flat_map(tcp_ports) {
@@ -64,35 +73,43 @@ fn pod_ports<'a>(names: &'a Names, pod: &'a Pod) -> Vec<Port<'a>> {
 /// Variables like those that Kubernetes gives a pod, such as `WEB_SERVICE_HOST`, and the same for pods, such as `DB_0_POD_HOST`.
 pub(super) fn variables(names: &Names, scope: &Scope) -> Vec<(String, String)> {
     let mut variables = Vec::new();
-    let mut add = |prefix: String, host: String, ports: Vec<Port>| {
-        let first = ports.first().map(|(number, _)| ("PORT".to_owned(), number.to_string()));
-        let named = ports.iter().filter_map(|(number, name)| Some((format!("PORT_{}", (*name)?), number.to_string())));
-        for (suffix, value) in [("HOST".to_owned(), host)].into_iter().chain(first).chain(named) {
-            variables.push((format!("{prefix}_{suffix}").to_uppercase().replace(['-', '.'], "_"), value));
-        }
-    };
     for ((namespace, name), service) in services(names, scope) {
         let host = scope.qualify(name, Some(namespace));
-        add(format!("{host}_SERVICE"), host, service_ports(names, service));
+        variables.extend(address_variables(&format!("{host}_SERVICE"), host, &service_ports(names, service)));
     }
     for ((namespace, name), pod) in pods(names, scope) {
+        let prefix = format!("{}_POD", scope.qualify(name, Some(namespace)));
         // The plain name may also be that of a Service, with other ports.
-        add(format!("{}_POD", scope.qualify(name, Some(namespace))), format!("{name}.{namespace}.pod"), pod_ports(names, pod));
+        variables.extend(address_variables(&prefix, format!("{name}.{namespace}.pod"), &pod_ports(names, pod)));
+    }
+    variables
+}
+
+/// Returns `PREFIX_HOST`, `PREFIX_PORT` for the first port, and `PREFIX_PORT_NAME` for each port that has a name.
+fn address_variables(prefix: &str, host: String, ports: &[Port]) -> Vec<(String, String)> {
+    let variable = |suffix: &str| format!("{prefix}_{suffix}").to_uppercase().replace(['-', '.'], "_");
+    let mut variables = vec![(variable("HOST"), host)];
+    if let Some((number, _)) = ports.first() {
+        variables.push((variable("PORT"), number.to_string()));
+    }
+    for (number, name) in ports {
+        if let Some(name) = name {
+            variables.push((variable(&format!("PORT_{name}")), number.to_string()));
+        }
     }
     variables
 }
 
 /// The content of the file `KTCW_REPLICAS`. The address of a pod that has none yet is null.
 pub(super) fn replicas(names: &Names, scope: &Scope) -> Value {
-    let describe = |((namespace, name), pod): (&Key, &Pod)| {
+    let mut replicas = serde_json::Map::new();
+    for ((namespace, name), pod) in pods(names, scope) {
         let ports: Vec<i32> = pod_ports(names, pod).iter().map(|(number, _)| *number).collect();
         let labels = pod.metadata.labels.clone().unwrap_or_default();
-        (
-            scope.qualify(name, Some(namespace)),
-            json!({ "address": pod_ip(pod), "ports": ports, "ready": is_serving(pod), "labels": labels }),
-        )
-    };
-    pods(names, scope).map(describe).collect()
+        let replica = json!({ "address": pod_ip(pod), "ports": ports, "ready": is_serving(pod), "labels": labels });
+        replicas.insert(scope.qualify(name, Some(namespace)), replica);
+    }
+    replicas.into()
 }
 
 /// Entries for `no_proxy`. Each also covers the names that end with it.
@@ -124,7 +141,8 @@ mod tests {
 
     #[test]
     fn variables_have_names_and_the_ports_that_work_with_them() {
-        let (mut names, scope) = (names(), Scope { namespaces: vec!["shop".to_owned()], unready: None });
+        let mut names = names();
+        let scope = Scope { namespaces: vec!["shop".to_owned()], unready: None };
         names.add_service("db-0", json!({ "clusterIP": "10.96.0.9" }), &["db-0"]);
         let variables = BTreeMap::from_iter(variables(&names, &scope));
         let address = |prefix| format!("{}:{}", variables[&format!("{prefix}_HOST")], variables[&format!("{prefix}_PORT")]);

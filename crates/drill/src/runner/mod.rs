@@ -1,4 +1,6 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
+//!
+//! For each drill, a command calls [`Runner::set_up`] (`setup_snapshot`), then [`Runner::control`] (`control`), and then runs the faults.
 
 pub mod control;
 mod setup_snapshot;
@@ -12,7 +14,8 @@ use crate::report::{Report, RunSummary};
 use crate::run::options::{Options, RunError};
 use crate::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
 use crate::search::result::{Control, RunResult};
-use crate::setup::connection::{Connection, prepare_host};
+use crate::setup::connection::Connection;
+use crate::setup::host::prepare_host;
 use crate::workload::world::Application as _;
 use jiff::Timestamp;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
@@ -32,35 +35,42 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 use watchdog::WatchdogLog;
 
-/// Holds the cluster's lock for a whole series.
+/// Runs drills, and holds the cluster's lock for a whole series of them.
 pub struct Runner<'a> {
+    /// The settings of the command, and the way to the user.
     pub env: &'a Env,
+    /// The cluster with its lock.
     pub cluster: LockedCluster,
     cancel: CancellationToken,
     observer: &'a mut dyn RunObserver,
-    /// Cut a host's power with the user's own command.
+    /// Whether a host's power is cut with the user's own command.
     pub for_real: bool,
     /// All runs so far, except control runs that have passed.
     pub runs: Vec<RunSummary>,
     /// The verdict of the current run, which an error of its repair would hide.
-    pub last_result: Option<RunResult>,
+    pub(crate) last_result: Option<RunResult>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
+    /// What the runner knows about snapshots, and which of them it may reuse.
     pub snapshots: Snapshots,
     /// What the last control run has written, until a restore or another run follows. That run must still find these values.
-    pub control_writes: Vec<u64>,
+    control_writes: Vec<u64>,
 }
 
 /// What a run is for.
 pub enum Purpose<'a> {
-    /// `is_shared`: it serves all faults of a sweep or a search.
-    Control { is_shared: bool },
-    /// With what the control run has seen. Empty for a drill that needs none.
+    /// The run has no fault, and shows how the application behaves by itself.
+    Control {
+        /// Whether it serves all faults of a sweep or a search.
+        is_shared: bool,
+    },
+    /// The run has faults, and is compared with what the control run has seen. That is empty for a drill that needs no control run.
     Fault(&'a Control),
 }
 
 impl<'a> Runner<'a> {
-    /// `verb`: the command, shown to other users who find the cluster locked. Fails if this computer cannot run one of `drills`.
+    /// Locks the cluster, prepares this computer for `drills`, and repairs the fault of an interrupted drill. Other users who
+    /// find the cluster locked are shown `verb`, the name of the command.
     pub async fn open(
         env: &'a Env,
         verb: &str,
@@ -73,7 +83,7 @@ impl<'a> Runner<'a> {
         for drill in drills {
             or_interrupted(&cluster.stop, "The cluster is unchanged.", Box::pin(prepare_host(env, drill))).await??;
         }
-        let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
+        let cancel = cancel_on_interrupt(cluster.stop.clone());
         let runner = Runner {
             env,
             cluster,
@@ -83,7 +93,7 @@ impl<'a> Runner<'a> {
             runs: Vec::new(),
             last_result: None,
             must_settle: false,
-            snapshots,
+            snapshots: Snapshots::default(),
             control_writes: Vec::new(),
         };
         let context = runner.context()?;
@@ -92,7 +102,7 @@ impl<'a> Runner<'a> {
         Ok(runner)
     }
 
-    /// With new connections, because a restore breaks the old ones.
+    /// Connects to the cluster anew, because a restore breaks the old connections.
     pub fn context(&self) -> Result<DrillContext, OpError> {
         let mut context =
             DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
@@ -100,12 +110,15 @@ impl<'a> Runner<'a> {
         Ok(context)
     }
 
+    /// Lets Ctrl-C end work during which no fault is active.
     pub async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
         or_interrupted(&self.cluster.stop, "No fault is active.", Box::pin(work)).await?
     }
 
-    /// One run from the snapshot `start`, or from the current state. The caller must [`publish`](Self::publish) the report; if the repair
-    /// fails, it is published here. The inner error: the cluster lacks the targets, so nothing was done.
+    /// Runs a drill once, from the snapshot `start` or else from the current state. The caller must [`publish`](Self::publish)
+    /// the report. If the repair fails, the report is published here.
+    ///
+    /// The inner error means that the cluster lacks the drill's targets, so nothing was done.
     pub async fn run(
         &mut self,
         drill: &Drill,
@@ -128,7 +141,8 @@ impl<'a> Runner<'a> {
         let mut options = options(&context, drill, seed, &self.cancel);
         if let Some(connection) = &connection {
             let limits = caveats::limits_of_a_verdict(&context.kube.fresh, &context.plan, drill);
-            let (access, warnings) = self.interruptible(async { Ok((connection.access().await?, limits.await)) }).await?;
+            let preparation = async { Ok((connection.access().await?, limits.await)) };
+            let (access, warnings) = self.interruptible(preparation).await?;
             options.warnings = warnings.iter().map(|warning| access.mask(warning)).collect();
             options.application = Some(Arc::new(access));
         }
@@ -136,33 +150,48 @@ impl<'a> Runner<'a> {
         options.may_have_leftovers = start.is_none() && drill.setup.is_none();
         match purpose {
             Purpose::Control { is_shared } => {
-                (options.run, options.is_control, options.is_shared) = (format!("{}-control", options.run), true, is_shared)
+                options.run.push_str("-control");
+                options.is_control = true;
+                options.is_shared = is_shared;
             }
             Purpose::Fault(control) => {
-                (options.control, options.healthy) = (control.tallies.clone(), control.healthy.clone());
+                options.control = control.tallies.clone();
+                options.healthy = control.healthy.clone();
                 options.earlier_writes = earlier_writes;
             }
         }
         let ended = Box::pin(self.run_watched(&context, drill, options)).await;
-        // Report the result before returning an error of the cleanup.
-        let forgotten = context.forget_snapshot_unless_needed();
-        let result = match ended {
-            Ok(record) => Ok(Report::new(record)),
-            Err(RunError::NoTarget(why)) => Err(why),
+        self.conclude(&context, ended)
+    }
+
+    /// Cleans up after a run, and turns its record into a report. A report that an error would hide is published first.
+    fn conclude(&mut self, context: &DrillContext, ended: Result<Record, RunError>) -> Result<Result<Report, NoTarget>, OpError> {
+        let cleanup = context.forget_snapshot_unless_needed();
+        match ended {
+            Ok(record) => {
+                let report = Report::new(record);
+                if let Err(error) = cleanup {
+                    self.publish(&report);
+                    return Err(error);
+                }
+                Ok(Ok(report))
+            }
+            Err(RunError::NoTarget(why)) => cleanup.map(|()| Err(why)),
             Err(mut error) => {
                 if let RunError::NotRepaired { record, .. } | RunError::NotCleared { record, .. } = &mut error
                     && let Some(record) = record.take()
                 {
                     self.publish(&Report::new(*record));
                 } else {
-                    forgotten?;
+                    cleanup?;
                 }
-                return Err(explain(&context.plan, error));
+                Err(explain(&context.plan, error))
             }
-        };
-        forgotten.inspect_err(|_| result.iter().for_each(|report| self.publish(report))).map(|()| result)
+        }
     }
 
+    /// Does the run itself, with a watchdog that repairs the fault if this process dies. A drill that targets the holder of a load
+    /// balancer's address gets such a Service for the time of the run.
     async fn run_watched(&self, context: &DrillContext, drill: &Drill, mut options: Options) -> Result<Record, RunError> {
         let needs_service = drill.faults().any(|(_, target)| *target == FaultTarget::LoadBalancerHolder);
         let log = WatchdogLog { env: self.env, log: &context.log, dir: &context.dir, child: Mutex::default() };
@@ -189,7 +218,8 @@ impl<'a> Runner<'a> {
     /// Lets the user's next command find a working cluster. A drill of etcd or the control plane ends before everything has followed:
     /// an API server reconnects to its member after a delay, and Services need the controller manager. This never changes a verdict.
     pub async fn await_health(&self) -> Result<(), OpError> {
-        let (vms, no_events) = (self.context()?.vms, Events::discard());
+        let vms = self.context()?.vms;
+        let no_events = Events::discard();
         let waiting = async {
             if run_checks(&vms.plan, &vms.keyring, &*vms.guest, &no_events).await.verdict() == Verdict::Pass {
                 return;
@@ -207,7 +237,9 @@ impl<'a> Runner<'a> {
     /// Shows, saves and counts a report.
     pub fn publish(&mut self, report: &Report) {
         let summary = judged(self.env, self.observer, &self.cluster.session.dir, report);
-        self.runs.extend((!report.is_passing_control()).then_some(summary));
+        if !report.is_passing_control() {
+            self.runs.push(summary);
+        }
         self.last_result = Some(RunResult::of(report));
     }
 }
@@ -217,6 +249,7 @@ fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
     !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
 }
 
+/// A seed that is short enough to type again.
 pub fn random_seed() -> u64 {
     Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000
 }

@@ -9,40 +9,46 @@ use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 
-/// `None`: there is no such file yet.
+const MAX_PROGRESS_BYTES: u64 = 64 << 20;
+
+/// Reads a file with the progress of an earlier call. Returns `None` if there is no such file yet.
 pub(crate) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, OpError> {
     // Otherwise the first write would fail, after the whole setup.
     if let Some(file) = path.ancestors().skip(1).find(|parent| parent.is_file()) {
         return Err(OpError::usage(format!("{} is not a directory", file.display())).hint("choose another --out"));
     }
-    let unreadable =
-        |why: &dyn Display| OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out");
-    let read = || {
-        let text = input_file::read_text(path, 64 << 20).map_err(|error| unreadable(&error))?;
-        serde_json::from_str(&text).map_err(|error| unreadable(&error))
-    };
-    path.exists().then(read).transpose()
+    if !path.exists() {
+        return Ok(None);
+    }
+    let text = input_file::read_text(path, MAX_PROGRESS_BYTES).map_err(|error| unreadable(path, error))?;
+    serde_json::from_str(&text).map(Some).map_err(|error| unreadable(path, error))
+}
+
+fn unreadable(path: &Path, why: impl Display) -> OpError {
+    OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out")
 }
 
 /// Creates or replaces a file that only the user can read, because the commands of a drill may contain passwords.
 pub fn write(path: &Path, text: &str) -> Result<(), OpError> {
     let failed = |error| OpError::usage(format!("{}: {error}", path.display()));
     let directory = path.with_file_name("");
-    let new_directories: Vec<&Path> = directory.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
+    let new_directories: Vec<&Path> =
+        directory.ancestors().take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists()).collect();
     std::fs::create_dir_all(&directory).map_err(failed)?;
     files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)?;
     let Some(caller) = Caller::find() else { return Ok(()) };
     new_directories.into_iter().chain([path]).try_for_each(|path| caller.give(path)).map_err(failed)
 }
 
-/// The drill's directory becomes relative to the file, so that the file also works in another checkout, as after a search in CI.
+/// Writes a drill file. The drill's directory becomes relative to the file, so that the file also works in another checkout, as
+/// after a search in CI.
 pub fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
     let own = path.with_file_name(".").canonicalize().ok();
     let directory = own.map_or_else(|| drill.directory().to_owned(), |own| relative(&own, drill.directory()));
     write(path, &toml::to_string(&Drill { directory: Some(directory), ..drill.clone() }).map_err(OpError::failed)?)
 }
 
-/// The way between two canonical paths. It stays absolute if they only share the root.
+/// The path from one canonical path to another. It stays absolute if they only share the root.
 pub(crate) fn relative(from: &Path, to: &Path) -> PathBuf {
     let shared = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
     let up = from.components().skip(shared).map(|_| Component::ParentDir);

@@ -15,13 +15,14 @@ use ktcw_engine::records::snapshot::Name;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The content of the file.
+/// The content of the progress file.
 #[derive(Serialize, Deserialize)]
 pub struct Saved {
-    /// Of the drill and the application. When it changes, the results no longer apply.
+    /// The digest of the drill and the application. When it changes, the results no longer apply.
     pub digest: String,
+    /// The runs so far, and the control run.
     pub search: Search,
-    /// The schedules of a sweep. Empty for a search, which draws its own.
+    /// The schedules of a sweep. A search has none, because it draws its own.
     pub cells: Vec<Cell>,
 }
 
@@ -29,46 +30,46 @@ pub struct Saved {
 pub struct Progress {
     /// The user's drill, from which the drill of each schedule is derived.
     pub drill: Drill,
-    /// The drill files of failures go next to it.
+    /// The progress file. The drill files of failures go next to it.
     file: PathBuf,
-    /// `None`: nothing is planned yet.
+    /// What the file has. It is `None` while nothing is planned.
     pub saved: Option<Saved>,
     control: Option<ControlRun>,
     /// The control run of this call, if it has not passed.
     pub failed_control: Option<RunResult>,
 }
 
+/// Explains that a series cannot go on.
 pub fn stuck(why: Stuck) -> OpError {
     OpError::failed(why).hint("remove the cause; the same command then continues")
 }
 
-/// The error of the last run alone may say that no fault was injected.
+/// Words an interruption for the whole series. The error of the last run alone may say that no fault was injected.
 pub fn explain_interruption(error: OpError) -> OpError {
-    match (error.kind, &error.hint) {
-        (Kind::Interrupted, None) => {
-            OpError { message: "interrupted; no fault is active".to_owned(), ..error }.hint("the same command continues")
-        }
-        _ => error,
+    if error.kind != Kind::Interrupted || error.hint.is_some() {
+        return error;
     }
+    OpError { message: "interrupted; no fault is active".to_owned(), ..error }.hint("the same command continues")
 }
 
 impl Progress {
-    /// Reads `file` if it exists. `verb`: the command. Needs no cluster.
+    /// Reads `file` if it exists. It needs no cluster. `verb` is the name of the command.
     pub fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
         Ok(Progress { drill, saved: read_progress(&file)?, file, control: None, failed_control: None })
     }
 
-    /// `None`: no schedule has run, so there is nothing to lose.
+    /// The saved progress, if any schedule has run. Otherwise there is nothing to lose.
     pub fn begun(&self) -> Option<&Saved> {
         self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty())
     }
 
-    /// The pod that took the writes in the control run. `None`: it is unknown, or no control run has passed.
+    /// The pod that took the writes in the control run, if one has passed and has found it.
     pub fn write_pod(&self) -> Option<String> {
         self.saved.as_ref()?.search.control.as_ref()?.write_pod.clone()
     }
 
+    /// Whether any run so far has failed a check.
     pub fn has_failures(&self) -> bool {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
@@ -84,7 +85,10 @@ impl Progress {
             match search.control.as_ref().filter(|seen| seen.covers(&request.drill)) {
                 Some(seen) => self.control = Some(runner.reuse(request, seen.clone())),
                 None => match runner.control(request).await? {
-                    ControlOutcome::Passed(control) => search.control = Some(self.control.insert(*control).seen.clone()),
+                    ControlOutcome::Passed(control) => {
+                        search.control = Some(control.seen.clone());
+                        self.control = Some(*control);
+                    }
                     ControlOutcome::NotPassed(report) => self.failed_control = Some(RunResult::of(&report)),
                     ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
                 },
@@ -97,13 +101,15 @@ impl Progress {
     pub async fn run(&mut self, runner: &mut Runner<'_>, start: &Name, schedule: Schedule) -> Result<(), OpError> {
         let unplanned = || stuck(Stuck::NoSchedule);
         let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
-        let (drill, control) = search.drill(&self.drill, &schedule).zip(self.control.as_mut()).ok_or_else(unplanned)?;
+        let drill = search.drill(&self.drill, &schedule).ok_or_else(unplanned)?;
+        let control = self.control.as_mut().ok_or_else(unplanned)?;
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{}: {}{steps}", drill.name, schedule.origin));
         let result = runner.run_schedule(&drill, start, control).await?;
         if control.failed_repetition.is_some() {
             // The next call begins with a new control run, and then tries this schedule again.
-            (search.control, self.failed_control) = (None, control.failed_repetition.take());
+            search.control = None;
+            self.failed_control = control.failed_repetition.take();
             return self.save();
         }
         search.control = Some(control.seen.clone());
@@ -113,10 +119,12 @@ impl Progress {
             write_drill(&file, &repetition)?;
             runner.env.status(&format!("FAIL; to repeat it: ktcw-vm drill run {} -c {}", file.display(), runner.env.cluster));
         }
-        self.save().and(recorded.map_err(stuck))
+        self.save()?;
+        recorded.map_err(stuck)
     }
 
     fn save(&self) -> Result<(), OpError> {
-        self.saved.iter().try_for_each(|saved| write(&self.file, &serde_json::to_string(saved).map_err(OpError::failed)?))
+        let Some(saved) = &self.saved else { return Ok(()) };
+        write(&self.file, &serde_json::to_string(saved).map_err(OpError::failed)?)
     }
 }

@@ -24,35 +24,49 @@ use walkdir::WalkDir;
 /// Variables that the shell or ktcw-vm sets for the command, or that differ from one terminal to the next.
 const VOLATILE: [&str; 7] = ["_", "PWD", "OLDPWD", "SHLVL", "TERM", "PATH", "KUBECONFIG"];
 
-pub(crate) fn digest(of: &impl Serialize) -> Result<String, OpError> {
-    let json = serde_json::to_vec(of).map_err(OpError::failed)?;
+/// The endings of files that a command reads. Other files may be the command's own output, which changes in every run.
+const SCRIPT_EXTENSIONS: [&str; 10] = ["py", "sh", "js", "ts", "rb", "go", "jar", "sql", "yaml", "yml"];
+
+/// Larger files are not searched for the names of variables.
+const MAX_SEARCHED_BYTES: u64 = 1 << 20;
+
+/// The first 12 hexadecimal digits of the SHA-256 of a value's JSON.
+pub(crate) fn digest(value: &impl Serialize) -> Result<String, OpError> {
+    let json = serde_json::to_vec(value).map_err(OpError::failed)?;
     Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
 }
 
 /// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
 pub(crate) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let mut digests = Vec::new();
-    let mut paths: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
-    for manifest in &setup.manifests {
-        for source in sources(&directory.join(manifest))? {
-            if let Source::Kustomization(kustomization) = source {
-                paths.extend(directories_of(&kustomization)?);
-            }
-        }
-    }
-    for path in &paths {
-        for entry in WalkDir::new(directory.join(path)).follow_links(true).sort_by_file_name() {
-            let entry = entry.map_err(|error| {
-                let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
-                OpError::usage(format!("setup: {}: {why}", error.path().unwrap_or(path).display())).reason(Reason::NotFound)
-            })?;
+    for root in input_roots(setup, directory)? {
+        for entry in WalkDir::new(directory.join(&root)).follow_links(true).sort_by_file_name() {
+            let entry = entry.map_err(|error| missing_input(&root, &error))?;
             if entry.file_type().is_file() {
-                digests
-                    .push((entry.path().strip_prefix(directory).unwrap_or(entry.path()).to_owned(), file_digest(entry.path())?));
+                let relative = entry.path().strip_prefix(directory).unwrap_or(entry.path());
+                digests.push((relative.to_owned(), file_digest(entry.path())?));
             }
         }
     }
     Ok(digests)
+}
+
+/// The manifests and inputs of a setup, and the directories that its kustomizations build on.
+fn input_roots(setup: &Setup, directory: &Path) -> Result<Vec<PathBuf>, OpError> {
+    let mut roots: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
+    for manifest in &setup.manifests {
+        for source in sources(&directory.join(manifest))? {
+            if let Source::Kustomization(kustomization) = source {
+                roots.extend(directories_of(&kustomization)?);
+            }
+        }
+    }
+    Ok(roots)
+}
+
+fn missing_input(root: &Path, error: &walkdir::Error) -> OpError {
+    let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
+    OpError::usage(format!("setup: {}: {why}", error.path().unwrap_or(root).display())).reason(Reason::NotFound)
 }
 
 /// The digests of the client's script, and of the scripts that the drill's commands name.
@@ -68,31 +82,31 @@ fn scripts_of(drill: &Drill) -> Vec<PathBuf> {
     scripts(&drill.commands(), drill.directory()).into_iter().chain(drill.client_script()).collect()
 }
 
+/// The scripts and programs that any word of these commands names.
 fn scripts(commands: &[String], directory: &Path) -> Vec<PathBuf> {
     let words = commands.iter().flat_map(|command| command.split(|c: char| c.is_whitespace() || "'\";|&=<()".contains(c)));
-    // Other files may be the command's own output, which changes in every run.
-    let is_source = |path: &PathBuf| {
-        let is_executable = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
-        let sources = ["py", "sh", "js", "ts", "rb", "go", "jar", "sql", "yaml", "yml"];
-        path.is_file() && (is_executable || path.extension().is_some_and(|ending| sources.iter().any(|source| ending == *source)))
-    };
-    words.map(|word| directory.join(word)).filter(is_source).collect()
+    words.map(|word| directory.join(word)).filter(|path| is_script(path)).collect()
 }
 
-/// The same command installs something else in another directory, after a change to its script, or with other variables.
+fn is_script(path: &Path) -> bool {
+    let is_executable = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
+    let has_known_ending = path.extension().is_some_and(|ending| SCRIPT_EXTENSIONS.iter().any(|known| ending == *known));
+    path.is_file() && (is_executable || has_known_ending)
+}
+
+/// A digest of the setup's command. The same command installs something else in another directory, after a change to its script,
+/// or with other variables. `variable` looks up the value of an environment variable.
 pub(crate) fn command_digest(
     setup: &Setup,
     directory: &Path,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<String, OpError> {
     let inputs = setup.inputs.iter().flat_map(|input| WalkDir::new(directory.join(input)).follow_links(true)).flatten();
-    let files = inputs.map(walkdir::DirEntry::into_path).chain(scripts(setup.command.as_slice(), directory));
+    let scripts = scripts(setup.command.as_slice(), directory);
+    let files = inputs.map(walkdir::DirEntry::into_path).chain(scripts.clone());
     let variables = variables_in(setup.command.clone().unwrap_or_default(), files, variable);
-    digest(&(
-        setup.command.as_ref().map(|command| (command, directory)),
-        digests(&scripts(setup.command.as_slice(), directory))?,
-        variables,
-    ))
+    let command = setup.command.as_ref().map(|command| (command, directory));
+    digest(&(command, digests(&scripts)?, variables))
 }
 
 /// The variables that the drill's probes, commands and scripts may read, with their values.
@@ -101,14 +115,15 @@ pub(crate) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<Stri
     variables_in(text, scripts_of(drill), variable)
 }
 
-/// Each language has its own syntax for variables, so any word of `text` or of the files counts as one.
+/// The variables that `text` or the files may read, with their values. Each language has its own syntax for variables, so any
+/// word counts as one.
 fn variables_in(
     text: String,
     files: impl IntoIterator<Item = PathBuf>,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Vec<(String, String)> {
     let texts: Vec<String> =
-        files.into_iter().filter_map(|file| input_file::read_text(&file, 1 << 20).ok()).chain([text]).collect();
+        files.into_iter().filter_map(|file| input_file::read_text(&file, MAX_SEARCHED_BYTES).ok()).chain([text]).collect();
     let words: BTreeSet<&str> =
         texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
     words
@@ -125,8 +140,8 @@ pub(crate) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet
     for spec in pods.iter().filter_map(|pod| pod.spec.as_ref()) {
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let names = containers
-            .filter(|it| it.image_pull_policy.as_deref() != Some("Never"))
-            .filter_map(|it| it.image.as_deref().map(full_name));
+            .filter(|container| container.image_pull_policy.as_deref() != Some("Never"))
+            .filter_map(|container| container.image.as_deref().map(full_name));
         let pulled = names.filter(|name| !name.contains('@') && !name.starts_with("localhost/") && !is_loaded(name));
         tags.extend(pulled);
     }

@@ -2,27 +2,27 @@
 //!
 //! It looks at the application's namespaces, and at whatever the setup has created elsewhere, such as an operator.
 
-use crate::access::owners::{Resources, condition, references, text};
-use crate::access::pods::{WORKLOADS, obstacle};
+use crate::access::custom_resources::Resources;
+use crate::access::pods::obstacle;
 use crate::access::scope::Scope;
-use crate::file::secrets::Secrets;
+use crate::access::workloads::WorkloadObject;
 use crate::history::failure::Failure;
-use futures::future::try_join_all;
+use crate::history::pods::PodState;
+use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use ktcw_adapters::kube::objects::{has_ended, is_serving};
 use ktcw_adapters::kube::{Api, ApiError};
 use ktcw_model::sanitize::one_line;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The objects of an installation at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Installation {
-    /// In any phase, including those of Jobs.
+    /// The pods in any phase, including the pods of Jobs.
     pub pods: Vec<Pod>,
-    /// In the order of `WORKLOADS`.
-    workloads: Vec<Vec<Value>>,
-    jobs: Vec<Value>,
+    workloads: Vec<WorkloadObject>,
+    jobs: Vec<Job>,
     /// The custom resources that own any of the above.
     owners: Resources,
     /// The UIDs of the pods that are not ready by design.
@@ -34,136 +34,154 @@ pub(super) struct Installation {
 pub(super) enum InstallationState {
     /// All pods and their owners are ready, and no Job or rollout is left to wait for.
     Complete,
-    /// What is missing.
+    /// The text says what is missing.
     Waiting(String),
     /// Waiting would not help.
     Failed(String),
 }
 
 impl Installation {
-    /// Everything in the cluster, except the owners. Its `uids` before a setup tell what the setup has created.
-    ///
-    /// # Errors
-    /// The first [`ApiError`] from listing pods, workloads and Jobs. There is no partial result.
+    /// Lists the pods, workloads and Jobs of the whole cluster. Their `uids` before a setup tell later what the setup has created.
     pub(super) async fn of_cluster(api: &Api) -> Result<Installation, ApiError> {
-        let workloads = WORKLOADS.map(async |(kind, _)| api.list(&format!("/apis/apps/v1/{}s", kind.to_lowercase())).await);
-        let (pods, workloads, jobs) = tokio::try_join!(api.pods(""), try_join_all(workloads), api.list("/apis/batch/v1/jobs"))?;
+        let (pods, workloads, jobs) = tokio::try_join!(api.pods(""), WorkloadObject::list_all(api), api.list_all::<Job>(""))?;
         Ok(Installation { pods, workloads, jobs, ..Installation::default() })
     }
 
     /// Like [`read`](Self::read), but without the owners and the pods that are not ready by design.
-    ///
-    /// # Errors
-    /// As for [`of_cluster`](Self::of_cluster).
     pub(super) async fn of_setup(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, ApiError> {
-        let mut all = Installation::of_cluster(api).await?;
-        all.narrow(scope, earlier);
-        Ok(all)
+        let mut installation = Installation::of_cluster(api).await?;
+        installation.narrow(scope, earlier);
+        Ok(installation)
     }
 
-    /// The namespace of each of its objects.
-    pub(super) fn namespaces(&self) -> impl Iterator<Item = String> {
-        let others =
-            self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/namespace").to_owned());
-        self.pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(others)
-    }
-
-    /// Reads the objects of the application, and those that the setup has created elsewhere.
-    /// `earlier`: the `uids` of the cluster before the setup.
+    /// Reads the objects of the application, and those that the setup has created elsewhere. `earlier` has the `uids` of the cluster
+    /// before the setup.
     ///
     /// # Errors
     /// `Blame::User` if the API rejects the selector [`Scope::unready`]. `Blame::KtcwVm` if any other request to the API fails.
     pub(super) async fn read(api: &Api, scope: &Scope, earlier: &BTreeSet<String>) -> Result<Installation, Failure> {
-        let mut all = Installation::of_setup(api, scope, earlier).await.map_err(Failure::ours)?;
-        all.unready = scope.unready_pods(api).await?;
-        let pods: Vec<Value> = all.pods.iter().map(|pod| json!({ "metadata": pod.metadata })).collect();
-        all.owners.refresh(api, [pods, all.workloads.concat(), all.jobs.clone()].concat()).await.map_err(Failure::ours)?;
-        Ok(all)
+        let mut installation = Installation::of_setup(api, scope, earlier).await.map_err(Failure::ours)?;
+        installation.unready = scope.unready_pods(api).await?;
+        let children = installation.objects().cloned().collect();
+        installation.owners.refresh(api, children).await.map_err(Failure::ours)?;
+        Ok(installation)
     }
 
     /// Drops what is not part of the installation. A CronJob's runs never are, and neither is a Job that had failed before.
     fn narrow(&mut self, scope: &Scope, earlier: &BTreeSet<String>) {
-        let counts = |namespace: &str, uid: &str| scope.namespaces.iter().any(|own| own == namespace) || !earlier.contains(uid);
-        let is_part = |object: &Value| counts(text(object, "/metadata/namespace"), text(object, "/metadata/uid"));
-        self.workloads.iter_mut().for_each(|list| list.retain(is_part));
+        let is_old = |object: &ObjectMeta| earlier.contains(object.uid.as_deref().unwrap_or_default());
+        let is_part = |object: &ObjectMeta| scope.contains(object) || !is_old(object);
+        self.workloads.retain(|workload| is_part(workload.metadata()));
         self.jobs.retain(|job| {
-            let is_old_failure = earlier.contains(text(job, "/metadata/uid")) && condition(job, &["Failed"], "True").is_some();
-            is_part(job)
-                && !is_old_failure
-                && job["spec"]["suspend"] != true
-                && references(job).all(|owner| owner["kind"] != "CronJob")
+            let is_old_failure = is_old(&job.metadata) && true_condition(job, "Failed").is_some();
+            let is_suspended = job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true));
+            let is_periodic = owners_of(&job.metadata).any(|owner| owner.kind == "CronJob");
+            is_part(&job.metadata) && !is_old_failure && !is_suspended && !is_periodic
         });
-        self.pods.retain(|Pod { metadata, .. }| {
-            let mut jobs = metadata.owner_references.iter().flatten().filter(|owner| owner.kind == "Job");
-            counts(metadata.namespace.as_deref().unwrap_or_default(), metadata.uid.as_deref().unwrap_or_default())
-                && jobs.all(|owner| self.jobs.iter().any(|job| job["metadata"]["uid"] == owner.uid))
+        self.pods.retain(|pod| {
+            let mut own_jobs = owners_of(&pod.metadata).filter(|owner| owner.kind == "Job");
+            is_part(&pod.metadata) && own_jobs.all(|owner| self.jobs.iter().any(|job| refers_to(owner, job)))
         });
     }
 
-    /// While these change, a controller is still creating or deleting objects.
+    /// The metadata of all pods, workloads and Jobs.
+    fn objects(&self) -> impl Iterator<Item = &ObjectMeta> {
+        let pods = self.pods.iter().map(|pod| &pod.metadata);
+        let workloads = self.workloads.iter().map(WorkloadObject::metadata);
+        let jobs = self.jobs.iter().map(|job| &job.metadata);
+        pods.chain(workloads).chain(jobs)
+    }
+
+    /// The namespace of each object.
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = String> {
+        self.objects().filter_map(|object| object.namespace.clone())
+    }
+
+    /// The UIDs of all objects. While they change, a controller is still creating or deleting objects.
     pub(super) fn uids(&self) -> BTreeSet<String> {
-        let others = self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/uid").to_owned());
-        self.pods.iter().filter_map(|pod| pod.metadata.uid.clone()).chain(others).collect()
+        self.objects().filter_map(|object| object.uid.clone()).collect()
     }
 
     /// How many replicas are ready. An installation that has more than ever before is making progress.
     pub(super) fn ready_replicas(&self, scope: &Scope) -> usize {
-        self.pods.iter().map(|pod| scope.state(pod, &self.unready)).filter(|pod| pod.ready && pod.owner.is_some()).count()
+        self.pod_states(scope).filter(|pod| pod.ready && pod.owner.is_some()).count()
     }
 
     /// Whether a pod has a node, but is not ready yet. It may be an operator, which will create more.
     pub(super) fn has_starting_pods(&self) -> bool {
-        self.pods
-            .iter()
-            .any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) && !is_serving(pod) && !has_ended(pod))
+        let has_node = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+        self.pods.iter().any(|pod| has_node(pod) && !is_serving(pod) && !has_ended(pod))
     }
 
-    /// The most specific problem comes first: a pod explains why its owner is not ready.
+    /// Whether the installation is complete. If not, it names the most specific problem: a pod explains why its owner is not ready.
     pub(super) fn progress(&self, scope: &Scope) -> InstallationState {
-        let name = |object: &Value| scope.qualify(text(object, "/metadata/name"), object["metadata"]["namespace"].as_str());
-        if let Some((job, why)) = self.jobs.iter().find_map(|job| Some((job, condition(job, &["Failed"], "True")?))) {
-            return InstallationState::Failed(format!("Job {} has failed: {why}", name(job)));
+        if let Some(failure) = self.failed_job(scope) {
+            return InstallationState::Failed(failure);
         }
-        let states: Vec<_> = self.pods.iter().map(|pod| (pod, scope.state(pod, &self.unready))).collect();
-        let mut pods: Vec<_> = states.iter().filter(|(pod, state)| !state.ready && !has_ended(pod)).collect();
-        pods.sort_by_key(|(pod, _)| obstacle(pod).is_none());
-        let pods = pods.into_iter().map(|(pod, state)| {
-            format!("pod {} is not ready ({})", state.name, obstacle(pod).unwrap_or_else(|| state.status.clone()))
-        });
         let owners = scope.describe_owners(&self.workloads, &self.owners);
-        let workloads = owners.workloads.into_iter().filter_map(|(name, workload)| {
-            let ready = states.iter().filter(|(_, pod)| pod.ready && pod.owner.as_ref() == Some(&name)).count();
-            (ready < workload.replicas).then(|| format!("{name} has {ready} of {} replicas ready", workload.replicas))
-        });
-        let never_ends = |job: &Value| {
-            let of_job =
-                |pod: &&Pod| pod.metadata.owner_references.iter().flatten().any(|owner| job["metadata"]["uid"] == owner.uid);
-            self.pods.iter().filter(of_job).any(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.unready.contains(uid)))
-        };
-        let jobs = self.jobs.iter().filter(|job| condition(job, &["Complete"], "True").is_none() && !never_ends(job));
-        let mut missing = pods
-            .chain(workloads)
-            .chain(jobs.map(|job| format!("Job {} is still running", name(job))))
-            .chain(owners.incomplete.into_values());
-        missing.next().map_or(InstallationState::Complete, InstallationState::Waiting)
+        let missing = self
+            .unready_pod(scope)
+            .or_else(|| {
+                owners.workloads.iter().find_map(|(name, workload)| self.missing_replicas(scope, name, workload.replicas))
+            })
+            .or_else(|| self.running_job(scope))
+            .or_else(|| owners.incomplete.into_values().next());
+        missing.map_or(InstallationState::Complete, InstallationState::Waiting)
+    }
+
+    fn pod_states(&self, scope: &Scope) -> impl Iterator<Item = PodState> {
+        self.pods.iter().map(|pod| scope.state(pod, &self.unready))
+    }
+
+    fn failed_job(&self, scope: &Scope) -> Option<String> {
+        let (job, condition) = self.jobs.iter().find_map(|job| Some((job, true_condition(job, "Failed")?)))?;
+        let reason = condition.reason.as_deref().unwrap_or_default();
+        let message = condition.message.as_deref().unwrap_or_default();
+        Some(format!("Job {} has failed: {}", scope.name_of(&job.metadata), one_line(&format!("{reason}: {message}"))))
+    }
+
+    /// Describes a pod that is not ready. It prefers one for which Kubernetes gives a reason.
+    fn unready_pod(&self, scope: &Scope) -> Option<String> {
+        let unready = self.pods.iter().zip(self.pod_states(scope)).filter(|(pod, state)| !state.ready && !has_ended(pod));
+        let (pod, state) = unready.min_by_key(|(pod, _)| obstacle(pod).is_none())?;
+        Some(format!("pod {} is not ready ({})", state.name, obstacle(pod).unwrap_or(state.status)))
+    }
+
+    /// Describes the workload if fewer of its pods are ready than it wants. The other pods may not even exist yet.
+    fn missing_replicas(&self, scope: &Scope, workload: &str, wanted: usize) -> Option<String> {
+        let ready = self.pod_states(scope).filter(|pod| pod.ready && pod.owner.as_deref() == Some(workload)).count();
+        (ready < wanted).then(|| format!("{workload} has {ready} of {wanted} replicas ready"))
+    }
+
+    fn running_job(&self, scope: &Scope) -> Option<String> {
+        let job = self.jobs.iter().find(|job| true_condition(job, "Complete").is_none() && !self.never_ends(job))?;
+        Some(format!("Job {} is still running", scope.name_of(&job.metadata)))
+    }
+
+    /// Whether the drill declares a pod of this Job as not ready by design, as it would for a load generator.
+    fn never_ends(&self, job: &Job) -> bool {
+        let mut own_pods = self.pods.iter().filter(|pod| owners_of(&pod.metadata).any(|owner| refers_to(owner, job)));
+        own_pods.any(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.unready.contains(uid)))
     }
 }
 
-/// Kubernetes' latest warnings about these namespaces, the oldest first. Only they explain a missing volume or a refused pod.
-pub(super) async fn latest_warnings(api: &Api, namespaces: &BTreeSet<String>, secrets: &Secrets) -> Vec<String> {
-    const MAX: usize = 5;
-    let mut events = api.list("/api/v1/events?fieldSelector=type%3DWarning").await.unwrap_or_default();
-    events.retain(|event| namespaces.contains(text(event, "/involvedObject/namespace")));
-    events.sort_by_key(|event| text(event, "/metadata/resourceVersion").parse::<u64>().ok());
-    let line = |event: &Value| {
-        one_line(&secrets.mask(&["/involvedObject/name", "/reason", "/message"].map(|part| text(event, part)).join(": ")))
-    };
-    events[events.len().saturating_sub(MAX)..].iter().map(line).collect()
+fn owners_of(object: &ObjectMeta) -> impl Iterator<Item = &OwnerReference> {
+    object.owner_references.iter().flatten()
+}
+
+fn refers_to(owner: &OwnerReference, job: &Job) -> bool {
+    job.metadata.uid.as_ref() == Some(&owner.uid)
+}
+
+/// The Job's condition of this type, if its status is `True`.
+fn true_condition<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {
+    job.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{Value, from_value, json};
 
     fn object(namespace: &str, name: &str, owner: &str, conditions: &[(&str, &str)]) -> Value {
         let owners = Vec::from_iter(owner.split_once('/').map(|(kind, name)| json!({ "kind": kind, "name": name, "uid": name })));
@@ -173,7 +191,7 @@ mod tests {
     }
 
     fn pod(namespace: &str, name: &str, owner: &str, ready: &str) -> Pod {
-        serde_json::from_value(object(namespace, name, owner, &[("Ready", ready)])).expect("a pod")
+        from_value(object(namespace, name, owner, &[("Ready", ready)])).expect("a pod")
     }
 
     /// The objects with the name `old` existed before the setup.
@@ -193,7 +211,7 @@ mod tests {
             let pods = (0..count).map(|nth| pod("shop", &format!("db-{nth}"), "StatefulSet/db", "True")).collect();
             progress(Installation {
                 pods,
-                workloads: vec![vec![], vec![object("shop", "db", "", &[])]],
+                workloads: vec![WorkloadObject::StatefulSet(from_value(object("shop", "db", "", &[])).expect("a StatefulSet"))],
                 ..Installation::default()
             })
         };
@@ -203,8 +221,9 @@ mod tests {
     #[test]
     fn it_waits_for_an_operator_that_calls_its_resource_not_ready() {
         let with_owner = |conditions| {
-            let (pods, mut owners) = (vec![pod("shop", "db-1", "Cluster/db", "True")], Resources::default());
-            owners.objects.insert("db".to_owned(), object("shop", "db", "", conditions));
+            let pods = vec![pod("shop", "db-1", "Cluster/db", "True")];
+            let mut owners = Resources::default();
+            owners.objects.insert("db".to_owned(), object("shop", "db", "", conditions).into());
             progress(Installation { pods, owners, ..Installation::default() })
         };
         assert!(with_owner(&[("Ready", "False")]).contains("db is not ready"));
@@ -214,8 +233,8 @@ mod tests {
     #[test]
     fn a_job_must_complete_unless_it_is_periodic_or_runs_by_design() {
         let with_job = |name: &str, owner, conditions, unready: &[&str]| {
-            let (pods, jobs) =
-                (vec![pod("shop", "run", &format!("Job/{name}"), "True")], vec![object("shop", name, owner, conditions)]);
+            let pods = vec![pod("shop", "run", &format!("Job/{name}"), "True")];
+            let jobs = vec![from_value(object("shop", name, owner, conditions)).expect("a Job")];
             progress(Installation {
                 pods,
                 jobs,

@@ -13,6 +13,12 @@ use walkdir::WalkDir;
 /// The names that kustomize looks for.
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 
+/// The endings of the files that kubectl reads from a directory.
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+
+const MAX_MANIFEST_BYTES: u64 = 256 << 20;
+const MAX_KUSTOMIZATION_BYTES: u64 = 1 << 20;
+
 /// Parts of kubectl's errors that go away by themselves, once another object of the installation exists or works.
 const TRANSIENT: [&str; 9] = [
     "no matches for kind",
@@ -28,15 +34,14 @@ const TRANSIENT: [&str; 9] = [
 
 /// What one call of `kubectl apply` reads.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(super) enum Source {
     Files(Vec<PathBuf>),
     Kustomization(PathBuf),
 }
 
 impl Source {
     /// kubectl's arguments, quoted for a shell.
-    pub(crate) fn arguments(&self) -> String {
-        let argument = |flag: &str, path: &PathBuf| format!("{flag} {}", ktcw_adapters::ssh::quote(&path.to_string_lossy()));
+    pub(super) fn arguments(&self) -> String {
         match self {
             Source::Files(files) => files.iter().map(|file| argument("-f", file)).collect::<Vec<_>>().join(" "),
             Source::Kustomization(directory) => argument("-k", directory),
@@ -44,12 +49,22 @@ impl Source {
     }
 }
 
-pub(crate) fn is_transient(errors: &str) -> bool {
+fn argument(flag: &str, path: &Path) -> String {
+    format!("{flag} {}", ktcw_adapters::ssh::quote(&path.to_string_lossy()))
+}
+
+/// Whether a server-side apply has refused a list with a repeated key, such as two equal ports.
+pub(super) fn has_duplicate_keys(errors: &str) -> bool {
+    errors.contains("duplicate entries for key")
+}
+
+/// Whether another attempt may succeed after these errors of kubectl.
+pub(super) fn is_transient(errors: &str) -> bool {
     TRANSIENT.iter().any(|part| errors.contains(part))
 }
 
 /// Whether a client-side apply has refused nothing but objects that are too large for its annotation.
-pub(crate) fn is_only_about_size(errors: &str) -> bool {
+pub(super) fn is_only_about_size(errors: &str) -> bool {
     let mut lines = errors.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("Warning:")).peekable();
     lines.peek().is_some() && lines.all(|line| line.contains("metadata.annotations: Too long"))
 }
@@ -66,57 +81,88 @@ fn kustomization_in(directory: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// There is no manifest, or the kustomizations are alternatives, such as a base and its overlays.
-pub(crate) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
+pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
     let root = path.canonicalize().map_err(|error| unreadable(path, error).reason(Reason::NotFound))?;
     if root.is_file() {
         // A link may have another name than its file.
         let is_kustomization = KUSTOMIZATIONS.iter().any(|name| path.ends_with(name));
-        return Ok(vec![if is_kustomization {
-            Source::Kustomization(root.with_file_name(""))
-        } else {
-            Source::Files(vec![root])
-        }]);
+        let source = if is_kustomization { Source::Kustomization(root.with_file_name("")) } else { Source::Files(vec![root]) };
+        return Ok(vec![source]);
     }
-    let (mut files, mut kustomizations) = (Vec::new(), Vec::new());
-    let is_visible = |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().to_string_lossy().starts_with('.');
-    let mut entries = WalkDir::new(&root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible);
-    while let Some(entry) = entries.next() {
-        let entry = entry.map_err(|error| unreadable(path, error))?.into_path();
-        if kustomization_in(&entry).is_some() {
-            entries.skip_current_dir();
-            kustomizations.push(entry);
-        } else if entry.is_file()
-            && entry.extension().is_some_and(|ending| ["yaml", "yml", "json"].iter().any(|it| ending == *it))
-        {
-            files.push(entry);
+    let Contents { files, kustomizations } = Contents::of(&root).map_err(|error| unreadable(path, error))?;
+    if let Some(shared) = shared_directory(&kustomizations)? {
+        return Err(unreadable(path, format!("several of its kustomizations install {}", shared.display()))
+            .hint("in manifests, name the overlay that you want"));
+    }
+    let mut sources = Vec::new();
+    if !files.is_empty() {
+        sources.push(Source::Files(files));
+    }
+    sources.extend(kustomizations.into_iter().map(Source::Kustomization));
+    if sources.is_empty() {
+        return Err(unreadable(path, "it has no file that ends with .yaml, .yml or .json"));
+    }
+    Ok(sources)
+}
+
+/// The manifests in a directory and its subdirectories, sorted by name.
+#[derive(Default)]
+struct Contents {
+    /// The manifests that are not part of a kustomization.
+    files: Vec<PathBuf>,
+    /// The directories that have a kustomization.
+    kustomizations: Vec<PathBuf>,
+}
+
+impl Contents {
+    fn of(root: &Path) -> walkdir::Result<Contents> {
+        let is_visible = |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().to_string_lossy().starts_with('.');
+        let mut entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible);
+        let mut contents = Contents::default();
+        while let Some(entry) = entries.next() {
+            let path = entry?.into_path();
+            if kustomization_in(&path).is_some() {
+                entries.skip_current_dir();
+                contents.kustomizations.push(path);
+            } else if path.is_file() && path.extension().is_some_and(|ending| EXTENSIONS.iter().any(|known| ending == *known)) {
+                contents.files.push(path);
+            }
         }
+        Ok(contents)
     }
+}
+
+/// Returns a directory that several of these kustomizations install, as a base and its overlays do.
+fn shared_directory(kustomizations: &[PathBuf]) -> Result<Option<PathBuf>, OpError> {
     let mut used = BTreeSet::new();
-    for kustomization in &kustomizations {
-        if let Some(shared) = directories_of(kustomization)?.into_iter().find(|directory| !used.insert(directory.clone())) {
-            return Err(unreadable(path, format!("several of its kustomizations install {}", shared.display()))
-                .hint("in manifests, name the overlay that you want"));
+    for kustomization in kustomizations {
+        for directory in directories_of(kustomization)? {
+            if !used.insert(directory.clone()) {
+                return Ok(Some(directory));
+            }
         }
     }
-    let files = (!files.is_empty()).then_some(Source::Files(files));
-    let all: Vec<Source> = files.into_iter().chain(kustomizations.into_iter().map(Source::Kustomization)).collect();
-    if all.is_empty() { Err(unreadable(path, "it has no file that ends with .yaml, .yml or .json")) } else { Ok(all) }
+    Ok(None)
 }
 
 /// Fails if kubectl would certainly refuse one of the plain files at or below `path`. The error does not quote it: it may be a Secret.
-pub(crate) fn check_syntax(path: &Path) -> Result<(), OpError> {
+pub(super) fn check_syntax(path: &Path) -> Result<(), OpError> {
     if path.join("Chart.yaml").is_file() {
         return Err(
             unreadable(path, "it is a Helm chart").hint("write command = \"helm install NAME DIRECTORY\", and list it in inputs")
         );
     }
     let Some(Source::Files(files)) = sources(path)?.into_iter().next() else { return Ok(()) };
-    files.iter().try_for_each(|file| {
-        let text = input_file::read_text(file, 256 << 20).map_err(|error| unreadable(file, error))?;
-        syntax_problem(&text).map_or(Ok(()), |why| Err(unreadable(file, why)))
-    })
+    for file in &files {
+        let text = input_file::read_text(file, MAX_MANIFEST_BYTES).map_err(|error| unreadable(file, error))?;
+        if let Some(why) = syntax_problem(&text) {
+            return Err(unreadable(file, why));
+        }
+    }
+    Ok(())
 }
 
+/// Returns why the text is not a stream of Kubernetes objects in YAML or JSON, or `None` if it is one.
 fn syntax_problem(text: &str) -> Option<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -141,33 +187,39 @@ fn syntax_problem(text: &str) -> Option<String> {
     }
 }
 
-/// The directory of a kustomization, and all local ones that it builds on. Fails if one of them needs Helm.
-pub(crate) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct References {
-        resources: Option<Vec<String>>,
-        bases: Option<Vec<String>>,
-        components: Option<Vec<String>>,
-        #[serde(rename = "helmCharts")]
-        charts: Option<Vec<serde::de::IgnoredAny>>,
+/// The keys of a kustomization that lead to other directories or to Helm.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct References {
+    resources: Option<Vec<String>>,
+    bases: Option<Vec<String>>,
+    components: Option<Vec<String>>,
+    #[serde(rename = "helmCharts")]
+    charts: Option<Vec<serde::de::IgnoredAny>>,
+}
+
+/// Returns the files, directories and URLs that a kustomization file builds on. Fails if it needs Helm.
+fn references_in(file: &Path) -> Result<Vec<String>, OpError> {
+    let text = input_file::read_text(file, MAX_KUSTOMIZATION_BYTES).map_err(|error| unreadable(file, error))?;
+    let References { resources, bases, components, charts } =
+        serde_saphyr::from_str(&text).map_err(|error| unreadable(file, error))?;
+    if charts.is_some_and(|charts| !charts.is_empty()) {
+        return Err(unreadable(file, "it has helmCharts, and `kubectl apply -k` does not run Helm")
+            .hint("write command = \"kubectl kustomize --enable-helm DIRECTORY | kubectl apply -f -\", and list it in inputs"));
     }
-    let (mut found, mut open) = (BTreeSet::new(), vec![kustomization.to_owned()]);
-    while let Some(directory) = open.pop() {
+    Ok([resources, bases, components].into_iter().flat_map(Option::unwrap_or_default).collect())
+}
+
+/// Returns the directory of a kustomization, and all local ones that it builds on. Fails if one of them needs Helm.
+pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
+    let mut found = BTreeSet::new();
+    let mut to_visit = vec![kustomization.to_owned()];
+    while let Some(directory) = to_visit.pop() {
         // Other references are files, which must be inside the directory, or URLs.
-        let Some((file, directory)) = kustomization_in(&directory).zip(directory.canonicalize().ok()) else { continue };
+        let Some(file) = kustomization_in(&directory) else { continue };
+        let Ok(directory) = directory.canonicalize() else { continue };
         if found.insert(directory.clone()) {
-            let text = input_file::read_text(&file, 1 << 20).map_err(|error| unreadable(&file, error))?;
-            let References { resources, bases, components, charts } =
-                serde_saphyr::from_str(&text).map_err(|error| unreadable(&file, error))?;
-            if charts.is_some_and(|charts| !charts.is_empty()) {
-                return Err(unreadable(&file, "it has helmCharts, and `kubectl apply -k` does not run Helm").hint(
-                    "write command = \"kubectl kustomize --enable-helm DIRECTORY | kubectl apply -f -\", and list it in inputs",
-                ));
-            }
-            open.extend(
-                [resources, bases, components].into_iter().flatten().flatten().map(|reference| directory.join(reference)),
-            );
+            to_visit.extend(references_in(&file)?.iter().map(|reference| directory.join(reference)));
         }
     }
     Ok(found)
@@ -198,8 +250,8 @@ mod tests {
             kustomization,
             ("web/web.yaml", ""),
         ]);
-        let (files, web) =
-            (Source::Files(vec![root.join("a.yaml"), root.join("db/b.json")]), || Source::Kustomization(root.join("web")));
+        let files = Source::Files(vec![root.join("a.yaml"), root.join("db/b.json")]);
+        let web = || Source::Kustomization(root.join("web"));
         assert_eq!(sources(&root).expect("valid"), [files, web()]);
         for path in ["web", "web/kustomization.yaml"] {
             assert_eq!(sources(&root.join(path)).expect("valid"), [web()], "{path}");
@@ -243,13 +295,15 @@ mod tests {
         assert!(is_transient(
             r#"Error from server (InternalError): failed calling webhook "mcluster.cnpg.io": connection refused"#
         ));
+        assert!(!is_transient(r#"The Service "web" is invalid: spec.ports: Required value"#));
+    }
+
+    #[test]
+    fn an_apply_is_only_about_size_if_it_has_no_other_error() {
         let too_long =
             "\n    Warning: old\n    The CustomResourceDefinition is invalid: metadata.annotations: Too long: may not be more";
-        assert!(
-            is_only_about_size(too_long)
-                && !is_only_about_size(&format!("{too_long}\n    error: other"))
-                && !is_only_about_size("")
-        );
-        assert!(!is_transient(r#"The Service "web" is invalid: spec.ports: Required value"#));
+        assert!(is_only_about_size(too_long));
+        assert!(!is_only_about_size(&format!("{too_long}\n    error: other")));
+        assert!(!is_only_about_size(""));
     }
 }

@@ -1,12 +1,24 @@
 //! Installs the application of a drill, and prepares this computer for the drill's commands and client.
 //! The [`runner`](crate::runner) decides whether a setup must run, and keeps its result as a snapshot.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `install` | runs the steps of a setup: the namespace, the `manifests`, the command (often `helm`), and the `wait` |
+//! | `installation` | what exists in the cluster at one moment, and what is still missing |
+//! | `diagnosis` | the error message of a setup that has failed |
+//! | `inputs` | the digests that tell whether a setup has changed |
+//! | `host`, `python`, `connection` | what the user's programs need on this computer, and their way into the cluster |
 
 pub mod connection;
+mod diagnosis;
+pub(crate) mod helm;
+pub(crate) mod host;
 pub(crate) mod inputs;
 pub(crate) mod install;
 mod installation;
 mod manifests;
 mod python;
+mod wait;
 
 use crate::file::drill::Drill;
 use inputs::file_digests;
@@ -27,14 +39,15 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
         return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
     }
     for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
-        let missing = |error| OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound);
-        archive.metadata().map_err(missing)?;
+        if let Err(error) = archive.metadata() {
+            return Err(OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound));
+        }
     }
     file_digests(setup, drill.directory())?;
     setup.manifests.iter().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
 }
 
-/// `None`: it is the name of an image in Docker or Podman.
+/// The file that an entry of `setup.images` names, or `None` if the entry is the name of an image in Docker or Podman.
 pub(crate) fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
     Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
 }

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use tokio::process::Command;
 
+const MAX_SCRIPT_BYTES: u64 = 16 << 20;
+
 /// The keys of a script's metadata that concern us.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -21,46 +23,59 @@ struct Requirements {
     requires_python: String,
 }
 
-/// What a script runs in.
+/// Why the metadata of a script cannot be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum MetadataError {
+    #[error("its block `# /// script` does not end with `# ///`")]
+    Unterminated,
+    #[error("it has two blocks `# /// script`")]
+    Repeated,
+    #[error("its block `# /// script`: {}", .0.message())]
+    Toml(#[from] toml::de::Error),
+}
+
+/// The Python that runs the script of a client.
 pub(crate) struct Interpreter {
     requirements: Requirements,
-    /// `None`: the script declares nothing, so it gets the `python3` on the `PATH`.
+    /// The directory of the virtual environment. A script that declares nothing has none, and gets the `python3` on the `PATH`.
     environment: Option<PathBuf>,
 }
 
-/// The TOML between `# /// script` and the last `# ///` of that comment.
-fn requirements(script: &str) -> Result<Requirements, String> {
+/// Parses the TOML between `# /// script` and the last `# ///` of that comment.
+fn requirements(script: &str) -> Result<Requirements, MetadataError> {
     let mut lines = script.lines().skip_while(|line| *line != "# /// script");
     if lines.next().is_none() {
         return Ok(Requirements::default());
     }
     let comment: Vec<&str> = lines.clone().map_while(|line| line.strip_prefix("# ").or((line == "#").then_some(""))).collect();
-    let end = comment.iter().rposition(|line| *line == "///").ok_or("its block `# /// script` does not end with `# ///`")?;
+    let end = comment.iter().rposition(|line| *line == "///").ok_or(MetadataError::Unterminated)?;
     if lines.any(|line| line == "# /// script") {
-        return Err("it has two blocks `# /// script`".to_owned());
+        return Err(MetadataError::Repeated);
     }
-    toml::from_str(&comment[..end].join("\n")).map_err(|error| format!("its block `# /// script`: {}", error.message()))
+    Ok(toml::from_str(&comment[..end].join("\n"))?)
 }
 
 impl Interpreter {
-    /// `None`: the drill has no script.
+    /// Reads what the drill's script requires. Returns `None` if the drill has no script.
     ///
     /// # Errors
     /// `Kind::Usage` if the script cannot be read, or its metadata is malformed.
     pub(crate) fn of(drill: &Drill) -> Result<Option<Interpreter>, OpError> {
         let Some(script) = drill.client_script() else { return Ok(None) };
         let unusable = |why: String| OpError::usage(format!("client.script: {}: {why}", script.display()));
-        let text =
-            input_file::read_text(&script, 16 << 20).map_err(|error| unusable(error.to_string()).reason(Reason::NotFound))?;
-        Interpreter::below(&ktcw_image::cache_dir(), requirements(&text).map_err(unusable)?).map(Some)
+        let text = input_file::read_text(&script, MAX_SCRIPT_BYTES)
+            .map_err(|error| unusable(error.to_string()).reason(Reason::NotFound))?;
+        let requirements = requirements(&text).map_err(|error| unusable(error.to_string()))?;
+        Interpreter::below(&ktcw_image::cache_dir(), requirements).map(Some)
     }
 
+    /// Scripts with the same requirements share one environment in the cache directory.
     fn below(cache: &Path, requirements: Requirements) -> Result<Interpreter, OpError> {
         let directory = std::path::absolute(cache).map_err(OpError::failed)?.join("python").join(digest(&requirements)?);
         Ok(Interpreter { environment: (requirements != Requirements::default()).then_some(directory), requirements })
     }
 
-    /// It exists after `prepare`.
+    /// The path of the interpreter, which exists after `prepare`.
     pub(crate) fn program(&self) -> PathBuf {
         self.environment.as_ref().map_or_else(|| "python3".into(), |directory| directory.join("bin/python"))
     }
@@ -90,6 +105,7 @@ impl Interpreter {
         ))
     }
 
+    /// Runs `python.sh check` or `python.sh install` as the user, in the network that reaches the package index.
     async fn run(&self, verb: &str, directory: &Path) -> Result<Output, OpError> {
         let mut command = Command::new("env");
         if let Some(network) = ktcw_image::outer_network() {

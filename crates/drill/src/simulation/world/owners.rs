@@ -1,8 +1,9 @@
 //! The StatefulSet, its operator and its autoscaler, as objects of the API. The real rules turn them into a frame.
 
 use super::{NEVER, State, Trait, World};
-use crate::access::owners::Resources;
+use crate::access::custom_resources::Resources;
 use crate::access::scope::Scope;
+use crate::access::workloads::WorkloadObject;
 use crate::history::pods::{Frame, PodState, Workload};
 use serde_json::json;
 
@@ -83,11 +84,16 @@ impl World {
         let status = json!({ "conditions": [{ "type": "Ready", "status": if is_unready { "False" } else { "True" } }] });
         let spec = json!({ "instances": if self.has(Trait::UserShrinksResource) && state.command != NEVER { 1 } else { 2 } });
         let mut resources = Resources::default();
-        resources
-            .objects
-            .insert("db".to_owned(), json!({ "kind": "Database", "metadata": { "name": "db" }, "spec": spec, "status": status }));
+        resources.objects.insert(
+            "db".to_owned(),
+            json!({ "kind": "Database", "metadata": { "name": "db" }, "spec": spec, "status": status }).into(),
+        );
 
         let scope = Scope { namespaces: vec!["default".to_owned()], unready: None };
-        Frame { pods, ..scope.describe_owners(&[vec![operator], vec![set]], &resources) }
+        let workloads = [
+            WorkloadObject::Deployment(serde_json::from_value(operator).expect("a Deployment")),
+            WorkloadObject::StatefulSet(serde_json::from_value(set).expect("a StatefulSet")),
+        ];
+        Frame { pods, ..scope.describe_owners(&workloads, &resources) }
     }
 }
