@@ -23,14 +23,11 @@ pub mod network;
 pub mod report;
 mod roles;
 pub mod run;
-#[expect(missing_docs, reason = "its items have only just become public")]
 pub mod runner;
 pub mod runs;
 pub mod scaffold;
 pub mod search;
-#[expect(missing_docs, reason = "its items have only just become public")]
 pub mod series;
-#[expect(missing_docs, reason = "its items have only just become public")]
 pub mod setup;
 #[cfg(test)]
 mod simulation;

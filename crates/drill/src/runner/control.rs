@@ -15,54 +15,81 @@ use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::target::NoTarget;
+use std::path::Path;
 
 /// A control run that has passed, with all that is needed to repeat it.
 pub struct ControlRun {
-    pub request: ControlRequest,
+    request: ControlRequest,
+    /// What the runs with faults are compared with.
     pub seen: Control,
-    /// An earlier command has done it.
+    /// Whether an earlier command has done it.
     pub is_reused: bool,
-    /// Its repetition, if that has not passed. No further run may follow then.
+    /// The result of its repetition, if that has not passed. No further run may follow then.
     pub failed_repetition: Option<RunResult>,
 }
 
+/// Which control run to do.
 #[derive(Clone)]
 pub struct ControlRequest {
+    /// The drill, whose faults the run leaves out.
     pub drill: Drill,
-    /// `None`: the current state.
+    /// The snapshot to start from. Without one, the run starts from the current state.
     pub start: Option<Name>,
+    /// The seed that chooses the targets.
     pub seed: u64,
-    /// It serves all faults of a sweep or a search.
+    /// Whether the run serves all faults of a sweep or a search.
     pub is_shared: bool,
 }
 
+/// How a control run has ended.
 pub enum ControlOutcome {
+    /// Runs with faults may follow.
     Passed(Box<ControlRun>),
+    /// The application does not work even without a fault.
     NotPassed(Box<Report>),
     /// The cluster lacks the targets, so nothing was done.
     NoTarget(NoTarget),
 }
 
+/// Why a control run is done.
+#[derive(PartialEq, Eq)]
+enum Occasion {
+    /// No earlier one can be reused.
+    First,
+    /// A run with faults has not passed against a reused one.
+    Repetition,
+}
+
+/// Reads the result that an earlier command has saved, unless the file is missing or has `null`.
+fn read_saved(path: &Path) -> Option<Control> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
+
 impl Runner<'_> {
+    /// Does a control run, unless an earlier command has saved a flawless one for the same drill and application.
     pub async fn control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
         let path = self.control_file(&request).await?.map(|file| self.cluster.session.dir.reports().join(file));
-        match path.and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok()) {
+        match path.as_deref().and_then(read_saved) {
             Some(seen) => Ok(ControlOutcome::Passed(Box::new(self.reuse(request, seen)))),
-            None => self.run_control(request, false).await,
+            None => self.run_control(request, Occasion::First).await,
         }
     }
 
+    /// Accepts the result of an earlier control run, and tells the user so.
     pub(crate) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
         self.env.status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
         ControlRun { request, seen, is_reused: true, failed_repetition: None }
     }
 
-    /// For callers to which a missing target is an error like any other.
+    /// Explains a missing target, for callers to which that is an error like any other.
     pub fn no_target(&self, why: NoTarget) -> OpError {
         explain(&self.cluster.session.plan, why.into())
     }
 
-    /// A run with faults, whose report it publishes. It is INVALID if the control run must be repeated, and no longer passes.
+    /// Does a run with faults, and publishes its report. If its verdict rests on a reused control run, it repeats that control
+    /// run first, and updates `control`. The run is INVALID if the repetition does not pass.
+    ///
+    /// The inner error means that the cluster lacks the drill's targets, so nothing was done.
     pub async fn run_against(
         &mut self,
         control: &mut ControlRun,
@@ -76,9 +103,10 @@ impl Runner<'_> {
         };
         if control.is_reused && report.rests_on_control() {
             self.env.status("the run has not passed; repeating the control run, to see whether the fault is the cause");
-            match self.run_control(control.request.clone(), true).await {
+            match self.run_control(control.request.clone(), Occasion::Repetition).await {
                 Ok(ControlOutcome::Passed(new)) => {
-                    (report, *control) = (report.with_repeated_control(new.seen.tallies.clone()), *new)
+                    report = report.with_repeated_control(new.seen.tallies.clone());
+                    *control = *new;
                 }
                 Ok(ControlOutcome::NotPassed(failed)) => {
                     control.failed_repetition = Some(RunResult::of(&failed));
@@ -96,14 +124,16 @@ impl Runner<'_> {
         Ok(Ok(report))
     }
 
-    async fn run_control(&mut self, request: ControlRequest, is_repetition: bool) -> Result<ControlOutcome, OpError> {
-        let (file, ControlRequest { drill, start, seed, is_shared }) = (self.control_file(&request).await?, &request);
+    /// Does a control run, publishes its report, and saves its result for later commands if no attempt has failed.
+    async fn run_control(&mut self, request: ControlRequest, occasion: Occasion) -> Result<ControlOutcome, OpError> {
+        let file = self.control_file(&request).await?;
+        let ControlRequest { drill, start, seed, is_shared } = &request;
         let report = match self.run(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
             Ok(report) => report,
             Err(why) => return Ok(ControlOutcome::NoTarget(why)),
         };
-        // Otherwise the report of the run with the fault gives the same reasons.
-        if !is_repetition || report.judgement.result != DrillOutcome::Invalid {
+        // An INVALID repetition is left out, because the report of the run with the fault gives the same reasons.
+        if occasion == Occasion::First || report.judgement.result != DrillOutcome::Invalid {
             self.publish(&report);
         }
         let seen = Control::of(&report);
@@ -119,7 +149,9 @@ impl Runner<'_> {
         Ok(ControlOutcome::Passed(Box::new(ControlRun { request, seen, is_reused: false, failed_repetition: None })))
     }
 
-    /// Its name among the reports. The snapshot implies the time dilation. `None`: without a setup, the application may have changed.
+    /// The name of the file, among the reports, that keeps the result of this control run. It is a digest of all that affects the
+    /// run; the snapshot implies the time dilation. A drill without a setup has no such file, because its application may have
+    /// changed.
     async fn control_file(&mut self, ControlRequest { drill, start, .. }: &ControlRequest) -> Result<Option<String>, OpError> {
         let Some(start) = start.as_ref().filter(|_| drill.setup.is_some()) else { return Ok(None) };
         let files = self.digest_of(&Drill { seed: None, rounds: 1, ..drill.clone() }, start).await?;

@@ -31,26 +31,54 @@ use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::may_restore;
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::model::time_bounds::Timing;
+use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
 const BASE: &str = "before-drills";
 
-/// Covers the images' names too, because `image load --name` gives a known archive another one.
+/// The image archives that a setup's cluster has.
+struct Archives<'a> {
+    /// The archives of `setup.images`.
+    own: Vec<LoadedArchive>,
+    /// The archives that the user has loaded with `image load`.
+    loaded: &'a [LoadedArchive],
+}
+
+impl Archives<'_> {
+    fn all(&self) -> Vec<&LoadedArchive> {
+        self.own.iter().chain(self.loaded).collect()
+    }
+}
+
+/// Why a node's image may no longer be the one that its tag means.
+#[derive(PartialEq, Eq)]
+enum TagChange {
+    /// The registry has another image under the tag.
+    Pushed,
+    /// The tag could not be checked.
+    Unknown,
+}
+
+/// The name of a snapshot that is determined by its `inputs`.
+fn name_for(inputs: &impl Serialize) -> Result<Name, OpError> {
+    snapshot_name(&format!("drill-{}", digest(inputs)?))
+}
+
+/// A digest of these archives. It covers the images' names too, because `image load --name` gives a known archive another one.
 fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Result<String, OpError> {
     digest(&archives.map(|archive| (&archive.file, &archive.images)).collect::<Vec<_>>())
 }
 
 impl Runner<'_> {
-    /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
-    /// Then shows what the user should know about the application before any run.
+    /// Returns the snapshot from which the drill's runs start, or `None` if the drill has no setup. It runs the setup if there is
+    /// no such snapshot yet. Then it shows what the user should know about the application before any run.
     pub async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
         let name = Box::pin(self.find_or_run_setup(drill)).await?;
         if drill.watches_application() {
             let context = self.context()?;
-            for warning in
-                self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await?
-            {
+            let warnings = caveats::find(&context.kube.fresh, &context.plan, drill);
+            for warning in self.interruptible(async { Ok(warnings.await) }).await? {
                 self.env.status(&format!("warning: {warning}"));
             }
         }
@@ -58,7 +86,8 @@ impl Runner<'_> {
     }
 
     async fn find_or_run_setup(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
-        let (Some(setup), plan) = (&drill.setup, &self.cluster.session.plan) else { return Ok(None) };
+        let Some(setup) = &drill.setup else { return Ok(None) };
+        let plan = &self.cluster.session.plan;
         check_files(drill)?;
         drill
             .check_size(plan.controllers().count(), plan.control_planes().count(), plan.workers().count())
@@ -70,41 +99,50 @@ impl Runner<'_> {
         name.map(Some)
     }
 
+    /// Returns the snapshot of a setup. Its name is a digest of all inputs, so the setup runs again whenever one of them changes.
     async fn ensure_snapshot(&mut self, drill: &Drill, setup: &Setup, loaded: &[LoadedArchive]) -> Result<Name, OpError> {
         let files = file_digests(setup, drill.directory())?;
-        let images: Vec<LoadedArchive> =
-            setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
+        let own = setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
+        let archives = Archives { own, loaded };
         let base = snapshot_name(BASE)?;
         let base_taken = Box::pin(self.ensure_base(drill, &base)).await?;
-        let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
         let command = command_digest(setup, drill.directory(), tools::var)?;
-        let name = snapshot_name(&format!(
-            "drill-{}",
-            digest(&(base_taken, files, images_digest(archives.iter().copied())?, command, drill.namespaces(), &drill.unready))?
-        ))?;
+        let images = images_digest(archives.all().into_iter())?;
+        let name = name_for(&(base_taken, files, images, command, drill.namespaces(), &drill.unready))?;
         if !Box::pin(self.can_reuse(&name, setup, &archives)).await? {
             let base = Box::pin(self.with_loaded_images(base, base_taken, loaded)).await?;
-            self.restore(&base).await?;
-            self.snapshots.current = None;
-            self.interruptible(self.install(drill, setup, &images)).await?;
-            // A node may have had an older image under the same tag before the setup.
-            let mut outdated = self.interruptible(self.changed_tags(setup, &archives)).await?;
-            outdated.retain(|_, is_certain| *is_certain);
-            if !outdated.is_empty() {
-                self.restore(&base).await?;
-                self.snapshots.current = None;
-                self.interruptible(try_join_all(outdated.keys().map(|tag| self.refresh_everywhere(setup, tag)))).await?;
-                self.interruptible(self.install(drill, setup, &images)).await?;
-            }
-            let note = format!("drill {} starts here", drill.name);
-            self.delete(&name).await?;
-            self.delete_outdated(&note).await?;
-            // The base has passed all checks, and the application has just been seen to work.
-            self.interruptible(self.context()?.settle()).await?;
-            self.save(&name, &note, Checks::Skip).await?;
+            Box::pin(self.install_on(&base, drill, setup, &archives)).await?;
+            self.save_setup(&name, drill).await?;
         }
         self.snapshots.in_use.push(name.clone());
         Ok(name)
+    }
+
+    /// Restores `base`, and runs the setup. A node of the base may have an older image under a tag that the application uses. In that
+    /// case, it starts over, and pulls those tags first.
+    async fn install_on(&mut self, base: &Name, drill: &Drill, setup: &Setup, archives: &Archives<'_>) -> Result<(), OpError> {
+        self.restore(base).await?;
+        self.snapshots.current = None;
+        self.interruptible(self.install(drill, setup, &archives.own)).await?;
+        let mut outdated = self.interruptible(self.changed_tags(setup, archives)).await?;
+        outdated.retain(|_, change| *change == TagChange::Pushed);
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        self.restore(base).await?;
+        self.snapshots.current = None;
+        self.interruptible(try_join_all(outdated.keys().map(|tag| self.refresh_everywhere(setup, tag)))).await?;
+        self.interruptible(self.install(drill, setup, &archives.own)).await
+    }
+
+    /// Saves the installed application, in place of the snapshots of this drill's earlier setups.
+    async fn save_setup(&mut self, name: &Name, drill: &Drill) -> Result<(), OpError> {
+        let note = format!("drill {} starts here", drill.name);
+        self.delete(name).await?;
+        self.delete_outdated(&note).await?;
+        self.interruptible(self.context()?.settle()).await?;
+        // The base has passed all checks, and the application has just been seen to work.
+        self.save(name, &note, Checks::Skip).await
     }
 
     /// Returns when the base was taken. Saves it if there is none, or none that still fits the cluster.
@@ -120,9 +158,12 @@ impl Runner<'_> {
         Ok(may_restore(&self.cluster, base).await?.taken)
     }
 
-    /// A pod of an earlier setup would survive the next one with its old configuration, and the drill would judge that.
+    /// Asks whether the current state may replace a base that no longer fits the cluster. It refuses while the drill's namespaces
+    /// have pods: one of an earlier setup would survive the next setup with its old configuration, and the drill would judge
+    /// that.
     async fn offer_new_base(&self, drill: &Drill, misfit: OpError) -> Result<(), OpError> {
-        let (DrillContext { kube, .. }, namespaces) = (&self.context()?, drill.namespaces());
+        let DrillContext { kube, .. } = &self.context()?;
+        let namespaces = drill.namespaces();
         let pods = retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?;
         let mut earlier = pods.iter().map(|pod| &pod.metadata).filter(|pod| pod.deletion_timestamp.is_none());
         if let Some(namespace) = earlier.find_map(|pod| pod.namespace.as_ref().filter(|name| namespaces.contains(name))) {
@@ -136,14 +177,14 @@ impl Runner<'_> {
         if self.env.frontend.approves(&question)? { Ok(()) } else { Err(misfit) }
     }
 
-    /// The base, or a child of it with the images that the user has loaded since. Otherwise each setup would load them again.
+    /// Returns the base, or a child of it with the images that the user has loaded since. Otherwise each setup would load them again.
     async fn with_loaded_images(&mut self, base: Name, taken: Timestamp, loaded: &[LoadedArchive]) -> Result<Name, OpError> {
         if loaded.iter().all(|archive| archive.loaded <= taken) {
             return Ok(base);
         }
         let images = images_digest(loaded.iter())?;
-        let (name, note) =
-            (snapshot_name(&format!("drill-{}", digest(&(taken, images))?))?, format!("{BASE} with your loaded images"));
+        let name = name_for(&(taken, images))?;
+        let note = format!("{BASE} with your loaded images");
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
             self.delete_outdated(&note).await?;
@@ -153,7 +194,7 @@ impl Runner<'_> {
     }
 
     /// Whether the snapshot exists, and has what the setup would install now. Restores it to find out, as the first run would anyway.
-    async fn can_reuse(&mut self, name: &Name, setup: &Setup, archives: &[&LoadedArchive]) -> Result<bool, OpError> {
+    async fn can_reuse(&mut self, name: &Name, setup: &Setup, archives: &Archives<'_>) -> Result<bool, OpError> {
         if self.snapshots.in_use.contains(name) {
             return Ok(true);
         }
@@ -174,32 +215,39 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    /// The tags of the cluster's pods that may have been pushed again → whether that is certain.
-    async fn changed_tags(&self, setup: &Setup, archives: &[&LoadedArchive]) -> Result<BTreeMap<String, bool>, OpError> {
+    /// Pulls the tags of the cluster's pods again, and returns those that may have changed.
+    async fn changed_tags(&self, setup: &Setup, archives: &Archives<'_>) -> Result<BTreeMap<String, TagChange>, OpError> {
         let DrillContext { kube, .. } = &self.context()?;
         let mut changed = BTreeMap::new();
-        for tag in pulled_tags(&retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?, archives) {
-            let answer = self.refresh_everywhere(setup, &tag).await;
-            match &answer {
-                Ok(false) => continue,
-                Ok(true) => self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again")),
+        let pods = retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?;
+        for tag in pulled_tags(&pods, &archives.all()) {
+            match self.refresh_everywhere(setup, &tag).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again"));
+                    changed.insert(tag, TagChange::Pushed);
+                }
                 Err(error) => {
-                    self.env.status(&format!("setup: cannot be reused, because {tag} could not be checked: {}", error.message))
+                    self.env.status(&format!("setup: cannot be reused, because {tag} could not be checked: {}", error.message));
+                    changed.insert(tag, TagChange::Unknown);
                 }
             }
-            changed.insert(tag, answer.is_ok());
         }
         Ok(changed)
     }
 
-    /// Returns whether any node had another image under this tag.
+    /// Pulls a tag again on all nodes. Returns whether any of them had another image under this tag.
     async fn refresh_everywhere(&self, setup: &Setup, tag: &str) -> Result<bool, OpError> {
-        let (DrillContext { vms, plan, .. }, timeout) = (&self.context()?, setup.timeout.of(&Timing::native()));
+        let DrillContext { vms, plan, .. } = &self.context()?;
+        let timeout = setup.timeout.of(&Timing::native());
         Ok(try_join_all(plan.kubelets().map(|node| refresh_tag(&*vms.guest, &node.name, tag, timeout))).await?.contains(&true))
     }
 
+    /// Copies the archive for an entry of `setup.images` into the cluster's directory. Fails if the user has loaded another image
+    /// with the same name.
     fn read_image(&self, drill: &Drill, image: &str, loaded: &[LoadedArchive]) -> Result<LoadedArchive, OpError> {
-        let (dir, lock) = (&self.cluster.session.dir, &self.cluster.lock);
+        let dir = &self.cluster.session.dir;
+        let lock = &self.cluster.lock;
         let source = archive_path(drill, image).map_or_else(|| image.to_owned(), |file| file.display().to_string());
         let (copy, archive) = read_source(dir, lock, &source, None)?;
         dir.keep_image_archive(lock, &copy, &archive.file)?;
@@ -214,13 +262,16 @@ impl Runner<'_> {
         }
     }
 
+    /// Loads the setup's images into the nodes, and installs the application.
     async fn install(&self, drill: &Drill, setup: &Setup, images: &[LoadedArchive]) -> Result<(), OpError> {
         let context = self.context()?;
         context.settle().await?;
         let DrillContext { vms, plan, dir, .. } = &context;
         for (archive, source) in images.iter().zip(&setup.images) {
             self.env.status(&format!("setup: loading {source} ({} MiB)", archive.bytes >> 20));
-            containers::import_on_all(&*vms.guest, plan, dir, archive).await.pop().map_or(Ok(()), Err)?;
+            if let Some(error) = containers::import_on_all(&*vms.guest, plan, dir, archive).await.pop() {
+                return Err(error.into());
+            }
         }
         if !images.is_empty() {
             pull_policy::ensure(&context.kube.fresh, plan, ImageSet::Setup, images).await?;
@@ -228,6 +279,7 @@ impl Runner<'_> {
         install(&Connection::open(&self.cluster.session, &context, drill)?, setup).await
     }
 
+    /// Deletes the snapshots that have this note, except those that this series uses.
     async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
         for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
         {

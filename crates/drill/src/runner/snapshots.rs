@@ -4,6 +4,7 @@ use super::Runner;
 use crate::run::options::RunError;
 use crate::runs::explain;
 use futures::future::try_join_all;
+use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -15,21 +16,25 @@ use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use std::time::Duration;
 
+/// How long a node may take to write its cache to its disks.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// What a runner knows about the cluster's snapshots.
 #[derive(Default)]
 pub struct Snapshots {
     /// The user has agreed to lose the state in which the runner found the cluster.
-    pub may_discard: bool,
-    /// Run each setup again, even if its snapshot looks current.
+    pub(super) may_discard: bool,
+    /// Whether each setup must run again, even if its snapshot looks current.
     pub wants_fresh_setup: bool,
-    /// A setup that is installed needs no restore, whatever has happened to it since. Not for runs, which must be repeatable.
+    /// Whether an installed setup needs no restore, whatever has happened to it since. Runs must not set this, because they must be
+    /// repeatable.
     pub accepts_used_setup: bool,
-    /// Those that this runner has saved. They are newer than all of the user's work.
-    pub saved: Vec<Name>,
-    /// The one that has just been saved or restored, with no change since.
-    pub current: Option<Name>,
-    /// Those of the setups of this series. Drills with equal setups share one.
-    pub in_use: Vec<Name>,
+    /// The snapshots that this runner has saved. They are newer than all of the user's work.
+    pub(super) saved: Vec<Name>,
+    /// The snapshot that has just been saved or restored, with no change since.
+    pub(super) current: Option<Name>,
+    /// The snapshots of the setups of this series. Drills with equal setups share one.
+    pub(super) in_use: Vec<Name>,
 }
 
 pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
@@ -44,7 +49,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Does nothing if the user has already deleted it.
+    /// Deletes a snapshot, unless the user has already done so.
     pub(crate) async fn delete(&self, name: &Name) -> Result<(), OpError> {
         if self.has_snapshot(name)? {
             let (journal, _) = self.cluster.journal("snapshot")?;
@@ -53,21 +58,17 @@ impl Runner<'_> {
         Ok(())
     }
 
+    /// Saves the cluster as a snapshot. It refuses a cluster with the leftovers of a fault, which would spoil every run.
     pub(crate) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
         let session = &self.cluster.session;
-        // A snapshot of a broken cluster would spoil every run.
         let context = self.context()?;
-        if let Some(left) =
-            context.vms.leftovers(&Scope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?.first()
-        {
-            return Err(explain(&context.plan, RunError::Leftovers(left.to_string())));
+        let leftovers = context.vms.leftovers(&Scope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?;
+        if let Some(leftover) = leftovers.first() {
+            return Err(explain(&context.plan, RunError::Leftovers(leftover.to_string())));
         }
         // Each run begins with a flush, which would otherwise write the whole installation again.
         let guests = session.guests()?;
-        try_join_all(
-            session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", Duration::from_secs(120)))),
-        )
-        .await?;
+        try_join_all(session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", SYNC_TIMEOUT)))).await?;
 
         self.env.status(&format!("saving snapshot {name}: {note}"));
         Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), checks })).await?;
@@ -76,29 +77,21 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Asks first, unless this runner has saved the snapshot itself: an older one discards the user's later work.
+    /// Restores a snapshot, unless the cluster is unchanged since it was saved or restored. Fails if that would undo an upgrade,
+    /// if the user declines, or if the cluster is not healthy afterwards.
     pub async fn restore(&mut self, name: &Name) -> Result<(), OpError> {
         if self.snapshots.current.as_ref() == Some(name) {
             return Ok(());
         }
-        let (record, cluster) = (may_restore(&self.cluster, name).await?, &self.env.cluster);
+        let record = may_restore(&self.cluster, name).await?;
+        let cluster = &self.env.cluster;
         let plan = &self.cluster.session.plan;
         if record.restored_plan(plan) != **plan {
             return Err(OpError::usage(format!("snapshot {name} is from before an upgrade, which the drill would undo"))
                 .reason(Reason::Incompatible)
                 .hint(format!("ktcw-vm snapshot delete {name} -c {cluster}")));
         }
-        let question = format!(
-            "restore snapshot {name}, and discard all changes to cluster {cluster} since {}?",
-            lookup::shown_time(record.taken)
-        );
-        if !self.snapshots.may_discard && !self.snapshots.saved.contains(name) {
-            if !self.env.frontend.approves(&question)? {
-                let hint = format!("to keep your work: ktcw-vm snapshot save NAME -c {cluster}");
-                return Err(OpError::failed("the drill was not run").hint(hint));
-            }
-            self.snapshots.may_discard = true;
-        }
+        self.confirm_discard(name, record.taken)?;
         self.env.status(&format!("restoring snapshot {name}"));
         self.control_writes.clear();
         let restored = Box::pin(restore_record(&self.cluster, record, Verification::Skip)).await?;
@@ -106,6 +99,22 @@ impl Runner<'_> {
             return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
         }
         self.snapshots.current = Some(name.clone());
+        Ok(())
+    }
+
+    /// Asks the user once whether a restore may discard their work. A snapshot that this runner has saved is newer than all of it.
+    fn confirm_discard(&mut self, name: &Name, taken: Timestamp) -> Result<(), OpError> {
+        if self.snapshots.may_discard || self.snapshots.saved.contains(name) {
+            return Ok(());
+        }
+        let cluster = &self.env.cluster;
+        let since = lookup::shown_time(taken);
+        let question = format!("restore snapshot {name}, and discard all changes to cluster {cluster} since {since}?");
+        if !self.env.frontend.approves(&question)? {
+            let hint = format!("to keep your work: ktcw-vm snapshot save NAME -c {cluster}");
+            return Err(OpError::failed("the drill was not run").hint(hint));
+        }
+        self.snapshots.may_discard = true;
         Ok(())
     }
 }

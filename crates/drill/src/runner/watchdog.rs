@@ -1,6 +1,7 @@
 //! The watchdog of a drill: a small process on the host that removes the fault if the run dies.
-//! Needed for faults that no timer in a guest can undo. It detects the run's death when its standard input closes without a message.
+//! Faults that no timer in a guest can undo need one. It detects the run's death when its standard input closes without a message.
 
+use crate::workload::lock;
 use ktcw_engine::env::Env;
 use ktcw_fault::journal::JournalLog;
 use ktcw_fault::model::act::Act;
@@ -12,16 +13,16 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-/// Message to a watchdog that is no longer needed.
+/// The message to a watchdog that is no longer needed.
 const DISMISSED: &[u8] = b"repaired";
 
-/// Seconds to wait before repairing: the user may already be running another command that repairs.
-const AFTER_S: u64 = 45;
+/// How many seconds a watchdog waits before it repairs, because the user may already be running another command that repairs.
+const REPAIR_DELAY_S: u64 = 45;
 
-/// Log of the watchdog, in the cluster's directory.
+/// The log of the watchdog, in the cluster's directory.
 const LOG: &str = "drill-watch.log";
 
-/// Fault log that starts a watchdog before the first fault that needs one.
+/// A fault log that starts a watchdog before the first fault that needs one.
 pub(crate) struct WatchdogLog<'a> {
     pub env: &'a Env,
     pub log: &'a JournalLog,
@@ -34,18 +35,19 @@ impl WatchdogLog<'_> {
         FaultLogError { path: self.dir.path().display().to_string(), reason: reason.to_string() }
     }
 
+    /// Starts this program as `drill watch`, with a pipe on its standard input.
     fn start(&self, run: &str) -> std::io::Result<Child> {
-        let message =
+        let log_file =
             std::fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(self.dir.path().join(LOG))?;
         // This path is the running program, even if its file was replaced.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("ktcw-vm").args(["drill", "watch", run, "--after", &AFTER_S.to_string()]).args(self.env.arguments());
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(message).spawn()
+        command.arg0("ktcw-vm").args(["drill", "watch", run, "--after", &REPAIR_DELAY_S.to_string()]).args(self.env.arguments());
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log_file).spawn()
     }
 
     /// Ends the watchdog after a run that left no fault.
     pub(crate) fn dismiss(&self) {
-        let child = self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
+        let child = lock(&self.child).take();
         let Some(mut child) = child else { return };
         if let Some(mut stdin) = child.stdin.take() {
             let _ = stdin.write_all(DISMISSED);
@@ -59,6 +61,8 @@ impl WatchdogLog<'_> {
 }
 
 impl FaultLog for WatchdogLog<'_> {
+    /// Records the fault, and starts the watchdog if only the host can repair it. If the watchdog does not start, the record is
+    /// cleared again, and the fault must not be injected.
     fn record(&self, fault: &Pending) -> Result<(), FaultLogError> {
         self.log.record(fault)?;
         let cluster = self.dir.name();
@@ -66,13 +70,13 @@ impl FaultLog for WatchdogLog<'_> {
             .frontend
             .set_abort_message(Some(format!("a fault may still be active; to remove it: ktcw-vm fault repair -c {cluster}")));
         // A running watchdog repairs all faults of the run.
-        let watched = self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).is_some();
+        let watched = lock(&self.child).is_some();
         if watched || !fault.repair.iter().chain(&fault.tidy).any(Act::needs_the_host) {
             return Ok(());
         }
         match self.start(&fault.run) {
             Ok(child) => {
-                *self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(child);
+                *lock(&self.child) = Some(child);
                 Ok(())
             }
             Err(error) => {
@@ -94,9 +98,9 @@ impl FaultLog for WatchdogLog<'_> {
 }
 
 /// Reads to the end of the stream. Returns whether the run died, that is, sent no dismissal.
-pub fn abandoned(mut words: impl Read) -> bool {
+pub fn abandoned(mut input: impl Read) -> bool {
     let mut message = Vec::new();
-    match words.by_ref().take(64).read_to_end(&mut message) {
+    match input.by_ref().take(64).read_to_end(&mut message) {
         Ok(_) => message != DISMISSED,
         Err(_) => true,
     }
