@@ -8,7 +8,7 @@ use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::DurationExpr;
 use serde_json::Value;
 
-/// Every built-in drill for `all`. Otherwise one drill, by its name, its number or the path of its file.
+/// Returns every built-in drill for `all`, and otherwise one drill, by its name, its number or the path of its file.
 ///
 /// # Errors
 /// `Kind::Usage` if there is no such drill, or the file is unreadable or invalid.
@@ -26,18 +26,18 @@ pub(crate) fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>)
             .parse::<FaultTarget>()
             .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
         if drill.target.as_ref() != Some(&target) {
-            let asked: Vec<String> = gates.iter().map(|gate| key_of(gate.split('=').next().unwrap_or_default())).collect();
+            let asked: Vec<String> = gates.iter().map(|gate| key_of_gate(gate)).collect();
             drop_target_gates(&mut drill.expect, |key| asked.iter().any(|gate| gate == key));
             drill.target = Some(target);
         }
     }
-    let wrong = problems(&drill);
-    if wrong.is_empty() {
+    let problems = problems(&drill);
+    if problems.is_empty() {
         return Ok(drill);
     }
     let flags = gates.iter().map(|gate| format!("--gate {gate}")).chain(target.map(|rule| format!("--target {rule}")));
     let flags: Vec<String> = flags.collect();
-    Err(OpError::usage(format!("{} with {}: {}", drill.name, flags.join(" "), wrong.join("; ")))
+    Err(OpError::usage(format!("{} with {}: {}", drill.name, flags.join(" "), problems.join("; ")))
         .hint(format!("ktcw-vm drill list {}", drill.name)))
 }
 
@@ -64,27 +64,33 @@ fn drop_target_gates(expect: &mut Expect, asked: impl Fn(&str) -> bool) {
 /// # Errors
 /// `Kind::Usage` if a gate or the target is malformed or makes a drill invalid, or none of several drills has the gate.
 pub fn each_adjusted(drills: Vec<Drill>, gates: &[String], target: Option<&str>) -> Result<Vec<Drill>, OpError> {
-    let [_, _, ..] = drills.as_slice() else {
+    if drills.len() < 2 {
         return drills.into_iter().map(|drill| adjusted(drill, gates, target)).collect();
-    };
+    }
     for gate in gates {
-        if !drills.iter().any(|drill| has(drill, gate)) {
+        if !drills.iter().any(|drill| has_gate(drill, gate)) {
             return Err(OpError::usage(format!("--gate {gate}: no drill has this gate")).hint("ktcw-vm drill list"));
         }
     }
-    let own = |drill: Drill| {
-        let gates: Vec<String> = gates.iter().filter(|gate| has(&drill, gate)).cloned().collect();
-        adjusted(drill, &gates, target)
-    };
-    drills.into_iter().map(own).collect()
+    let mut all = Vec::new();
+    for drill in drills {
+        let own_gates: Vec<String> = gates.iter().filter(|gate| has_gate(&drill, gate)).cloned().collect();
+        all.push(adjusted(drill, &own_gates, target)?);
+    }
+    Ok(all)
 }
 
-fn has(drill: &Drill, gate: &str) -> bool {
-    let key = key_of(gate.split_once('=').map_or(gate, |(key, _)| key));
+/// Whether the drill sets the key of this `key=value` gate.
+fn has_gate(drill: &Drill, gate: &str) -> bool {
+    let key = key_of_gate(gate);
     serde_json::to_value(&drill.expect).is_ok_and(|expect| expect.get(&key).is_some_and(|value| !value.is_null()))
 }
 
-/// Key of a gate. Also accepts the check ids that reports use.
+fn key_of_gate(gate: &str) -> String {
+    key_of(gate.split_once('=').map_or(gate, |(key, _)| key))
+}
+
+/// The key in `[expect]` that a word means. The IDs of checks, as reports show them, are accepted too.
 fn key_of(word: &str) -> String {
     match word.trim().replace('-', "_") {
         key if key == "membership" => "full_membership".to_owned(),
@@ -92,28 +98,31 @@ fn key_of(word: &str) -> String {
     }
 }
 
+/// Applies one `key=value` gate, either to the probes and the client, or to `[expect]`. The latter takes a detour through JSON,
+/// so that the rules of a drill file apply to the value.
 fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     let hint = format!("ktcw-vm drill list {}", drill.name);
-    let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
-    let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
+    let refusal = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
+    let (key, text) = gate.split_once('=').ok_or_else(|| refusal("accepted: KEY=VALUE".to_owned()))?;
     if drill.watches_application() && (APPLICATION_GATES.contains(&key_of(key).as_str()) || !drill.watches_etcd()) {
-        return apply_to_application(drill, &key_of(key), text.trim()).map_err(wrong);
+        return apply_to_application(drill, &key_of(key), text.trim()).map_err(refusal);
     }
     let mut expect = serde_json::to_value(&drill.expect).map_err(OpError::failed)?;
     let keys = expect.as_object().map(|map| map.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
     let key = key_of(key);
     let Some(place) = expect.get_mut(&key) else {
-        return Err(wrong(format!("unknown gate; accepted: {}", keys.join(", "))));
+        return Err(refusal(format!("unknown gate; accepted: {}", keys.join(", "))));
     };
     let text = text.trim().trim_matches('"');
     if key == "no_acks" && text == "none" {
-        return Err(wrong("this guarantee of etcd is always checked; accepted: anywhere, targets".to_owned()));
+        return Err(refusal("this guarantee of etcd is always checked; accepted: anywhere, targets".to_owned()));
     }
-    *place = value(&key, text);
-    drill.expect = serde_json::from_value(expect).map_err(|error| wrong(accepted_format(&key, error.to_string())))?;
+    *place = parse_value(&key, text);
+    drill.expect = serde_json::from_value(expect).map_err(|error| refusal(accepted_format(&key, error.to_string())))?;
     Ok(())
 }
 
+/// The gates that apply to the probes and the client.
 const APPLICATION_GATES: [&str; 2] = ["max_gap", "recover"];
 
 /// Changes a limit of all probes, and of the client.
@@ -135,26 +144,30 @@ fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), 
     Ok(())
 }
 
-/// `none` removes a gate; lists and counts are parsed as JSON. Everything else is a string, even a number: without its unit it is an
-/// invalid duration, and the error should say that.
-fn value(key: &str, text: &str) -> Value {
-    let of_list = |item: Value| match item {
-        Value::Number(number) => Value::from(number.to_string()),
-        other => other,
-    };
+/// Parses the value of a gate. `none` removes the gate, and lists and counts are JSON. Everything else is a string, even a
+/// number: without its unit it is an invalid duration, and the error should say that.
+fn parse_value(key: &str, text: &str) -> Value {
+    if text == "none" && key != "waive" {
+        return Value::Null;
+    }
     match serde_json::from_str::<Value>(text) {
-        _ if text == "none" && key != "waive" => Value::Null,
-        Ok(Value::Array(all)) => Value::Array(all.into_iter().map(of_list).collect()),
+        Ok(Value::Array(all)) => Value::Array(all.into_iter().map(number_as_text).collect()),
         // A number is never a valid alarm; keep its type for the error message.
         Ok(number @ Value::Number(_)) if ["failed_writes", "alarm"].contains(&key) => number,
         _ => Value::from(text),
     }
 }
 
+fn number_as_text(item: Value) -> Value {
+    if item.is_number() { item.to_string().into() } else { item }
+}
+
 /// Replaces serde's error about a wrong type, which names only Rust types, with the accepted format.
 fn accepted_format(key: &str, message: String) -> String {
+    if !message.starts_with("invalid ") {
+        return message;
+    }
     let accepted = match key {
-        _ if !message.starts_with("invalid ") => return message,
         "failed_writes" => "a whole number such as 3, or none",
         "not_ready" => r#"the earliest and the latest time such as ["10 s", "1 grace + 10 s"], or none"#,
         "waive" => r#"a list such as ["I11"]"#,

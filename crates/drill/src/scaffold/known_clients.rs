@@ -4,16 +4,24 @@
 pub(super) struct KnownClient {
     pub schemes: &'static [&'static str],
     pub script: &'static str,
-    /// For a probe, if the URL has none.
+    /// The server's default port. The probe uses it if the URL names no port.
     pub port: u16,
-    /// Those that decide what an acknowledgement means, with their defaults.
+    /// The parameters of the URL that decide what an acknowledgement means, with their defaults.
     pub parameters: &'static [(&'static str, &'static str)],
-    /// The script's further parameters. `None`: it passes any other on.
+    /// The script's further parameters. It is `None` if the script passes all others on to its driver.
     pub other_parameters: Option<&'static [&'static str]>,
     /// What the path of the URL names, if it must have one.
     pub path: Option<&'static str>,
-    /// For `[client]`: how long a read of all values may take.
+    /// How many seconds a read of all values may take. It becomes `client.settle`.
     pub settle_s: u16,
+}
+
+impl KnownClient {
+    /// The names of all parameters that the script accepts, or `None` if it accepts any.
+    pub(super) fn accepted_parameters(&self) -> Option<Vec<&'static str>> {
+        let others = self.other_parameters?.iter().copied();
+        Some(self.parameters.iter().map(|(name, _)| *name).chain(others).collect())
+    }
 }
 
 macro_rules! script {
