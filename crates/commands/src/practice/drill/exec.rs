@@ -2,6 +2,7 @@
 
 use ktcw_drill::access::cluster_network::ClusterNetwork;
 use ktcw_drill::access::scope::Scope;
+use ktcw_drill::access::shell::Shell;
 use ktcw_drill::file::application::is_namespace;
 use ktcw_drill::network::sandbox;
 use ktcw_drill::setup::connection::user_shell;
@@ -15,7 +16,8 @@ use std::path::Path;
 use std::process::ExitStatus;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// `words`: the program and its arguments.
+/// Runs a program in a sandbox with the cluster's network, and with `namespace` as the default. `words` are the program and its
+/// arguments.
 ///
 /// # Errors
 /// The namespace does not exist, the API does not answer, or the host allows no network namespace.
@@ -35,22 +37,25 @@ pub async fn exec(env: &Env, namespace: &str, words: &[OsString]) -> Result<Exit
         .await
         .map_err(|why| unreachable(why.message))?;
     let shell = network.attach(&shell).await.map_err(OpError::failed)?;
-    let run = async {
-        // The terminal sends Ctrl-C to the program too, which decides whether to end.
-        let _interrupt = signal(SignalKind::interrupt())?;
-        let (mut terminate, mut hangup) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
-        let mut child = shell.command()?.args(words).spawn()?;
-        loop {
-            let received = tokio::select! {
-                status = child.wait() => return status,
-                never = network.stay_connected() => match never {},
-                _ = terminate.recv() => Signal::SIGTERM,
-                _ = hangup.recv() => Signal::SIGHUP,
-            };
-            if let Some(id) = child.id() {
-                kill(Pid::from_raw(id.cast_signed()), received)?;
-            }
+    supervise(&shell, words, &network).await.map_err(OpError::failed)
+}
+
+/// Runs the program to its end. Meanwhile, it keeps the network connected, and passes SIGTERM and SIGHUP on.
+async fn supervise(shell: &Shell, words: &[OsString], network: &ClusterNetwork) -> std::io::Result<ExitStatus> {
+    // The terminal sends Ctrl-C to the program too, which decides whether to end.
+    let _interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut child = shell.command()?.args(words).spawn()?;
+    loop {
+        let received = tokio::select! {
+            status = child.wait() => return status,
+            never = network.stay_connected() => match never {},
+            _ = terminate.recv() => Signal::SIGTERM,
+            _ = hangup.recv() => Signal::SIGHUP,
+        };
+        if let Some(id) = child.id() {
+            kill(Pid::from_raw(id.cast_signed()), received)?;
         }
-    };
-    run.await.map_err(OpError::failed)
+    }
 }

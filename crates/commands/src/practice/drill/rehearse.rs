@@ -37,16 +37,19 @@ pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: On
     // The runner has the lock: a drill that ran meanwhile would find a value that it has never written.
     let mut observer = NoRuns;
     let mut runner = Runner::open(env, "drill try", [drill], &mut observer).await?;
-    (runner.snapshots.accepts_used_setup, runner.snapshots.wants_fresh_setup) = (true, fresh_setup);
+    runner.snapshots.accepts_used_setup = true;
+    runner.snapshots.wants_fresh_setup = fresh_setup;
     runner.set_up(drill).await?;
     let context = runner.context()?;
     let connection = Connection::open(&runner.cluster.session, &context, drill)?;
     runner.interruptible(try_each(&connection, on_answer)).await
 }
 
+/// Tries each probe, then the client with one value, and then the check. All answers are masked before `on_answer` gets them.
 async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     let Connection { context, drill, .. } = connection;
-    let (env, timing) = (&context.env, &context.etcd_cluster.environment.timing);
+    let env = &context.env;
+    let timing = &context.etcd_cluster.environment.timing;
     if drill.client.is_some() && drill.setup.is_none() {
         env.status("the client will write one value to your application, and that value stays there");
     }
@@ -61,16 +64,16 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
         ));
     }
     let secrets = access.secrets();
-    let shown = |answer: Result<String, Failure>| answer.map(|text| one_line(&secrets.mask(&text)));
+    let masked = |answer: Result<String, Failure>| answer.map(|text| one_line(&secrets.mask(&text)));
     for (index, probe) in drill.probes.iter().enumerate() {
-        on_answer(&probe.label(index), shown(access.attempt(probe, probe.timeout.of(timing)).await));
+        on_answer(&probe.label(index), masked(access.attempt(probe, probe.timeout.of(timing)).await));
     }
     // No run counts this far.
     let unused_value = Timestamp::now().as_second().unsigned_abs();
     let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, &|text| env.status(text), on_answer).await;
     if let Some(check) = &drill.check {
         let input = values.iter().map(|value| format!("{value}\n")).collect();
-        on_answer("check", shown(access.shell.check(&check.command, input, check.timeout.of(timing)).await));
+        on_answer("check", masked(access.shell.check(&check.command, input, check.timeout.of(timing)).await));
     }
     Ok(())
 }

@@ -6,7 +6,10 @@ use ktcw_engine::error::{Kind, OpError};
 use ktcw_state::{ClusterDir, files};
 use std::path::{Path, PathBuf};
 
-/// A report by path, by the name of its run, or `last`.
+/// How many runs a hint names.
+const LISTED_RUNS: usize = 8;
+
+/// Reads a report. `run` is the path of its file, the name of its run, or `last`.
 ///
 /// # Errors
 /// `Kind::Usage` if the named file cannot be read, or the cluster or the run does not exist. `Kind::Failed` if a saved report cannot be
@@ -29,7 +32,8 @@ pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
 /// # Errors
 /// `Kind::Failed` if the page cannot be rendered or written. `Reason::NotFound` if `run` is no file and the cluster does not exist.
 pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpError> {
-    let (name, page) = (&report.record.run, html(report).map_err(OpError::failed)?);
+    let name = &report.record.run;
+    let page = html(report).map_err(OpError::failed)?;
     if !is_file(run) {
         let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
         return Ok(dir.save_report(&format!("{name}.html"), page.as_bytes())?);
@@ -57,12 +61,10 @@ fn is_file(run: &str) -> bool {
     Path::new(run).is_file() || run.contains('/') || run.ends_with(".json")
 }
 
-/// Names of saved runs, oldest first.
+/// The names of the saved runs, the oldest first.
 fn runs(reports: &Path) -> Vec<String> {
-    let mut all: Vec<(std::time::SystemTime, String)> = std::fs::read_dir(reports)
-        .into_iter()
-        .flatten()
-        .flatten()
+    let entries = std::fs::read_dir(reports).into_iter().flatten().flatten();
+    let mut all: Vec<(std::time::SystemTime, String)> = entries
         .filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?.strip_suffix(".json")?.to_owned();
             Some((entry.metadata().ok()?.modified().ok()?, name))
@@ -75,21 +77,26 @@ fn runs(reports: &Path) -> Vec<String> {
 /// Finds a report by `last`, the name of a run, the name of a drill (its last run), or the beginning of a name.
 fn saved(reports: &Path, run: &str) -> Result<PathBuf, OpError> {
     let all = runs(reports);
-    let found = match run {
-        "last" => all.last(),
-        _ => {
-            let newest = |fits: &dyn Fn(&str) -> bool| all.iter().rev().find(|name| fits(name));
-            // `bridge-followers-…` and `bridge-2-…` are runs of other drills than `bridge`.
-            let of_drill = |name: &str| name.strip_prefix(run).and_then(|rest| rest.strip_prefix('-')).is_some_and(is_timestamp);
-            newest(&|name| name == run).or_else(|| newest(&of_drill)).or_else(|| newest(&|name| name.starts_with(run)))
-        }
-    };
-    let found = found.ok_or_else(|| {
+    let found = if run == "last" { all.last() } else { best_match(&all, run) };
+    let Some(found) = found else {
         let message =
             if run == "last" { "cluster has no drill reports yet".to_owned() } else { format!("there is no run {run}") };
-        OpError::usage(message).hint(listed(reports))
-    })?;
+        return Err(OpError::usage(message).hint(listed(reports)));
+    };
     Ok(reports.join(format!("{found}.json")))
+}
+
+/// The run with this name, or else the newest run of the drill with this name, or else the newest run whose name begins with it.
+fn best_match<'a>(oldest_first: &'a [String], wanted: &str) -> Option<&'a String> {
+    let exact = oldest_first.iter().rfind(|name| *name == wanted);
+    exact
+        .or_else(|| oldest_first.iter().rfind(|name| is_run_of(name, wanted)))
+        .or_else(|| oldest_first.iter().rfind(|name| name.starts_with(wanted)))
+}
+
+/// A common prefix is not enough: `bridge-followers-…` and `bridge-2-…` are runs of other drills than `bridge`.
+fn is_run_of(run: &str, drill: &str) -> bool {
+    run.strip_prefix(drill).and_then(|rest| rest.strip_prefix('-')).is_some_and(is_timestamp)
 }
 
 /// Whether the text is the time in the name of a run: `20260102-030405`.
@@ -98,9 +105,10 @@ fn is_timestamp(text: &str) -> bool {
     text.split_once('-').is_some_and(|(day, time)| digits(day, 8) && digits(time, 6))
 }
 
+/// A hint that names the latest runs, or suggests a drill if there are none.
 fn listed(reports: &Path) -> String {
     let mut all = runs(reports);
-    let from = all.len().saturating_sub(8);
+    let from = all.len().saturating_sub(LISTED_RUNS);
     let last = all.split_off(from);
     if last.is_empty() { "ktcw-vm drill run leader-kill".to_owned() } else { format!("latest runs: {}", last.join(", ")) }
 }

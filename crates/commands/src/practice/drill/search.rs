@@ -7,13 +7,13 @@ use ktcw_drill::search::draw::Space;
 use ktcw_drill::search::layout::Layout;
 use ktcw_drill::search::summary::Summary;
 use ktcw_drill::search::{Search, Shard};
+use ktcw_drill::series::Budget;
 use ktcw_drill::series::files::write;
 use ktcw_drill::series::progress::{Progress, Saved, explain_interruption, stuck};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
-use ktcw_model::host_time;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,26 +23,26 @@ pub const PAGE: &str = "search.html";
 
 /// What a search may try, and when it stops.
 pub struct SearchRequest {
-    /// Default: that of the search in `directory`, the drill's, or a random one.
+    /// The seed of the schedules. The default is the seed of the search in `directory`, or else the drill's, or else a random one.
     pub seed: Option<u64>,
     /// The share of the schedules to run, if several searches with the same seed divide the work.
     pub shard: Shard,
-    /// Names from `PRESETS`. Empty: all.
+    /// The faults to try, by their names in `PRESETS`. An empty list means all of them.
     pub faults: Vec<String>,
-    /// Real time. The search stops after the run during which it is spent.
+    /// The limit in real time. The search stops after the run during which it is spent.
     pub budget: Duration,
     /// The search also stops when this many schedules have run, including those of earlier calls.
     pub schedules: Option<usize>,
-    /// Gets the progress, the [`PAGE`], and a drill file for each failure.
+    /// The directory that gets the progress, the [`PAGE`], and a drill file for each failure.
     pub directory: PathBuf,
-    /// Run the setup even if its snapshot looks current.
+    /// Whether to run the setup even if its snapshot looks current.
     pub fresh_setup: bool,
 }
 
 /// A search for schedules of faults that make one drill fail.
 pub struct Searcher {
     request: SearchRequest,
-    /// Includes the runs of earlier calls with the same directory.
+    /// The results so far, including the runs of earlier calls with the same directory.
     pub progress: Progress,
 }
 
@@ -60,7 +60,7 @@ impl Searcher {
             return Err(OpError::usage("--shard needs --seed, so that all shards divide the same schedules"));
         }
         match begun {
-            Some(other) if (Some(other.seed), other.shard) != (request.seed, request.shard) => {
+            Some(other) if request.seed != Some(other.seed) || request.shard != other.shard => {
                 Err(another_search(&request, &format!("seed {} and shard {}", other.seed, other.shard)))
             }
             Some(_) if request.fresh_setup => Err(another_search(&request, "the setup that --fresh-setup would replace")),
@@ -68,7 +68,7 @@ impl Searcher {
         }
     }
 
-    /// `None`: no schedule has run.
+    /// The summary of all runs so far, if there are any.
     pub fn summary(&self) -> Option<Summary> {
         Some(Summary::of(&self.progress.begun()?.search, &self.progress.drill, &self.request.directory))
     }
@@ -81,39 +81,39 @@ impl Searcher {
     /// runs in a row are invalid. A failed setup, restore or repair ends it too. Earlier runs stay saved. See also the
     /// [common errors](crate#errors).
     pub async fn run(&mut self, env: &Env, observer: &mut dyn RunObserver) -> Result<(), OpError> {
-        let end = host_time::now() + self.request.budget;
-        let time_left = || end.saturating_duration_since(host_time::now());
+        let budget = Budget::start(self.request.budget);
         let mut runner = Runner::open(env, "drill search", [&self.progress.drill], observer).await?;
         runner.snapshots.wants_fresh_setup = self.request.fresh_setup;
         if let Some(start) = runner.set_up(&self.progress.drill).await? {
-            return Box::pin(self.search_from(&mut runner, &start, time_left)).await.map_err(explain_interruption);
+            return Box::pin(self.search_from(&mut runner, &start, budget)).await.map_err(explain_interruption);
         }
         let installed = runner.save_installation("search").await?;
-        Box::pin(self.search_from(&mut runner, &installed, time_left)).await.inspect_err(|_| runner.show_way_back(&installed))?;
+        Box::pin(self.search_from(&mut runner, &installed, budget)).await.inspect_err(|_| runner.show_way_back(&installed))?;
         runner.end_with(&installed, self.progress.has_failures()).await
     }
 
-    async fn search_from(
-        &mut self,
-        runner: &mut Runner<'_>,
-        start: &Name,
-        time_left: impl Fn() -> Duration,
-    ) -> Result<(), OpError> {
-        let (space, mut is_first) = (Box::pin(self.prepare(runner, start)).await?, true);
-        while let (Some(Saved { search, .. }), None) = (&self.progress.saved, &self.progress.failed_control) {
+    /// Runs one schedule after another from the snapshot `start`, and rewrites the page after each. The first schedule runs even
+    /// if the preparation has spent the budget.
+    async fn search_from(&mut self, runner: &mut Runner<'_>, start: &Name, budget: Budget) -> Result<(), OpError> {
+        let space = Box::pin(self.prepare(runner, start)).await?;
+        let mut is_first = true;
+        while self.progress.failed_control.is_none()
+            && let Some(Saved { search, .. }) = &self.progress.saved
+        {
             if self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted) {
                 runner.env.status("the schedules are done; the same command with a higher --schedules continues the search");
                 break;
             }
-            if !std::mem::take(&mut is_first) && time_left().is_zero() {
+            if !is_first && budget.is_spent() {
                 runner.env.status("the budget is spent; the same command continues the search");
                 break;
             }
+            is_first = false;
             let schedule = search.next(&space).map_err(stuck)?;
             let ended = self.progress.run(runner, start, schedule).await;
             if let Some(summary) = self.summary() {
                 write(&self.request.directory.join(PAGE), &summary.html().map_err(OpError::failed)?)?;
-                runner.env.status(&format!("{} · {} left", summary.headline, human(time_left())));
+                runner.env.status(&format!("{} · {} left", summary.headline, human(budget.left())));
             }
             ended?;
         }
@@ -122,7 +122,8 @@ impl Searcher {
 
     /// Finds the roles in the snapshot, checks that the earlier runs were about the same application, and does the control run.
     async fn prepare(&mut self, runner: &mut Runner<'_>, start: &Name) -> Result<Space, OpError> {
-        let (SearchRequest { seed, shard, faults, .. }, drill) = (&self.request, &self.progress.drill);
+        let SearchRequest { seed, shard, faults, .. } = &self.request;
+        let drill = &self.progress.drill;
         let digest = runner.digest_of(drill, start).await?;
         let earlier = self.progress.begun();
         if earlier.is_some_and(|earlier| earlier.digest != digest) {
@@ -150,7 +151,7 @@ impl Searcher {
     }
 }
 
-/// Starting again would overwrite what that search has found.
+/// Refuses a directory that has a different search, because starting again would overwrite what that search has found.
 fn another_search(request: &SearchRequest, difference: &str) -> OpError {
     OpError::usage(format!("{} has a search with {difference}", request.directory.display()))
         .hint("delete it, or choose another --out")

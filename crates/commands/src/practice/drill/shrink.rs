@@ -7,16 +7,15 @@ use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::shrink::Shrinker;
 use ktcw_drill::search::summary::describe;
 use ktcw_drill::series::files::write_drill;
-use ktcw_drill::series::{check_has_steps, check_watches_application};
+use ktcw_drill::series::{Budget, check_has_steps, check_watches_application};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
-use ktcw_model::host_time;
 use std::path::Path;
 use std::time::Duration;
 
-/// See [`Shrinker::new`]. `file`: for the result. Needs no cluster.
+/// Checks the request, and creates the shrinker; see [`Shrinker::new`]. The result will go into `file`. It needs no cluster.
 ///
 /// # Errors
 /// `Kind::Usage` if the drill has no steps, or neither a probe nor a client, or if `file` exists or does not end with `.toml`.
@@ -31,7 +30,7 @@ pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Pa
     Ok(Shrinker::new(Drill { seed: drill.seed.or_else(|| Some(random_seed())), ..drill }, check_id, final_runs))
 }
 
-/// Stops after the run during which `budget` (real time) is spent. Returns whether the shrinker is done.
+/// Shrinks the drill. Stops after the run during which `budget` (real time) is spent. Returns whether the shrinker is done.
 ///
 /// # Errors
 /// `Kind::Failed` if a control run does not pass, the drill does not fail the wanted check, or too many runs in a row are invalid. A failed
@@ -44,46 +43,52 @@ pub async fn run(
     file: &Path,
     observer: &mut dyn RunObserver,
 ) -> Result<bool, OpError> {
-    let end = host_time::now() + budget;
-    let time_left = || end.saturating_duration_since(host_time::now());
+    let budget = Budget::start(budget);
     let mut runner = Runner::open(env, "drill shrink", [&shrinker.best.drill], observer).await?;
     if let Some(start) = runner.set_up(&shrinker.best.drill).await? {
-        return Box::pin(shrink_from(&mut runner, shrinker, &start, file, time_left)).await;
+        return Box::pin(shrink_from(&mut runner, shrinker, &start, file, budget)).await;
     }
     let installed = runner.save_installation("shrink").await?;
-    let ended = Box::pin(shrink_from(&mut runner, shrinker, &installed, file, time_left)).await;
+    let ended = Box::pin(shrink_from(&mut runner, shrinker, &installed, file, budget)).await;
     let is_done = ended.inspect_err(|_| runner.show_way_back(&installed))?;
     runner.end_with(&installed, shrinker.check.is_some()).await.map(|()| is_done)
 }
 
+/// Does the control run, and then tries the shrinker's attempts from the snapshot `start`. After each, it writes the smallest
+/// failure so far to `file`. Returns whether the shrinker is done.
 async fn shrink_from(
     runner: &mut Runner<'_>,
     shrinker: &mut Shrinker,
     start: &Name,
     file: &Path,
-    time_left: impl Fn() -> Duration,
+    budget: Budget,
 ) -> Result<bool, OpError> {
-    let not_passed = |reasons: &[String]| OpError::failed(format!("the control run did not pass: {}", reasons.join("; ")));
     // No attempt is longer than the original.
     let request = ControlRequest { drill: shrinker.best.drill.clone(), start: Some(start.clone()), seed: 0, is_shared: false };
     let mut control = match runner.control(request).await? {
         ControlOutcome::Passed(control) => control,
-        ControlOutcome::NotPassed(report) => return Err(not_passed(&report.judgement.reasons)),
+        ControlOutcome::NotPassed(report) => return Err(control_failed(&report.judgement.reasons)),
         ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
     };
     while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
         let steps: String = drill.schedule().iter().map(|step| format!("\n  {}", describe(step))).collect();
-        runner.env.status(&format!("\n{} left; trying:{steps}", human(time_left())));
+        runner.env.status(&format!("\n{} left; trying:{steps}", human(budget.left())));
         if shrinker.record(&runner.run_schedule(&drill, start, &mut control).await?) {
             runner.env.status("that is the smallest failure so far");
         }
-        shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;
-        if let Some(failed) = &control.failed_repetition {
-            return Err(not_passed(&failed.reasons));
+        if let Some(smallest) = shrinker.result() {
+            write_drill(file, &smallest)?;
         }
-        if time_left().is_zero() {
+        if let Some(failed) = &control.failed_repetition {
+            return Err(control_failed(&failed.reasons));
+        }
+        if budget.is_spent() {
             break;
         }
     }
     Ok(shrinker.next() == Ok(None))
+}
+
+fn control_failed(reasons: &[String]) -> OpError {
+    OpError::failed(format!("the control run did not pass: {}", reasons.join("; ")))
 }

@@ -6,35 +6,35 @@ use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::{Search, Shard};
+use ktcw_drill::series::Budget;
 use ktcw_drill::series::progress::{Progress, Saved, explain_interruption};
 use ktcw_drill::sweep::{Entry, cells, next};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
-use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Which faults a sweep tries, how often, and for how long.
 pub struct SweepRequest {
-    /// Names from `PRESETS`. Empty: all.
+    /// The faults to try, by their names in `PRESETS`. An empty list means all of them.
     pub faults: Vec<String>,
     /// The number of runs for each cell of the matrix.
     pub runs: usize,
-    /// Real time. The sweep stops after the run during which it is spent.
+    /// The limit in real time. The sweep stops after the run during which it is spent.
     pub budget: Duration,
-    /// Gets the progress of each drill, and a drill file for each failure.
+    /// The directory that gets the progress of each drill, and a drill file for each failure.
     pub directory: PathBuf,
-    /// Run the setups even if their snapshots look current.
+    /// Whether to run the setups even if their snapshots look current.
     pub fresh_setup: bool,
 }
 
 /// A matrix of single faults and drills, with its results so far.
 pub struct Sweep {
     request: SweepRequest,
-    /// One for each drill.
+    /// The progress of each drill.
     pub columns: Vec<Progress>,
 }
 
@@ -72,6 +72,7 @@ impl SweepRequest {
         Ok(())
     }
 
+    /// Makes sure that a control run covers the drill's cells that still need runs.
     async fn ensure_control(&self, runner: &mut Runner<'_>, column: &mut Progress, start: &Name) -> Result<(), OpError> {
         let open = self.entries(column).into_iter().filter(|entry| entry.runs_left(self.runs) > 0);
         let schedules: Vec<_> = open.map(Entry::next_schedule).collect();
@@ -101,7 +102,7 @@ impl Sweep {
         self.columns.iter().flat_map(|column| self.request.entries(column)).collect()
     }
 
-    /// Without the drills whose control run has not passed. Their earlier results stay in the matrix.
+    /// The matrix without the drills whose control run has not passed. Their earlier results stay in `entries`.
     fn runnable_entries(&self) -> Vec<Entry<'_>> {
         self.columns
             .iter()
@@ -121,35 +122,30 @@ impl Sweep {
     /// `Kind::Failed` if too many runs in a row are invalid. A failed setup, restore or repair ends it too. Earlier runs stay saved. See
     /// also the [common errors](crate#errors).
     pub async fn run(&mut self, env: &Env, observer: &mut dyn RunObserver) -> Result<(), OpError> {
-        let end = host_time::now() + self.request.budget;
-        let time_left = || end.saturating_duration_since(host_time::now());
+        let budget = Budget::start(self.request.budget);
         let mut runner = Runner::open(env, "drill sweep", self.columns.iter().map(|column| &column.drill), observer).await?;
         runner.snapshots.wants_fresh_setup = self.request.fresh_setup;
         if self.columns.iter().all(|column| column.drill.setup.is_some()) {
-            return Box::pin(self.run_cells(&mut runner, None, time_left)).await.map_err(explain_interruption);
+            return Box::pin(self.run_cells(&mut runner, None, budget)).await.map_err(explain_interruption);
         }
         // Nothing can show that an installation has not changed at all, so old results never stand in for a whole new sweep.
         if self.runs_left() == 0 {
             for Progress { drill, saved, .. } in self.columns.iter_mut().filter(|column| column.drill.setup.is_none()) {
-                saved
-                    .take()
-                    .inspect(|_| env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name)));
+                if saved.take().is_some() {
+                    env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name));
+                }
             }
         }
         let installed = runner.save_installation("sweep").await?;
-        Box::pin(self.run_cells(&mut runner, Some(&installed), time_left))
+        Box::pin(self.run_cells(&mut runner, Some(&installed), budget))
             .await
             .inspect_err(|_| runner.show_way_back(&installed))?;
         runner.end_with(&installed, self.columns.iter().any(Progress::has_failures)).await
     }
 
-    /// `installed`: the snapshot for drills without a setup.
-    async fn run_cells(
-        &mut self,
-        runner: &mut Runner<'_>,
-        installed: Option<&Name>,
-        time_left: impl Fn() -> Duration,
-    ) -> Result<(), OpError> {
+    /// Sets up and plans each drill, and then runs the cells in turn until all are done or the budget is spent. Drills without a
+    /// setup start from the snapshot `installed`.
+    async fn run_cells(&mut self, runner: &mut Runner<'_>, installed: Option<&Name>, budget: Budget) -> Result<(), OpError> {
         let mut starts = Vec::new();
         for column in &mut self.columns {
             let start = runner.set_up(&column.drill).await?.or(installed.cloned());
@@ -168,8 +164,8 @@ impl Sweep {
         {
             let schedule = entry.next_schedule();
             self.columns[index].run(runner, &starts[index], schedule).await?;
-            runner.env.status(&format!("{} to go · {} left", counted(self.runs_left(), "run"), human(time_left())));
-            if time_left().is_zero() {
+            runner.env.status(&format!("{} to go · {} left", counted(self.runs_left(), "run"), human(budget.left())));
+            if budget.is_spent() {
                 break;
             }
         }

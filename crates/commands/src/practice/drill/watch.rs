@@ -13,11 +13,11 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long to wait for the cluster's lock.
-const BUSY: Duration = Duration::from_secs(1800);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// `drill watch`: waits for the end of the run that started it, and repairs if that run died.
 ///
-/// `run`: the run to watch. `after`: seconds of real time to wait before repairing.
+/// `run` is the name of that run. The repair begins `after` seconds of real time after its death.
 ///
 /// # Errors
 /// `Kind::Failed` if the cluster stays locked or the repair fails, `Reason::Unreachable` if libvirt does not answer. The fault then stays
@@ -31,7 +31,7 @@ pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
     }
     env.status(&format!("run {run} died without removing its fault"));
     cluster_time::sleep(cluster_time::from_host(Duration::from_secs(after))).await;
-    let Some((dir, lock)) = locked(&env.state_dir, &env.cluster).await? else {
+    let Some((dir, lock)) = await_lock(&env.state_dir, &env.cluster).await? else {
         env.status("the cluster was deleted");
         return Ok(());
     };
@@ -43,12 +43,14 @@ pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
     }
     let host = env.connect_to_reachable(&dir)?;
     let context = DrillContext::new(Session::open(env)?, &lock, host, WATCH)?;
-    context.repair().await?.iter().for_each(|what| env.status(&format!("repaired: {what}")));
+    for repaired in context.repair().await? {
+        env.status(&format!("repaired: {repaired}"));
+    }
     Ok(())
 }
 
-/// Waits for the cluster's lock; `None`: the cluster was deleted.
-async fn locked(parent: &Path, name: &ktcw_model::spec::ClusterName) -> Result<Option<(ClusterDir, Lock)>, OpError> {
+/// Waits for the cluster's lock. Returns `None` if the cluster was deleted.
+async fn await_lock(parent: &Path, name: &ktcw_model::spec::ClusterName) -> Result<Option<(ClusterDir, Lock)>, OpError> {
     let take = || async {
         match ClusterDir::open_locked(parent, name, WATCH) {
             Ok(both) => Readiness::Ready(Ok(Some(both))),
@@ -57,6 +59,6 @@ async fn locked(parent: &Path, name: &ktcw_model::spec::ClusterName) -> Result<O
             Err(error) => Readiness::Ready(Err(error)),
         }
     };
-    let waited = wait::until("the cluster's lock", BUSY, Duration::from_secs(2), |_| (), take).await;
+    let waited = wait::until("the cluster's lock", LOCK_TIMEOUT, Duration::from_secs(2), |_| (), take).await;
     Ok(waited.map_err(OpError::failed)??)
 }

@@ -16,14 +16,13 @@ pub(crate) fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), Op
     // The drill itself refuses a cluster that has no hosts.
     let Some(fleet) = context.vms.host.fleet() else { return Ok(()) };
     check(fleet)?;
-    let (env, question) = (&context.env, "cut the power of a host? Everything else that runs on it stops too");
-    match env.frontend.approves(question)? {
-        true => Ok(()),
-        false => Err(OpError::failed("the drill was not run")),
+    if !context.env.frontend.approves("cut the power of a host? Everything else that runs on it stops too")? {
+        return Err(OpError::failed("the drill was not run"));
     }
+    Ok(())
 }
 
-/// The target is not known yet, so every host needs both commands.
+/// Fails unless every host has both power commands, and this computer is none of them. The target is not known yet.
 fn check(fleet: &Fleet) -> Result<(), OpError> {
     let mut entries = fleet.members().iter().map(|member| &member.entry);
     if let Some(entry) = entries.find(|entry| entry.power_off.is_none() || entry.power_on.is_none()) {

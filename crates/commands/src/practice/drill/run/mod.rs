@@ -17,17 +17,17 @@ use ktcw_fault::model::target::NoTarget;
 
 /// Which drills to run.
 pub struct RunRequest {
-    /// Name from the command line, shown to other users who find the cluster locked.
+    /// The name from the command line, which is shown to other users who find the cluster locked.
     pub name: String,
-    /// They run in this order. If there are several, one without a target in this cluster is skipped.
+    /// The drills, in the order in which they run. If there are several, one without a target in this cluster is skipped.
     pub drills: Vec<Drill>,
-    /// Number of runs of each drill.
+    /// The number of runs of each drill.
     pub repeat: u32,
-    /// Random seed that chooses the targets of the first run; incremented for each further run.
+    /// The seed that chooses the targets of the first run. Each further run adds 1 to it.
     pub seed: Option<u64>,
-    /// Cut a host's power with the user's own command.
+    /// Whether to cut a host's power with the user's own command.
     pub for_real: bool,
-    /// Run the setup even if its snapshot looks current.
+    /// Whether to run the setup even if its snapshot looks current.
     pub fresh_setup: bool,
 }
 
@@ -74,14 +74,16 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
     }
 }
 
-/// Returns what the cluster lacks for the drill, if anything.
+/// Does the setup and the control run of one drill, and then its runs with faults. Each of those advances `seed`. Returns what
+/// the cluster lacks for the drill, if anything.
 async fn run_repeatedly(
     runner: &mut Runner<'_>,
     drill: &Drill,
     request: &RunRequest,
     seed: &mut u64,
 ) -> Result<Option<NoTarget>, OpError> {
-    let (snapshot, mut control) = (runner.set_up(drill).await?, None);
+    let snapshot = runner.set_up(drill).await?;
+    let mut control = None;
     let mut start = snapshot.as_ref();
     if drill.watches_application() {
         let wanted = ControlRequest { drill: drill.clone(), start: snapshot.clone(), seed: *seed, is_shared: false };
@@ -90,8 +92,12 @@ async fn run_repeatedly(
             ControlOutcome::NotPassed(_) => return Ok(None),
             ControlOutcome::NoTarget(why) => return Ok(Some(why)),
         };
-        // A control run does no damage. But a seed asks for the repetition of a run, and most runs start from the snapshot.
-        start = start.filter(|_| passed.is_reused || drill.may_reset_data() || request.seed.or(drill.seed).is_some());
+        // A control run does no damage, so the first run can follow it without a restore. But a seed asks for the repetition of a run,
+        // and most runs start from the snapshot.
+        let needs_restore = passed.is_reused || drill.may_reset_data() || request.seed.or(drill.seed).is_some();
+        if !needs_restore {
+            start = None;
+        }
     }
     for _ in 0..request.repeat {
         let ended = match &mut control {
@@ -101,10 +107,14 @@ async fn run_repeatedly(
                 .await?
                 .inspect(|report| runner.publish(report)),
         };
-        if ended.is_err() || control.as_ref().is_some_and(|control| control.failed_repetition.is_some()) {
-            return Ok(ended.err());
+        if let Err(no_target) = ended {
+            return Ok(Some(no_target));
         }
-        (start, *seed) = (snapshot.as_ref(), seed.wrapping_add(1));
+        if control.as_ref().is_some_and(|control| control.failed_repetition.is_some()) {
+            return Ok(None);
+        }
+        start = snapshot.as_ref();
+        *seed = seed.wrapping_add(1);
     }
     Ok(None)
 }
