@@ -103,8 +103,8 @@ impl Access {
     /// client. `shell` must be outside the cluster's network. `status` is told while this waits for a controller.
     ///
     /// # Errors
-    /// `Blame::KtcwVm` if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the command of a
-    /// setup may still create it.
+    /// `Blame::KtcwVm` if the API does not answer, or the host allows no sandbox. A missing Secret fails only what uses it, because the
+    /// command of a setup may still create it.
     pub async fn open(
         drill: &Drill,
         vms: &Vms,
