@@ -150,11 +150,7 @@ pub(crate) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet
 
 /// Pulls a tag again if the node has it, with the cluster's mirrors and logins. Returns whether it now means another image.
 pub(crate) async fn refresh_tag(guest: &dyn Guest, node: &NodeName, tag: &str, timeout: Duration) -> Result<bool, GuestError> {
-    let script = format!(
-        "set -e\nid() {{ crictl inspecti --quiet {0} | jq -er .status.id; }}\nold=$(id) && [ -n \"$old\" ] || exit 0\n\
-         crictl pull {0} >/dev/null\n[ \"$old\" = \"$(id)\" ] || echo changed\n",
-        quote(tag)
-    );
+    let script = format!("tag={}\n{}", quote(tag), include_str!("refresh_tag.sh"));
     Ok(!run_ok(guest, node, Cmd::script(script, timeout)).await?.stdout_text().is_empty())
 }
 
