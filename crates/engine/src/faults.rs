@@ -120,23 +120,34 @@ impl DrillContext {
         let had_open_fault = !self.log.pending().map_err(OpError::failed)?.is_empty();
         let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, &error))?;
         self.forget_snapshot()?;
-        self.forget_probes(had_open_fault).await;
+        if had_open_fault {
+            self.forget_probes_after_fault().await;
+        } else {
+            self.forget_probes().await;
+        }
         Ok(done)
     }
 
-    /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
-    pub async fn forget_probes(&self, after_a_fault: bool) {
-        let failure = match self.kube.forget().await {
-            Ok(()) => None,
-            Err(_) if after_a_fault => {
-                let timeout = self.plan.timers.apiserver_deadline() / 3;
-                wait::retry("the API", timeout, || self.kube.forget()).await.err().map(|timed_out| timed_out.to_string())
-            }
-            Err(error) => Some(error.message),
-        };
-        if let Some(why) = failure {
-            self.env.status(&format!("could not delete the ConfigMaps default/ktcw-drill-probe…: {why}"));
+    /// Deletes the objects that probes created. If the API does not answer, only reports that they may remain.
+    pub async fn forget_probes(&self) {
+        if let Err(error) = self.kube.forget().await {
+            self.report_remaining_probes(&error);
         }
+    }
+
+    /// Like [`Self::forget_probes`], but waits for the API, which may still be recovering from the fault.
+    async fn forget_probes_after_fault(&self) {
+        if self.kube.forget().await.is_ok() {
+            return;
+        }
+        let timeout = self.plan.timers.apiserver_deadline() / 3;
+        if let Err(timed_out) = wait::retry("the API", timeout, || self.kube.forget()).await {
+            self.report_remaining_probes(&timed_out);
+        }
+    }
+
+    fn report_remaining_probes(&self, why: &dyn std::fmt::Display) {
+        self.env.status(&format!("could not delete the ConfigMaps default/ktcw-drill-probe…: {why}"));
     }
 
     /// Deletes a drill's copy of etcd's data, complete or not, because it has all secrets of the cluster.

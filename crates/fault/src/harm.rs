@@ -39,17 +39,25 @@ fn is_evicted_within(pod: &Pod, hold: Duration) -> bool {
     relevant.filter_map(|toleration| toleration.toleration_seconds).any(|seconds| seconds <= hold.as_secs().cast_signed())
 }
 
-/// Checks that the fault can last for `hold` of cluster time without destroying the user's work. `has_snapshot` says whether the
-/// snapshot of a setup can bring deleted pods back.
+/// What becomes of a removed pod that has no controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BarePods {
+    /// The snapshot of a setup can bring it back.
+    Restorable,
+    /// Nothing can bring it back.
+    Irreplaceable,
+}
+
+/// Checks that the fault can last for `hold` of cluster time without destroying the user's work.
 ///
 /// # Errors
 /// Not applicable if the fault would remove a pod that nothing recreates, or its repair would undo the user's own cordon. Ours if the
 /// API does not answer.
-pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, has_snapshot: bool) -> Result<(), FaultError> {
+pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, bare_pods: BarePods) -> Result<(), FaultError> {
     if *fault == (Fault::Drain {}) {
         check_not_cordoned(api, chosen).await?;
     }
-    if has_snapshot {
+    if bare_pods == BarePods::Restorable {
         return Ok(());
     }
     let Some(removal) = Removal::of(fault, hold) else { return Ok(()) };

@@ -40,6 +40,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_engine::user_files::UserFiles;
+use ktcw_fault::harm::{self, BarePods};
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
@@ -306,7 +307,8 @@ impl Application for Access {
     }
 
     fn check_harm<'a>(&'a self, fault: &'a Fault, chosen: &'a Chosen, hold: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
-        ktcw_fault::harm::check(&self.api, fault, chosen, hold, self.has_setup).boxed()
+        let bare_pods = if self.has_setup { BarePods::Restorable } else { BarePods::Irreplaceable };
+        harm::check(&self.api, fault, chosen, hold, bare_pods).boxed()
     }
 
     fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {

@@ -210,7 +210,7 @@ impl<'a> Runner<'a> {
         }
         // The service exists even if the run was refused.
         if needs_service {
-            context.forget_probes(false).await;
+            context.forget_probes().await;
         }
         ended
     }

@@ -15,7 +15,7 @@ use ktcw_engine::faults::DrillContext;
 use ktcw_fault::active::{conflict, ended_by};
 use ktcw_fault::choose::{TargetRequest, choose};
 use ktcw_fault::etcd::{statuses, views};
-use ktcw_fault::harm;
+use ktcw_fault::harm::{self, BarePods};
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
 use ktcw_fault::kinds::{Scene, crash};
 use ktcw_fault::kube::Kube as _;
@@ -270,7 +270,7 @@ async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, se
     if knows_application || !matches!(fault, Fault::Partition { .. }) {
         fault.kind().applies(&chosen, &view).map_err(not_injected)?;
     }
-    harm::check(api, fault, &chosen, from_host(request.duration), false).await.map_err(not_injected)?;
+    harm::check(api, fault, &chosen, from_host(request.duration), BarePods::Irreplaceable).await.map_err(not_injected)?;
     let mut script = fault.kind().script(&Scene {
         target: &request.target,
         nodes: &chosen.nodes,
