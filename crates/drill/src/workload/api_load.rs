@@ -2,7 +2,7 @@
 
 use super::lock;
 use crate::history::kube::{ApiProbe, KubeRecord};
-use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, ObservedPod};
+use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, ObservedPod, ProbeConnection, ProbeRequest};
 use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::{cluster_time, wait};
 use std::sync::{Arc, Mutex};
@@ -48,6 +48,14 @@ impl ProbeKind {
         matches!(self, ProbeKind::Write)
     }
 
+    fn connection(self) -> ProbeConnection {
+        if self.is_fresh() { ProbeConnection::Fresh } else { ProbeConnection::Kept }
+    }
+
+    fn request(self) -> ProbeRequest {
+        if self.is_write() { ProbeRequest::Write } else { ProbeRequest::Read }
+    }
+
     fn describes(self, probe: &ApiProbe) -> bool {
         probe.fresh == self.is_fresh() && probe.write == self.is_write()
     }
@@ -66,7 +74,7 @@ async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, kind: Pro
     let mut times = Vec::new();
     for _ in 0..PROBES {
         let start = cluster_time::Instant::now();
-        let answered = kube.probe(endpoint, true, kind.is_write()).await.is_ok();
+        let answered = kube.probe(endpoint, ProbeConnection::Fresh, kind.request()).await.is_ok();
         times.push(if answered { start.elapsed() } else { TIME_OF_FAILURE });
     }
     times.sort_unstable();
@@ -202,7 +210,7 @@ impl Prober {
 
     async fn probe(self, endpoint: ApiEndpoint, kind: ProbeKind) {
         let sent = self.clock.now();
-        let error = self.kube.probe(&endpoint, kind.is_fresh(), kind.is_write()).await.err().map(|error| error.message);
+        let error = self.kube.probe(&endpoint, kind.connection(), kind.request()).await.err().map(|error| error.message);
         let probe = ApiProbe { endpoint, fresh: kind.is_fresh(), write: kind.is_write(), sent, at: self.clock.now(), error };
         lock(&self.record).probes.push(probe);
     }

@@ -90,6 +90,24 @@ pub struct KubeView {
     pub foreign_claims: BTreeSet<String>,
 }
 
+/// The connection that carries a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProbeConnection {
+    /// A new one, as a client that has just started would open.
+    Fresh,
+    /// One that stays open between probes.
+    Kept,
+}
+
+/// What a probe asks of the API server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProbeRequest {
+    /// It asks whether the server is ready.
+    Read,
+    /// It updates a ConfigMap.
+    Write,
+}
+
 /// Access to Kubernetes from the host.
 pub trait Kube: Send + Sync {
     /// Reads what is needed to choose targets. It also asks the controllers over SSH which of them has the virtual address.
@@ -98,9 +116,13 @@ pub trait Kube: Send + Sync {
     fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
     /// The addresses of the API to probe.
     fn endpoints(&self) -> Vec<ApiEndpoint>;
-    /// Sends one probe, over a new connection if `fresh`. It updates a ConfigMap if `write`, and otherwise asks whether the server is
-    /// ready. The implementation must limit its duration.
-    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), FaultError>>;
+    /// Sends one probe. The implementation must limit its duration.
+    fn probe<'a>(
+        &'a self,
+        endpoint: &'a ApiEndpoint,
+        connection: ProbeConnection,
+        request: ProbeRequest,
+    ) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Watches the object that write probes update through the virtual address, until the watch ends. Calls `on_event` for each event.
     fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {
         Box::pin(async { Err(FaultError::ours("watches are not supported")) })

@@ -1,7 +1,7 @@
 //! Observes Kubernetes during drills: API servers, leases, nodes, pods and the holder of the VIP.
 
 use super::load_balancer;
-use crate::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod};
+use crate::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod, ProbeConnection, ProbeRequest};
 use crate::model::error::FaultError;
 use crate::model::target::LOAD_BALANCER;
 use crate::model::view::WorkerView;
@@ -171,12 +171,23 @@ impl Kube for ApiProbes {
         std::iter::once(ApiEndpoint::Vip).chain(direct).collect()
     }
 
-    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn probe<'a>(
+        &'a self,
+        endpoint: &'a ApiEndpoint,
+        connection: ProbeConnection,
+        request: ProbeRequest,
+    ) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             let address = self.address(endpoint).ok_or_else(|| FaultError::ours("the cluster has no such node"))?;
-            let api = if fresh { &self.fresh } else { &self.kept }.at(address).within(self.timeout());
-            let asked =
-                if write { api.force_apply(&config_map(endpoint, (self.clock)())).await } else { api.ready(address).await };
+            let client = match connection {
+                ProbeConnection::Fresh => &self.fresh,
+                ProbeConnection::Kept => &self.kept,
+            };
+            let api = client.at(address).within(self.timeout());
+            let asked = match request {
+                ProbeRequest::Read => api.ready(address).await,
+                ProbeRequest::Write => api.force_apply(&config_map(endpoint, (self.clock)())).await,
+            };
             asked.map_err(FaultError::unhealthy)
         }
         .boxed()
