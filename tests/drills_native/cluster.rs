@@ -5,7 +5,7 @@
 use crate::process;
 use crate::process::Process;
 use ktcw_fault::etcd::{EtcdCluster, MemberUrls};
-use ktcw_fault::model::injector::Environment;
+use ktcw_fault::model::environment::Environment;
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::spec::NodeName;
 use nix::sched::{CloneFlags, setns};

@@ -10,7 +10,7 @@ use ktcw_drill::verdict::{DrillOutcome, judge};
 use ktcw_fault::inject::repair::repair;
 use ktcw_fault::journal::JournalLog;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::injector::FaultLog;
+use ktcw_fault::model::fault_log::FaultLog;
 use ktcw_state::journal::Journal;
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStderr, Command, Stdio};

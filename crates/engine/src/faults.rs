@@ -16,7 +16,7 @@ use ktcw_fault::journal::JournalLog;
 use ktcw_fault::kinds::restore::{SNAPSHOT, partial};
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::kube::probes::ApiProbes;
-use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::model::fault_log::FaultLog as _;
 use ktcw_fault::vms::Vms;
 use ktcw_model::plan::Plan;
 use ktcw_model::wait;

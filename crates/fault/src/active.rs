@@ -4,7 +4,7 @@ use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
 use crate::model::fault::Fault;
-use crate::model::injector::Pending;
+use crate::model::fault_log::Pending;
 use crate::model::script::Script;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;

@@ -1,7 +1,7 @@
 //! The cluster's etcd members: their addresses, whether they agree on a leader, and the keys that drills write.
 
+use crate::model::environment::Environment;
 use crate::model::error::FaultError;
-use crate::model::injector::Environment;
 use crate::model::time_bounds::Timing;
 use crate::model::view::MemberView;
 use etcd_client::{AlarmAction, AlarmType};

@@ -2,7 +2,7 @@
 //!
 //! Reads the file for every query, because an earlier process may have left faults open.
 
-use crate::model::injector::{FaultLog, FaultLogError, Pending};
+use crate::model::fault_log::{FaultLog, FaultLogError, Pending};
 use ktcw_state::journal;
 use ktcw_state::journal::{Entry, Journal};
 use std::path::PathBuf;

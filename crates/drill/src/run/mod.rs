@@ -40,7 +40,8 @@ use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::undo_leftovers;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::injector::{FaultLog, Injector, Scope};
+use ktcw_fault::model::fault_log::FaultLog;
+use ktcw_fault::model::injector::{Injector, Scope};
 use std::panic::AssertUnwindSafe;
 
 /// Runs one drill. Also returns a record if the run ended early.

@@ -8,7 +8,7 @@ use crate::workload::world::Application;
 use ktcw_fault::kube::Kube;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::injector::FaultLogError;
+use ktcw_fault::model::fault_log::FaultLogError;
 use ktcw_fault::model::target::NoTarget;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

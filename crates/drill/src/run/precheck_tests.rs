@@ -4,7 +4,7 @@ use crate::fake::{Reply, Vms, etcd_cluster, member, message, number, options, un
 use crate::file::catalogue::find;
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
-use ktcw_fault::model::injector::{FaultLog as _, MemoryLog};
+use ktcw_fault::model::fault_log::{FaultLog as _, MemoryLog};
 use ktcw_fault::model::restore_limits::InsufficientSpace;
 use ktcw_fault::model::target::NoTarget;
 use std::net::SocketAddr;

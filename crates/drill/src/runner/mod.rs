@@ -257,7 +257,7 @@ pub fn random_seed() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_fault::model::injector::FaultLogError;
+    use ktcw_fault::model::fault_log::FaultLogError;
 
     #[test]
     fn the_watchdog_stays_while_a_fault_is_active() {

@@ -5,7 +5,7 @@ use crate::workload::lock;
 use ktcw_engine::env::Env;
 use ktcw_fault::journal::JournalLog;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::injector::{FaultLog, FaultLogError, Pending};
+use ktcw_fault::model::fault_log::{FaultLog, FaultLogError, Pending};
 use ktcw_state::ClusterDir;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -17,7 +17,7 @@ use crate::search::{Search, Shard};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::MemoryLog;
+use ktcw_fault::model::fault_log::MemoryLog;
 use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
 use ktcw_model::spec::NodeName;
 use serde_json::json;

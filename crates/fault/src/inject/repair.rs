@@ -6,7 +6,8 @@ use crate::etcd::{EtcdCluster, FILL_KEYS, PROBE_KEYS, WARM_KEYS, await_healthy, 
 use crate::inject::perform;
 use crate::model::act::Act;
 use crate::model::error::FaultError;
-use crate::model::injector::{FaultLog, FaultLogError, Injector, Leftover, Pending, Scope};
+use crate::model::fault_log::{FaultLog, FaultLogError, Pending};
+use crate::model::injector::{Injector, Leftover, Scope};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

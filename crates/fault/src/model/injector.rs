@@ -7,11 +7,9 @@ use crate::model::disk::DiskSample;
 use crate::model::error::FaultError;
 use crate::model::script::Script;
 use crate::model::target::TargetPod;
-use crate::model::time_bounds::Timing;
 use crate::model::view::HostView;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -137,122 +135,4 @@ pub trait Injector: Send + Sync {
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
     /// The identity of the etcd process on a node, which changes with a restart. On VMs, it is the boot ID and the unit's invocation ID.
     fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>>;
-}
-
-/// Records a fault before it is injected and removes it after the repair.
-pub trait FaultLog: Send + Sync {
-    /// Records a fault durably. Replaces an earlier record of the same run, because the targets may change before the injection.
-    ///
-    /// # Errors
-    /// The record may not be durable, so the caller must not inject the fault.
-    fn record(&self, fault: &Pending) -> Result<(), FaultLogError>;
-    /// Removes the record of a run whose fault is repaired.
-    ///
-    /// # Errors
-    /// The log cannot be written, so the fault may stay pending until the next repair.
-    fn clear(&self, run: &str) -> Result<(), FaultLogError>;
-    /// The faults that are recorded and not removed, from this process or one that died.
-    ///
-    /// # Errors
-    /// The log cannot be read, or has a record that cannot be parsed. Whether a fault is active is then unknown.
-    fn pending(&self) -> Result<Vec<Pending>, FaultLogError>;
-}
-
-/// A [`FaultLog`] could not be read or written, for example because the disk is full.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot access the fault log {path}: {reason}")]
-pub struct FaultLogError {
-    /// The journal's file.
-    pub path: String,
-    /// The error and its causes, separated by colons.
-    pub reason: String,
-}
-
-/// A fault that may be active.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
-    /// The name of the run, which is the key in the fault log.
-    pub run: String,
-    /// The name of the drill, for messages.
-    pub drill: String,
-    /// The acts that undo the fault, even if its injection was interrupted.
-    pub repair: Vec<Act>,
-    /// The acts that undo the preparation for the fault.
-    pub tidy: Vec<Act>,
-    /// When the fault ends, if `fault inject` has left it active on purpose. `run` is then its ID, and `drill` its description.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<jiff::Timestamp>,
-}
-
-impl Pending {
-    /// Whether a test still relies on it. After its time, as after a reboot of the host, it is a forgotten fault like any other.
-    pub fn is_wanted(&self, now: jiff::Timestamp) -> bool {
-        self.until.is_some_and(|until| until > now)
-    }
-}
-
-impl fmt::Display for Pending {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.until {
-            Some(_) => write!(f, "{} ({})", self.run, self.drill),
-            None => write!(f, "drill {} (run {})", self.drill, self.run),
-        }
-    }
-}
-
-/// The cluster and the host, for the report.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Environment {
-    /// The name of the cluster.
-    pub cluster: String,
-    /// `processes`, `kvm` or `tcg`.
-    pub acceleration: String,
-    /// All durations in the report are cluster time. On the host, they took this many times as long.
-    pub time_dilation: Dilation,
-    /// Its version, with a leading `v`.
-    pub kubernetes: String,
-    /// The timers to which the drill's limits refer.
-    pub timing: Timing,
-    /// One-minute load average of the host at the start.
-    pub host_load: f64,
-    /// The number of the host's processors, against which to read `host_load`.
-    pub host_cpus: usize,
-}
-
-impl Environment {
-    /// Describes the acceleration as `kvm`, or as `tcg, time dilation 8 (durations are cluster time)`.
-    pub fn describe_acceleration(&self) -> String {
-        match self.time_dilation {
-            Dilation::NONE => self.acceleration.clone(),
-            factor => format!("{}, time dilation {factor} (durations are cluster time)", self.acceleration),
-        }
-    }
-}
-
-/// A fault log in memory, for tests and for clusters that end with the process.
-#[derive(Default)]
-pub struct MemoryLog(std::sync::Mutex<Vec<Pending>>);
-
-impl MemoryLog {
-    fn with<T>(&self, f: impl FnOnce(&mut Vec<Pending>) -> T) -> T {
-        // A panic cannot leave the list half changed, so ignore the poisoning.
-        f(&mut self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
-    }
-}
-
-impl FaultLog for MemoryLog {
-    fn record(&self, fault: &Pending) -> Result<(), FaultLogError> {
-        self.with(|all| {
-            all.retain(|earlier| earlier.run != fault.run);
-            all.push(fault.clone());
-        });
-        Ok(())
-    }
-    fn clear(&self, run: &str) -> Result<(), FaultLogError> {
-        self.with(|all| all.retain(|fault| fault.run != run));
-        Ok(())
-    }
-    fn pending(&self) -> Result<Vec<Pending>, FaultLogError> {
-        Ok(self.with(|all| all.clone()))
-    }
 }

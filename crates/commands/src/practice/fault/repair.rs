@@ -9,7 +9,7 @@ use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::{DrillContext, not_repaired};
 use ktcw_fault::active::{Release, ended_by, release};
 use ktcw_fault::inject::repair::{RepairError, perform_each};
-use ktcw_fault::model::injector::{FaultLog as _, Pending};
+use ktcw_fault::model::fault_log::{FaultLog as _, Pending};
 use ktcw_model::cluster_time::{from_host, sleep};
 use ktcw_model::wait::retry;
 use ktcw_state::{ClusterDir, WATCH};

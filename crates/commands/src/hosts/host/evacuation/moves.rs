@@ -12,7 +12,7 @@ use ktcw_engine::records::host_registry::Registry;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::{apply, provision};
 use ktcw_fault::journal::{JournalLog, open as open_faults};
-use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::model::fault_log::FaultLog as _;
 use ktcw_model::event::Events;
 use ktcw_model::spec::{ClusterSpec, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role};
 use ktcw_state::{ClusterDir, Lock};
