@@ -22,6 +22,10 @@ fn create(parent: &Path, spec: &ClusterSpec) -> ClusterDir {
 fn parent() -> tempfile::TempDir {
     tempfile::tempdir().expect("a directory")
 }
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
+}
+
 fn some_plan(spec: &ClusterSpec) -> Plan {
     plan(spec, &samples::resolved(Accel::Tcg))
 }
@@ -44,36 +48,91 @@ fn tree(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_cluster_directory_can_be_created_opened_listed_changed_and_removed() {
+fn an_unused_state_directory_has_no_clusters() {
     let parent = parent();
     let state = parent.path().join("state");
     assert!(list(&state).expect("none yet").is_empty());
     assert!(matches!(ClusterDir::open(&state, &name("ktcw")), Err(StoreError::NoCluster { .. })));
-    let mut dir = create(&state, &spec("ktcw"));
+}
+
+#[test]
+fn a_created_cluster_can_be_opened_but_not_created_again() {
+    let parent = parent();
+    let state = parent.path().join("state");
+    let dir = create(&state, &spec("ktcw"));
     assert_eq!(ClusterDir::open(&state, &name("ktcw")).expect("opened"), dir);
     assert!(matches!(ClusterDir::create(&state, &spec("ktcw"), "up", now()), Err(StoreError::Exists { .. })));
-    create(&state, &spec("another"));
-    let names: Vec<_> = list(&state).expect("listed").into_iter().map(|l| (l.name.to_string(), l.opened.is_ok())).collect();
-    assert_eq!(names, [("another".to_owned(), true), ("ktcw".to_owned(), true)]);
+}
 
+#[test]
+fn clusters_are_listed_by_name() {
+    let parent = parent();
+    create(parent.path(), &spec("ktcw"));
+    create(parent.path(), &spec("another"));
+    let names: Vec<_> =
+        list(parent.path()).expect("listed").into_iter().map(|l| (l.name.to_string(), l.opened.is_ok())).collect();
+    assert_eq!(names, [("another".to_owned(), true), ("ktcw".to_owned(), true)]);
+}
+
+#[test]
+fn a_saved_plan_is_loaded_unchanged() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
     let lock = dir.lock("ktcw-vm up").expect("free");
     assert_eq!(dir.load_plan().expect("none"), None);
     let plan = some_plan(dir.spec());
     dir.save_plan(&lock, &plan).expect("saved");
     assert_eq!(dir.load_plan().expect("there"), Some(plan));
-    let five = ClusterSpec { workers: 5, ..spec("ktcw") };
-    dir.save_spec(&lock, &five).expect("saved");
-    assert_eq!(ClusterDir::open(&state, &name("ktcw")).expect("opened").spec().workers, 5);
+}
+
+#[test]
+fn the_specification_can_change_except_for_the_name() {
+    let parent = parent();
+    let mut dir = create(parent.path(), &spec("ktcw"));
+    let lock = dir.lock("ktcw-vm up").expect("free");
+    dir.save_spec(&lock, &ClusterSpec { workers: 5, ..spec("ktcw") }).expect("saved");
+    assert_eq!(ClusterDir::open(parent.path(), &name("ktcw")).expect("opened").spec().workers, 5);
     assert!(dir.save_spec(&lock, &spec("another")).is_err(), "the name cannot change");
+}
+
+#[test]
+fn reports_are_saved_only_under_plain_names() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
     let report = dir.save_report("drill-1.html", b"<p>").expect("saved");
     assert_eq!(fs::read(report).expect("read"), b"<p>");
     for bad in ["../x", "a/b", "", ".hidden"] {
         assert!(dir.save_report(bad, b"").is_err(), "{bad}");
     }
+}
+
+/// Creates the cluster `ktcw` with a plan, a changed specification and a report, next to the cluster `another`.
+fn create_used(state: &Path) -> (ClusterDir, Lock) {
+    let mut dir = create(state, &spec("ktcw"));
+    create(state, &spec("another"));
+    let lock = dir.lock("ktcw-vm up").expect("free");
+    dir.save_plan(&lock, &some_plan(dir.spec())).expect("saved");
+    dir.save_spec(&lock, &ClusterSpec { workers: 5, ..spec("ktcw") }).expect("saved");
+    dir.save_report("drill-1.html", b"<p>").expect("saved");
+    (dir, lock)
+}
+
+#[test]
+fn only_the_owner_can_access_the_files_of_a_cluster() {
+    let parent = parent();
+    let state = parent.path().join("state");
+    let _used = create_used(&state);
     for (path, _) in tree(&state) {
         let mode = fs::metadata(&path).expect("there").mode() & 0o777;
         assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
     }
+}
+
+#[test]
+fn removing_a_cluster_leaves_only_the_others() {
+    let parent = parent();
+    let state = parent.path().join("state");
+    let (dir, lock) = create_used(&state);
     dir.remove(lock).expect("removed");
     let left: Vec<_> = fs::read_dir(&state).expect("listed").map(|e| e.expect("entry").file_name()).collect();
     assert_eq!(left, ["another"]);
@@ -134,22 +193,25 @@ fn a_cluster_that_changed_since_it_was_opened_cannot_be_locked() {
 }
 
 #[test]
-fn invalid_cluster_directories_are_refused_with_a_specific_error() {
+fn a_cluster_that_others_can_read_is_refused_with_the_right_chmod() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
+    let open = || ClusterDir::open(parent.path(), &name("ktcw"));
+    set_mode(dir.path(), 0o750);
+    assert!(open().expect_err("loose").hint().expect("hint").contains("chmod 0700"));
+    set_mode(dir.path(), 0o700);
+    set_mode(&dir.path().join(METADATA), 0o644);
+    assert!(open().expect_err("loose").hint().expect("hint").contains("chmod 0600"));
+}
+
+#[test]
+fn a_cluster_with_unusable_metadata_is_refused_but_still_listed() {
     let parent = parent();
     let dir = create(parent.path(), &spec("ktcw"));
     let about = dir.path().join(METADATA);
     // Without the checksum, as if a person had edited the file.
     let text = fs::read_to_string(&about).expect("read").split(",\n  \"sum\"").next().expect("text").to_owned() + "\n}\n";
     let open = || ClusterDir::open(parent.path(), &name("ktcw"));
-    let chmod = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
-
-    chmod(dir.path(), 0o750);
-    assert!(open().expect_err("loose").hint().expect("hint").contains("chmod 0700"));
-    chmod(dir.path(), 0o700);
-    chmod(&about, 0o644);
-    assert!(open().expect_err("loose").hint().expect("hint").contains("chmod 0600"));
-    chmod(&about, 0o600);
-
     let refusal = |content: &str| {
         files::write_atomic(&about, content.as_bytes(), SECRET).expect("written");
         let error = open().expect_err(content);
@@ -173,22 +235,37 @@ fn invalid_cluster_directories_are_refused_with_a_specific_error() {
         let error = refusal(&content);
         assert!(matches!(&error, StoreError::Damaged { what, .. } if named.iter().all(|word| what.contains(*word))), "{error}");
     }
-    fs::remove_file(&about).expect("removed");
-    assert!(matches!(open(), Err(StoreError::NotOurs { .. })));
+}
+
+#[test]
+fn a_directory_without_metadata_is_neither_opened_nor_reused() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
+    fs::remove_file(dir.path().join(METADATA)).expect("removed");
+    assert!(matches!(ClusterDir::open(parent.path(), &name("ktcw")), Err(StoreError::NotOurs { .. })));
     assert!(
         matches!(ClusterDir::create(parent.path(), &spec("ktcw"), "up", now()), Err(StoreError::NotOurs { .. })),
         "a directory without cluster.json is not reused"
     );
     assert!(fs::read_dir(parent.path()).expect("listed").count() == 1, "the failed attempt leaves no directory");
+}
 
+#[test]
+fn a_symbolic_link_is_not_a_cluster() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
     symlink(dir.path(), parent.path().join("linked")).expect("link");
     let error = ClusterDir::open(parent.path(), &name("linked")).expect_err("a link");
     assert!(matches!(error, StoreError::File(FileError::Kind { found: files::FileKind::Symlink, .. })), "{error}");
     assert!(matches!(ClusterDir::create(parent.path(), &spec("linked"), "up", now()), Err(StoreError::NotOurs { .. })));
+}
 
-    chmod(parent.path(), 0o777);
+#[test]
+fn a_world_writable_state_directory_must_be_sticky() {
+    let parent = parent();
+    set_mode(parent.path(), 0o777);
     assert!(ClusterDir::create(parent.path(), &spec("new"), "up", now()).is_err(), "other users could replace the directory");
-    chmod(parent.path(), 0o1777);
+    set_mode(parent.path(), 0o1777);
     assert!(ClusterDir::create(parent.path(), &spec("new"), "up", now()).is_ok(), "sticky, like /tmp");
 }
 
@@ -444,4 +521,15 @@ fn etcd_snapshots_without_a_record_are_removed_and_all_others_stay() {
     );
     assert!(file("complete").exists() && file("unreadable").exists());
     assert_eq!(dir.remove_incomplete_etcd_snapshots(&lock).expect("cleaned up"), Vec::<String>::new());
+}
+
+#[test]
+fn only_complete_certificates_count_as_public() {
+    let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+    assert!(has_only_certificates(certificate));
+    assert!(has_only_certificates(&format!("{certificate}\n{certificate}")));
+    for text in ["", key, "-----BEGIN CERTIFICATE-----\nAAAA\n", &format!("{certificate}{key}"), &format!("{certificate}AAAA")] {
+        assert!(!has_only_certificates(text), "{text}");
+    }
 }
