@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
-/// Format version that this program writes, and the newest one that it reads.
+/// The format version that this program writes, and the newest one that it reads.
 pub(super) const FORMAT: u32 = 1;
 
 /// Writes `value` atomically to a file that only its owner can read.
@@ -28,14 +28,16 @@ fn add_checksum(text: &str) -> String {
 
 /// Whether the checksum matches. A text without a checksum is valid.
 fn checksum_is_valid(text: &str) -> bool {
-    let parts = text.rsplit_once(CHECKSUM_KEY).and_then(|(body, rest)| Some((body, rest.strip_suffix("\"\n}\n")?)));
-    parts.is_none_or(|(body, found)| found == checksum(body))
+    let Some((body, rest)) = text.rsplit_once(CHECKSUM_KEY) else { return true };
+    rest.strip_suffix("\"\n}\n").is_none_or(|stored| stored == checksum(body))
 }
 
+/// The first eight bytes of the text's SHA-256, in hex.
 fn checksum(body: &str) -> String {
     Sha256::digest(body).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Reads a file that [`write_json`] wrote. Returns `None` if it does not exist.
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreError> {
     if_exists(files::read_secret(path))?.map(|text| parse_json(path, text.expose())).transpose()
 }
@@ -47,14 +49,13 @@ pub(super) fn parse_json<T: DeserializeOwned>(path: &Path, text: &str) -> Result
     struct Format {
         format: u32,
     }
-    let damaged = |error: serde_json::Error| StoreError::Damaged { path: path.to_owned(), what: error.to_string() };
     if !checksum_is_valid(text) {
         let what = "the checksum does not match (if you edited the file by hand, delete the line \"sum\")".to_owned();
         return Err(StoreError::Damaged { path: path.to_owned(), what });
     }
-    let Format { format } = serde_json::from_str(text).map_err(damaged)?;
+    let Format { format } = serde_json::from_str(text).map_err(|error| StoreError::damaged(path, error.to_string()))?;
     if format > FORMAT {
         return Err(StoreError::Newer { path: path.to_owned(), found: format, known: FORMAT });
     }
-    serde_json::from_str(text).map_err(damaged)
+    serde_json::from_str(text).map_err(|error| StoreError::damaged(path, error.to_string()))
 }

@@ -2,7 +2,7 @@
 //! Methods that write need a `&Lock`, so a command that forgets to take the lock does not compile.
 
 use super::checked_json::{FORMAT, parse_json, read_json, write_json};
-use super::files::{self, FileError, SECRET, if_exists};
+use super::files::{self, FileError, SECRET};
 use super::journal::{self, History, Journal};
 use super::lock::{self, Lock};
 use super::parent_dir::ensure_parent;
@@ -25,7 +25,7 @@ pub(super) const METADATA: &str = "cluster.json";
 const PLAN: &str = "plan.json";
 const JOURNAL: &str = "journal.jsonl";
 
-/// Content of `cluster.json`.
+/// The content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct ClusterMetadata {
     format: u32,
@@ -33,22 +33,22 @@ struct ClusterMetadata {
     instance: Uuid,
     created: Timestamp,
     spec: ClusterSpec,
-    /// URI of the libvirt connection that the cluster was created on, as libvirt resolved it.
+    /// The URI of the libvirt connection that the cluster was created on, as libvirt resolved it.
     libvirt: Option<String>,
 }
 
 impl ClusterMetadata {
     /// Checks that the file describes cluster `name` and that its specification is valid. Later code trusts the specification.
     fn check(&self, file: &Path, name: &ClusterName) -> Result<(), StoreError> {
-        let damaged = |what: String| StoreError::Damaged { path: file.to_owned(), what };
         if self.name != *name || self.spec.name != *name {
-            return Err(damaged(format!("it describes cluster {}", self.name)));
+            return Err(StoreError::damaged(file, format!("it describes cluster {}", self.name)));
         }
-        validate_existing(&RawSpec::from(&self.spec), Some(&self.spec)).map(drop).map_err(|problems| {
+        if let Err(problems) = validate_existing(&RawSpec::from(&self.spec), Some(&self.spec)) {
             let problems: Vec<String> =
                 problems.iter().map(|problem| format!("{}: {}", problem.field, problem.message)).collect();
-            damaged(format!("spec: {}", problems.join("; ")))
-        })
+            return Err(StoreError::damaged(file, format!("spec: {}", problems.join("; "))));
+        }
+        Ok(())
     }
 }
 
@@ -98,7 +98,7 @@ pub struct ClusterDir {
 /// A cluster found by [`list`], or the reason why it cannot be opened.
 #[derive(Debug)]
 pub struct Listed {
-    /// Taken from the directory's name, so it is also known for a damaged cluster.
+    /// The cluster's name. It is taken from the directory, so it is also known for a damaged cluster.
     pub name: ClusterName,
     /// The result of [`ClusterDir::open`].
     pub opened: Result<ClusterDir, StoreError>,
@@ -119,11 +119,9 @@ pub fn default_parent(xdg_state_home: Option<OsString>, home: Option<OsString>) 
 /// # Errors
 /// [`StoreError::File`] if `parent` cannot be listed. The error of a single cluster is in [`Listed::opened`] instead.
 pub fn list(parent: &Path) -> Result<Vec<Listed>, StoreError> {
-    let failed = |source| FileError::Io { action: "list", path: parent.to_owned(), source };
-    let Some(entries) = if_exists(fs::read_dir(parent).map_err(failed))? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(failed)?;
+    for entry in files::entries(parent)? {
+        let entry = entry?;
         let Ok(name) = ClusterName::parse(&entry.file_name().to_string_lossy()) else { continue };
         if ClusterDir::exists(parent, &name) {
             found.push(Listed { opened: ClusterDir::open(parent, &name), name });
@@ -150,12 +148,11 @@ impl ClusterDir {
     pub fn create(parent: &Path, spec: &ClusterSpec, command: &str, now: Timestamp) -> Result<(ClusterDir, Lock), StoreError> {
         ensure_parent(parent)?;
         let path = parent.join(spec.name.as_str());
-        let exists = || StoreError::Exists { name: spec.name.to_string(), parent: parent.to_owned() };
         if path.symlink_metadata().is_ok_and(|metadata| !metadata.is_dir()) {
             return Err(StoreError::NotOurs { path, why: "not a directory".to_owned() });
         }
         if ClusterDir::exists(parent, &spec.name) {
-            return Err(exists());
+            return Err(StoreError::exists(parent, &spec.name));
         }
         finish_removals(parent)?;
         let metadata = ClusterMetadata {
@@ -177,15 +174,7 @@ impl ClusterDir {
         // rename(2) replaces an empty directory and fails if the target is not empty.
         if let Err(source) = fs::rename(&staged, &path) {
             fs::remove_dir_all(&staged).map_err(|source| FileError::Io { action: "remove", path: staged.clone(), source })?;
-            return Err(match source.kind() {
-                io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists if ClusterDir::exists(parent, &spec.name) => {
-                    exists()
-                }
-                io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists => {
-                    StoreError::NotOurs { path, why: format!("it is not empty and has no {METADATA}") }
-                }
-                _ => FileError::Io { action: "create", path, source }.into(),
-            });
+            return Err(creation_error(parent, &spec.name, source));
         }
         files::sync_dir(parent)?;
         Ok((ClusterDir { path: path.clone(), metadata }, lock.renamed(path)))
@@ -220,12 +209,12 @@ impl ClusterDir {
     pub fn name(&self) -> &ClusterName {
         &self.metadata.name
     }
-    /// Random id, generated at creation. Distinguishes this cluster from an earlier one of the same name.
+    /// A random id, generated at creation. It distinguishes this cluster from an earlier one of the same name.
     pub fn instance(&self) -> Uuid {
         self.metadata.instance
     }
 
-    /// Owner mark on everything that `up` creates in libvirt.
+    /// The owner mark on everything that `up` creates in libvirt.
     pub fn owner(&self) -> Owner {
         Owner { cluster: self.name().clone(), instance: self.instance(), state_dir: self.path().display().to_string() }
     }
@@ -233,7 +222,7 @@ impl ClusterDir {
     pub fn created(&self) -> Timestamp {
         self.metadata.created
     }
-    /// URI of the libvirt connection that the cluster was created on; `None` before its first resource is created.
+    /// The URI of the libvirt connection that the cluster was created on; `None` before its first resource is created.
     pub fn libvirt(&self) -> Option<&str> {
         self.metadata.libvirt.as_deref()
     }
@@ -248,38 +237,39 @@ impl ClusterDir {
     /// [`StoreError::File`] if an existing directory or file cannot be read. A partial list would leave secrets unredacted.
     pub fn secrets_in(path: &Path) -> Result<Vec<Secret>, StoreError> {
         let mut found = Vec::new();
-        let mut todo = vec![path.join("pki"), path.join("ssh")];
-        while let Some(dir) = todo.pop() {
-            let failed = |source| FileError::Io { action: "list", path: dir.clone(), source };
-            for entry in if_exists(fs::read_dir(&dir).map_err(failed))?.into_iter().flatten() {
-                let path = entry.map_err(failed)?.path();
+        let mut unvisited = vec![path.join("pki"), path.join("ssh")];
+        while let Some(dir) = unvisited.pop() {
+            for entry in files::entries(&dir)? {
+                let path = entry?.path();
                 let metadata = fs::symlink_metadata(&path).map_err(|source| io_error("read the metadata of", &path, source))?;
                 if metadata.is_dir() {
-                    todo.push(path);
-                } else if metadata.is_file() && path.extension().is_none_or(|end| end != "pub") {
+                    unvisited.push(path);
+                } else if metadata.is_file() && path.extension().is_none_or(|extension| extension != "pub") {
                     // Include damaged files: part of a key is still a secret.
                     let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
                     let text = Secret::from(String::from_utf8_lossy(&bytes).into_owned());
-                    found.extend((!has_only_certificates(text.expose())).then_some(text));
+                    if !has_only_certificates(text.expose()) {
+                        found.push(text);
+                    }
                 }
             }
         }
         Ok(found)
     }
 
-    /// Directory of the certificates and their keys.
+    /// The directory of the certificates and their keys.
     pub fn pki(&self) -> PathBuf {
         self.path.join("pki")
     }
-    /// Directory of the snapshot records.
+    /// The directory of the snapshot records.
     pub(super) fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
-    /// Directory into which [`ClusterDir::save_report`] writes.
+    /// The directory into which [`ClusterDir::save_report`] writes.
     pub fn reports(&self) -> PathBuf {
         self.path.join("reports")
     }
-    /// File of the private key, for use with the `ssh` command.
+    /// The file of the private key, for use with the `ssh` command.
     #[cfg(test)]
     pub(crate) fn ssh_identity(&self) -> PathBuf {
         self.path.join("ssh").join("id_ed25519")
@@ -308,8 +298,8 @@ impl ClusterDir {
     /// Locks the cluster first and then opens it, so the result cannot be outdated and [`StoreError::Changed`] cannot occur.
     ///
     /// # Errors
-    /// Those of [`ClusterDir::open`]. [`StoreError::Busy`] if another process holds the lock, [`StoreError::Vanished`] if it has just
-    /// removed the cluster, [`StoreError::File`] if locking or the cleanup of interrupted writes fails.
+    /// [`StoreError::Busy`] if another process holds the lock, [`StoreError::Vanished`] if it has just removed the cluster,
+    /// [`StoreError::File`] if locking or the cleanup of interrupted writes fails, and the errors of [`ClusterDir::open`].
     pub fn open_locked(parent: &Path, name: &ClusterName, command: &str) -> Result<(ClusterDir, Lock), StoreError> {
         let path = ClusterDir::open(parent, name)?.path;
         let lock = lock::take(&path, command, Timestamp::now())?;
@@ -320,11 +310,17 @@ impl ClusterDir {
 
     /// Removes files left by interrupted writes. The caller must hold the lock.
     fn remove_leftovers(&self) -> Result<(), StoreError> {
-        let (keys, records) = (
-            [self.pki(), self.path.join("pki/ca"), self.path.join("pki/files"), self.path.join("ssh")],
-            [self.snapshots(), self.etcd_snapshots()],
-        );
-        for dir in [self.path.clone(), self.reports()].into_iter().chain(keys).chain(records) {
+        let dirs = [
+            self.path.clone(),
+            self.reports(),
+            self.pki(),
+            self.path.join("pki/ca"),
+            self.path.join("pki/files"),
+            self.path.join("ssh"),
+            self.snapshots(),
+            self.etcd_snapshots(),
+        ];
+        for dir in dirs {
             files::sweep(&dir)?;
         }
         self.path.parent().map_or(Ok(()), finish_removals)
@@ -358,9 +354,6 @@ impl ClusterDir {
     }
 
     /// Replaces `plan.json`. Unlike [`ClusterDir::save_target`], leaves the saved specification as it is.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of `plan.json`.
     pub fn save_plan(&self, lock: &Lock, plan: &Plan) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path.join(PLAN), &PlanFile { format: FORMAT, plan })
@@ -406,22 +399,16 @@ impl ClusterDir {
     }
 
     /// The plan as last saved, if any.
-    ///
-    /// # Errors
-    /// The [read errors](ClusterDir#read-errors) of `plan.json`.
     pub fn load_plan(&self) -> Result<Option<Plan>, StoreError> {
         Ok(read_json::<PlanFile<Plan>>(&self.path.join(PLAN))?.map(|file| file.plan))
     }
 
-    /// Path of the journal, for reading it while another process writes to it.
+    /// The path of the journal, for reading it while another process writes to it.
     pub fn journal_path(&self) -> PathBuf {
         self.path.join(JOURNAL)
     }
 
     /// Opens the journal for a run of `verb`, and returns the records of earlier runs.
-    ///
-    /// # Errors
-    /// [`StoreError::Journal`] with an error of [`Journal::open`], or [`StoreError::NotOurs`] if the lock is for another cluster.
     pub fn journal(&self, lock: &Lock, run: Uuid, verb: &str) -> Result<(Journal, History), StoreError> {
         self.check_lock(lock)?;
         Ok(Journal::open(&self.path.join(JOURNAL), run, verb)?)
@@ -474,30 +461,8 @@ impl ClusterDir {
     /// another VM. Idempotent.
     pub(crate) fn forget_node(&self, lock: &Lock, node: &NodeName) -> Result<(), StoreError> {
         self.check_lock(lock)?;
-        let of_ssh = |name: &str| name == format!("host-{node}") || name == format!("host-{node}.pub");
-        let ends = [format!("{node}.pem"), format!("{node}-key.pem"), format!("{node}.kubeconfig")];
-        let of_pki = |name: &str| name.split_once('@').is_some_and(|(_, end)| ends.iter().any(|own| own == end));
-        for (dir, own) in [(self.pki(), &of_pki as &dyn Fn(&str) -> bool), (self.path.join("ssh"), &of_ssh)] {
-            let failed = |source| FileError::Io { action: "list", path: dir.clone(), source };
-            let mut paths = Vec::new();
-            for entry in if_exists(fs::read_dir(&dir).map_err(failed))?.into_iter().flatten() {
-                let entry = entry.map_err(failed)?;
-                if own(&entry.file_name().to_string_lossy()) {
-                    paths.push(entry.path());
-                }
-            }
-            // Delete certificates before their keys, and private SSH keys before public ones. If this is interrupted, the
-            // remaining half is then not reported as damage.
-            paths.sort_by_key(|path| ["-key.pem", ".pub"].iter().any(|last| path.to_string_lossy().ends_with(last)));
-            for path in &paths {
-                fs::remove_file(path).map_err(|source| io_error("remove", path, source))?;
-                failpoint(Class::File, "node/forgotten");
-            }
-            if !paths.is_empty() {
-                files::sync_dir(&dir)?;
-            }
-        }
-        Ok(())
+        remove_key_files(&self.pki(), |name| is_pki_file_of(name, node))?;
+        remove_key_files(&self.path.join("ssh"), |name| is_host_key_of(name, node))
     }
 
     /// Writes a report to `reports/`, readable only by its owner. Returns its path.
@@ -506,9 +471,7 @@ impl ClusterDir {
     /// [`StoreError::NotOurs`] if `name` is empty, starts with a dot, or has characters other than ASCII letters, digits and `-_.`.
     /// [`StoreError::File`] if the report cannot be written.
     pub fn save_report(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, StoreError> {
-        let valid =
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) && !name.starts_with('.');
-        if !valid {
+        if !is_report_name(name) {
             return Err(StoreError::NotOurs { path: self.reports().join(name), why: "not a valid report name".to_owned() });
         }
         files::ensure_dir(&self.reports())?;
@@ -552,18 +515,71 @@ impl ClusterDir {
     }
 }
 
-/// Whether a PEM file has certificates and nothing else.
+/// Explains why a new cluster's directory could not be renamed to its final name in `parent`.
+fn creation_error(parent: &Path, name: &ClusterName, source: io::Error) -> StoreError {
+    let path = parent.join(name.as_str());
+    let is_taken = matches!(source.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists);
+    if !is_taken {
+        io_error("create", &path, source)
+    } else if ClusterDir::exists(parent, name) {
+        StoreError::exists(parent, name)
+    } else {
+        StoreError::NotOurs { path, why: format!("it is not empty and has no {METADATA}") }
+    }
+}
+
+/// Whether a file in `pki` is a certificate, key or kubeconfig of `node`. Their names are like `kubelet@worker-0.pem`.
+fn is_pki_file_of(file_name: &str, node: &NodeName) -> bool {
+    let Some((_, after_at)) = file_name.split_once('@') else { return false };
+    matches!(after_at.strip_prefix(&node.to_string()), Some(".pem" | "-key.pem" | ".kubeconfig"))
+}
+
+/// Whether a file in `ssh` is the private or the public host key of `node`.
+fn is_host_key_of(file_name: &str, node: &NodeName) -> bool {
+    file_name == format!("host-{node}") || file_name == format!("host-{node}.pub")
+}
+
+/// Deletes the files in `dir` whose names are selected. Certificates go before their keys, and private SSH keys before public
+/// ones. If this is interrupted, the remaining half is then not reported as damage.
+fn remove_key_files(dir: &Path, is_selected: impl Fn(&str) -> bool) -> Result<(), StoreError> {
+    const REMOVED_LAST: [&str; 2] = ["-key.pem", ".pub"];
+    let mut paths = Vec::new();
+    for entry in files::entries(dir)? {
+        let entry = entry?;
+        if is_selected(&entry.file_name().to_string_lossy()) {
+            paths.push(entry.path());
+        }
+    }
+    paths.sort_by_key(|path| REMOVED_LAST.iter().any(|suffix| path.to_string_lossy().ends_with(suffix)));
+    for path in &paths {
+        fs::remove_file(path).map_err(|source| io_error("remove", path, source))?;
+        failpoint(Class::File, "node/forgotten");
+    }
+    if !paths.is_empty() {
+        files::sync_dir(dir)?;
+    }
+    Ok(())
+}
+
+/// Whether `name` is a plain file name that is not hidden.
+fn is_report_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) && !name.starts_with('.')
+}
+
+/// Whether a PEM file has at least one complete certificate, and nothing else.
 fn has_only_certificates(text: &str) -> bool {
-    const FRAMES: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
-    let mut inside = false;
-    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty()).peekable();
-    let any = lines.peek().is_some();
-    let only = lines.all(|line| {
-        let fits = if inside { line == FRAMES[1] || !line.contains('-') } else { line == FRAMES[0] };
-        inside = if inside { line != FRAMES[1] } else { true };
-        fits
-    });
-    any && only && !inside
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let mut has_certificate = false;
+    while let Some(first) = lines.next() {
+        // Base64 has no dashes, so the next line with a dash must end the certificate.
+        if first != BEGIN || lines.find(|line| line.contains('-')) != Some(END) {
+            return false;
+        }
+        has_certificate = true;
+    }
+    has_certificate
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use crate::io_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
-use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -19,23 +18,17 @@ struct ImagesFile<T> {
 }
 
 impl ClusterDir {
-    /// Directory of the archives.
+    /// The directory of the archives.
     pub fn images(&self) -> PathBuf {
         self.path().join("images")
     }
 
     /// The record of all loaded images; `None` if there never was one.
-    ///
-    /// # Errors
-    /// The [read errors](ClusterDir#read-errors) of `images.json`.
     pub fn load_images<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
         Ok(read_json::<ImagesFile<T>>(&self.path().join("images.json"))?.map(|file| file.images))
     }
 
     /// Replaces the record of all loaded images. Does not touch the archives.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of `images.json`.
     pub fn save_images<T: Serialize>(&self, lock: &Lock, images: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path().join("images.json"), &ImagesFile { format: FORMAT, images })
@@ -49,12 +42,10 @@ impl ClusterDir {
         self.check_lock(lock)?;
         files::ensure_dir(&self.images())?;
         let path = self.images().join("incoming");
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error("remove", &path, error)),
-            _ => {}
-        }
-        let file = OpenOptions::new().write(true).create_new(true).mode(files::SECRET).open(&path);
-        file.map(|file| (path.clone(), file)).map_err(|error| io_error("create", &path, error))
+        files::remove_if_exists(&path)?;
+        let created = OpenOptions::new().write(true).create_new(true).mode(files::SECRET).open(&path);
+        let file = created.map_err(|error| io_error("create", &path, error))?;
+        Ok((path, file))
     }
 
     /// Gives an archive its final name. Replaces an archive of the same name, which has the same content.
@@ -74,21 +65,18 @@ impl ClusterDir {
     /// The [write errors](ClusterDir#write-errors). Some archives may be deleted already; the call can be repeated.
     pub fn delete_other_image_archives(&self, lock: &Lock, keep: &[String]) -> Result<(), StoreError> {
         self.check_lock(lock)?;
-        let dir = self.images();
-        let entries = match fs::read_dir(&dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(|error| io_error("list", &dir, error))?,
-        };
-        for entry in entries {
-            let path = entry.map_err(|error| io_error("list", &dir, error))?.path();
-            if !keep.iter().any(|name| path.file_name().is_some_and(|own| own.to_string_lossy() == *name)) {
+        for entry in files::entries(&self.images())? {
+            let entry = entry?;
+            if !keep.contains(&entry.file_name().to_string_lossy().into_owned()) {
+                let path = entry.path();
                 fs::remove_file(&path).map_err(|error| io_error("remove", &path, error))?;
             }
         }
         Ok(())
     }
 
-    /// For forks: takes over the images of another cluster. The archives never change, so both clusters can share their disk space.
+    /// Takes over the images of the cluster that this one is forked from. The archives never change, so they are hard-linked if
+    /// possible.
     ///
     /// # Errors
     /// The [read errors](ClusterDir#read-errors) of the other cluster's record, [`StoreError::File`] if its archives cannot be copied,

@@ -1,7 +1,7 @@
 //! Copies the keys of one cluster to another. A forked cluster needs them, because its disks contain the original's certificates.
 
 use super::cluster::ClusterDir;
-use super::files::{self, FileError};
+use super::files::{self, FileError, io_error};
 use super::{Lock, StoreError};
 use ktcw_model::spec::NodeName;
 use std::fs;
@@ -36,14 +36,15 @@ impl ClusterDir {
     }
 }
 
+/// Copies a directory tree. A file that only its owner can access is copied as a secret, and any other as a public file.
 fn copy_dir(from: &Path, to: &Path) -> Result<(), StoreError> {
     files::check_dir(from)?;
     files::ensure_dir(to)?;
-    let failed = |path: &Path, source| FileError::Io { action: "copy", path: path.to_owned(), source };
-    for entry in fs::read_dir(from).map_err(|source| failed(from, source))? {
-        let entry = entry.map_err(|source| failed(from, source))?;
-        let (path, target) = (entry.path(), to.join(entry.file_name()));
-        let metadata = fs::symlink_metadata(&path).map_err(|source| failed(&path, source))?;
+    for entry in fs::read_dir(from).map_err(io_error("copy", from))? {
+        let entry = entry.map_err(io_error("copy", from))?;
+        let path = entry.path();
+        let target = to.join(entry.file_name());
+        let metadata = fs::symlink_metadata(&path).map_err(io_error("copy", &path))?;
         if metadata.is_dir() {
             copy_dir(&path, &target)?;
         } else if metadata.mode() & 0o077 == 0 {

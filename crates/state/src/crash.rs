@@ -41,14 +41,17 @@ pub fn passes(test: &str, env: &[(&str, &dyn AsRef<OsStr>)]) -> String {
         command.env(name, value);
     }
     let ran = command.args(["--exact", test, "--ignored", "--test-threads=1", "--nocapture"]).output().expect("a second copy");
-    let (out, error) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let out = String::from_utf8_lossy(&ran.stdout);
+    let error = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success() && out.contains("1 passed"), "the child's test failed:\n{out}\n{error}");
     // The harness prints this without a newline before the test runs, so the test's first line follows it.
     let prefix = format!("test {test} ... ");
-    let is_harness_output =
-        |line: &&str| line.is_empty() || *line == "ok" || ["running ", "test "].iter().any(|start| line.starts_with(start));
     let lines = out.lines().map(|line| line.strip_prefix(&prefix).unwrap_or(line)).filter(|line| !is_harness_output(line));
     lines.map(|line| format!("{line}\n")).collect()
+}
+
+fn is_harness_output(line: &str) -> bool {
+    line.is_empty() || line == "ok" || line.starts_with("running ") || line.starts_with("test ")
 }
 
 /// The failpoints that a child test reaches, as values for `KTCW_FAIL_AT`: `journal:1`, `effect:40`, … Skips a failpoint if
@@ -61,29 +64,30 @@ pub fn points(test: &str, env: &[(&str, &dyn AsRef<OsStr>)], log: &Path) -> Vec<
     assert!(!aborts(test, &[env, &more].concat()), "aborted without KTCW_FAIL_AT");
     let text = std::fs::read_to_string(log).expect("the log");
     std::fs::remove_file(log).expect("removed");
-    let (mut passed, mut last) = (BTreeMap::new(), "");
+    let mut reached_by_class = BTreeMap::new();
+    let mut previous_state = "";
     let mut points = Vec::new();
     for line in text.lines() {
         let (point, state) = line.rsplit_once('\t').expect("a state");
         let class = point.split(':').next().expect("a class");
-        let number = passed.entry(class).and_modify(|number| *number += 1).or_insert(1);
-        if state != last {
+        let number = reached_by_class.entry(class).and_modify(|number| *number += 1).or_insert(1);
+        if state != previous_state {
             points.push(format!("{class}:{number}"));
         }
-        last = state;
+        previous_state = state;
     }
     points
 }
 
 /// A summary line for the output of a crash test.
 pub fn summary(verb: &str, points: &[String]) -> String {
-    let of = |class: &str| points.iter().filter(|point| point.starts_with(class)).count();
+    let count = |class: &str| points.iter().filter(|point| point.starts_with(class)).count();
     format!(
         "{verb}: killed at {} failpoints: {} journal, {} file, {} effect",
         points.len(),
-        of("journal:"),
-        of("file:"),
-        of("effect:")
+        count("journal:"),
+        count("file:"),
+        count("effect:")
     )
 }
 
@@ -133,13 +137,14 @@ pub fn copy_dir(from: &Path, to: &Path) {
 /// A fake libvirt that survives a crash: it saves its state to `file` after every change, and has a failpoint before and after
 /// each change. It is empty if the file does not exist.
 pub fn persistent_host(file: &Path) -> FakeHost {
-    let (path, saving) = (file.to_owned(), Mutex::new(()));
+    let path = file.to_owned();
+    let saving = Mutex::new(());
     let on_change = move |call: &str, done: bool, host: &FakeHost| {
         if done {
             // Save one state at a time, so that an older one does not overwrite a newer one.
             let _guard = saving.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            let save = || super::files::write_atomic(&path, host.to_json().as_bytes(), 0o600);
-            super::failpoint::without_failpoints(save).expect("written");
+            super::failpoint::without_failpoints(|| super::files::write_atomic(&path, host.to_json().as_bytes(), 0o600))
+                .expect("written");
         }
         failpoint(Class::Effect, &format!("{} {call}", if done { "after" } else { "before" }));
     };

@@ -3,13 +3,12 @@
 
 use super::checked_json::{FORMAT, write_json};
 use super::cluster::ClusterDir;
-use super::files::{self, FileError, if_exists};
+use super::files;
 use super::snapshots::{NamedRecord, load_records};
 use super::{Lock, StoreError};
 use crate::io_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::path::PathBuf;
 
 #[derive(Serialize, Deserialize)]
@@ -23,17 +22,14 @@ impl ClusterDir {
         self.path().join("etcd-snapshots")
     }
 
-    /// Path of a snapshot's database file. Creates the parent directory. The caller must have validated `name`.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of the directory `etcd-snapshots`.
+    /// The path of a snapshot's database file. Creates the parent directory. The caller must have validated `name`.
     pub fn etcd_snapshot_file(&self, lock: &Lock, name: &str) -> Result<PathBuf, StoreError> {
         self.check_lock(lock)?;
         files::ensure_dir(&self.etcd_snapshots())?;
         Ok(self.etcd_snapshots().join(format!("{name}.db")))
     }
 
-    /// Free space on the directory's file system, in bytes.
+    /// The free space on the directory's file system, in bytes.
     ///
     /// # Errors
     /// [`StoreError::File`] if `statvfs` fails, for example because the cluster has been removed.
@@ -67,20 +63,14 @@ impl ClusterDir {
     pub fn remove_incomplete_etcd_snapshots(&self, lock: &Lock) -> Result<Vec<String>, StoreError> {
         self.check_lock(lock)?;
         let dir = self.etcd_snapshots();
-        let failed = |action, path: &PathBuf| {
-            let path = path.clone();
-            move |source| FileError::Io { action, path, source }
-        };
-        let Some(entries) = if_exists(fs::read_dir(&dir).map_err(failed("list", &dir)))? else { return Ok(Vec::new()) };
         let mut removed = Vec::new();
-        for entry in entries {
-            let file = entry.map_err(failed("list", &dir))?.file_name().to_string_lossy().into_owned();
+        for entry in files::entries(&dir)? {
+            let file = entry?.file_name().to_string_lossy().into_owned();
             let Some(name) = file.strip_suffix(".db").or_else(|| file.strip_suffix(".db.partial")) else { continue };
             // An unreadable record counts too: its database file may be complete.
             let has_record = dir.join(format!("{name}.json")).symlink_metadata().is_ok() && file.ends_with(".db");
             if !has_record {
-                let path = dir.join(&file);
-                if_exists(fs::remove_file(&path).map_err(failed("remove", &path)))?;
+                files::remove_if_exists(&dir.join(&file))?;
                 removed.push(file);
             }
         }
@@ -98,10 +88,8 @@ impl ClusterDir {
     pub fn remove_etcd_snapshot(&self, lock: &Lock, name: &str) -> Result<bool, StoreError> {
         self.check_lock(lock)?;
         let mut existed = false;
-        for end in ["json", "db", "db.partial"] {
-            let path = self.etcd_snapshots().join(format!("{name}.{end}"));
-            let io = |source| FileError::Io { action: "remove", path: path.clone(), source };
-            existed |= if_exists(fs::remove_file(&path).map_err(io))?.is_some();
+        for extension in ["json", "db", "db.partial"] {
+            existed |= files::remove_if_exists(&self.etcd_snapshots().join(format!("{name}.{extension}")))?;
         }
         if existed {
             files::sync_dir(&self.etcd_snapshots())?;

@@ -8,14 +8,14 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Mode of files that only their owner may read.
+/// The mode of files that only their owner may read.
 pub const SECRET: u32 = 0o600;
-/// Mode of files without secrets. The directory itself is still 0700.
+/// The mode of files without secrets. The directory itself is still 0700.
 pub const PUBLIC: u32 = 0o644;
 
-/// Name prefix of files that are still being written. [`sweep`] removes those left by a crash.
+/// The name prefix of files that are still being written. [`sweep`] removes those left by a crash.
 pub const TEMPORARY: &str = ".tmp-";
-/// Largest file that is read, in bytes: far above anything we write, and small enough to fit into memory.
+/// The size of the largest file that is read, in bytes: far above anything we write, and small enough to fit into memory.
 pub(super) const LIMIT: u64 = 256 << 20;
 
 /// What is at a path.
@@ -73,9 +73,9 @@ pub enum FileError {
     Owner {
         /// The rejected file or directory.
         path: PathBuf,
-        /// User id of its owner.
+        /// The user id of the file's owner.
         owner: u32,
-        /// Effective user id of this process.
+        /// The effective user id of this process.
         us: u32,
     },
     /// The group or other users have more access than is safe.
@@ -105,12 +105,12 @@ pub enum FileError {
 }
 
 impl FileError {
-    /// The file does not exist.
+    /// Whether the file does not exist.
     pub(crate) fn is_missing(&self) -> bool {
         matches!(self, FileError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
-    /// The disk or the user's quota is full.
+    /// Whether the disk or the user's quota is full.
     pub(crate) fn is_full(&self) -> bool {
         matches!(self, FileError::Io { source, .. } if is_full(source))
     }
@@ -132,7 +132,7 @@ impl FileError {
     }
 }
 
-/// The disk or the user's quota is full.
+/// Whether the disk or the user's quota is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -143,9 +143,6 @@ fn quoted(path: &Path) -> String {
 }
 
 /// Turns "does not exist" into `Ok(None)`.
-///
-/// # Errors
-/// Passes on every other error of `result`.
 pub fn if_exists<T>(result: Result<T, FileError>) -> Result<Option<T>, FileError> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -154,8 +151,23 @@ pub fn if_exists<T>(result: Result<T, FileError>) -> Result<Option<T>, FileError
     }
 }
 
+/// Returns a function for `map_err` that says which `action` failed on which `path`.
 pub(super) fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> FileError + 'a {
     move |source| FileError::Io { action, path: path.to_owned(), source }
+}
+
+/// The entries of a directory, in no particular order. A directory that does not exist has none.
+///
+/// # Errors
+/// [`FileError::Io`] if the directory exists but cannot be opened. Each entry can fail in the same way.
+pub fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, FileError>>, FileError> {
+    let listing = if_exists(fs::read_dir(dir).map_err(io_error("list", dir)))?;
+    Ok(listing.into_iter().flatten().map(move |entry| entry.map_err(io_error("list", dir))))
+}
+
+/// Deletes a file if it exists, and returns whether it did.
+pub(crate) fn remove_if_exists(path: &Path) -> Result<bool, FileError> {
+    Ok(if_exists(fs::remove_file(path).map_err(io_error("remove", path)))?.is_some())
 }
 
 /// Writes a temporary file in the same directory, flushes it and renames it to `path`, so that readers see either the old or the
@@ -167,7 +179,6 @@ pub(super) fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let point = |when: &str| failpoint::at(Class::File, &format!("{name}/{when}"));
     let mut file = tempfile::Builder::new()
         .prefix(&format!("{TEMPORARY}{name}-"))
         .permissions(Permissions::from_mode(SECRET))
@@ -178,10 +189,10 @@ pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileErro
         file.as_file().set_permissions(Permissions::from_mode(mode)).map_err(io_error("set the mode of", path))?;
     }
     file.as_file().sync_all().map_err(io_error("flush", path))?;
-    point("written");
+    failpoint::at(Class::File, &format!("{name}/written"));
     file.persist(path).map_err(|error| io_error("rename into place", path)(error.error))?;
     sync_dir(dir)?;
-    point("renamed");
+    failpoint::at(Class::File, &format!("{name}/renamed"));
     Ok(())
 }
 
@@ -193,7 +204,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), FileError> {
 /// Creates a directory with mode 0700, or checks an existing one with [`check_dir`]. Returns whether it was created.
 ///
 /// # Errors
-/// [`FileError::Io`] if it cannot be created, for example because its parent is missing. Those of [`check_dir`] if the path exists.
+/// [`FileError::Io`] if it cannot be created, for example because its parent is missing. If the path exists, see [`check_dir`].
 pub fn ensure_dir(path: &Path) -> Result<bool, FileError> {
     match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => {
@@ -308,9 +319,8 @@ fn file_kind(metadata: &fs::Metadata) -> FileKind {
 /// [`FileError::Io`] if `dir` exists but cannot be listed, or at the first entry that cannot be removed.
 pub fn sweep(dir: &Path) -> Result<usize, FileError> {
     let mut swept = 0;
-    let Some(entries) = if_exists(fs::read_dir(dir).map_err(io_error("list", dir)))? else { return Ok(0) };
-    for entry in entries {
-        let entry = entry.map_err(io_error("list", dir))?;
+    for entry in entries(dir)? {
+        let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(TEMPORARY) {
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
             let removed = if is_directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };

@@ -18,19 +18,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use uuid::Uuid;
 
-/// Record version that this program writes, and the newest one that it reads.
+/// The record version that this program writes, and the newest one that it reads.
 pub(crate) const VERSION: u32 = 1;
 
 /// One line of `journal.jsonl`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JournalRecord {
-    /// Format of the record. A journal with a version that this program does not know yet is refused.
+    /// The format of the record. A journal with a version that this program does not know yet is refused.
     pub version: u32,
-    /// 1, 2, 3, … without gaps.
+    /// The record's sequence number: 1, 2, 3, … without gaps.
     pub seq: u64,
-    /// When it was written, by the host's clock.
+    /// When the record was written, by the host's clock.
     pub at: Timestamp,
-    /// Id of the run that wrote the record.
+    /// The id of the run that wrote the record.
     pub run: Uuid,
     /// The command of that run: `up`, `down`, `drill`, …
     pub verb: String,
@@ -45,12 +45,12 @@ pub struct JournalRecord {
 pub enum Entry {
     /// A step starts, succeeds or fails.
     Step {
-        /// Together with `node`, links the end of a step to its start, also across runs.
+        /// The step's name. Together with `node`, it links the end of a step to its start, also across runs.
         step: StepId,
-        /// `None` if the step is not about a single node.
+        /// The node that the step concerns, or `None` if it is not about a single node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<NodeName>,
-        /// The latest record of a step determines its state.
+        /// How far the step has come. The latest record of a step determines its state.
         phase: Phase,
         /// Information for later runs, or the error of a failed step. Must not contain secrets.
         #[serde(default, skip_serializing_if = "Value::is_null")]
@@ -71,6 +71,17 @@ pub enum Entry {
         /// The key of an earlier [`Entry::Undo`].
         key: String,
     },
+}
+
+impl Entry {
+    /// The name by which a crash test can abort the process at this record.
+    fn failpoint_name(&self) -> String {
+        match self {
+            Entry::Step { step, phase, .. } => format!("{} {step}", phase.as_str()),
+            Entry::Undo { key, .. } => format!("undo {key}"),
+            Entry::Undone { key } => format!("undone {key}"),
+        }
+    }
 }
 
 /// How far a step has come.
@@ -98,7 +109,7 @@ impl Phase {
 /// A line that cannot be read as it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// Starts at 1.
+    /// The line number, starting at 1.
     pub line: usize,
     pub(crate) what: Defect,
 }
@@ -157,7 +168,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
-    /// The disk or the user's quota is full.
+    /// Whether the disk or the user's quota is full.
     pub fn is_full(&self) -> bool {
         match self {
             JournalError::File(error) => error.is_full(),
@@ -188,7 +199,7 @@ impl JournalError {
 pub struct History {
     /// The intact records of all runs, oldest first.
     pub records: Vec<JournalRecord>,
-    /// A crash interrupted the write of the last record, which is ignored: its step was not started.
+    /// Whether a crash interrupted the write of the last record, which is ignored: its step was not started.
     pub(crate) torn: bool,
 }
 
@@ -214,12 +225,16 @@ impl History {
         let mut active: BTreeMap<&str, &JournalRecord> = BTreeMap::new();
         for record in &self.records {
             match &record.entry {
-                Entry::Undo { key, .. } => drop(active.insert(key, record)),
-                Entry::Undone { key } => drop(active.remove(key.as_str())),
+                Entry::Undo { key, .. } => {
+                    active.insert(key, record);
+                }
+                Entry::Undone { key } => {
+                    active.remove(key.as_str());
+                }
                 Entry::Step { .. } => {}
             }
         }
-        sorted(active.into_values())
+        oldest_first(active.into_values())
     }
 
     /// The last record of each step whose last phase is `wanted`.
@@ -230,11 +245,11 @@ impl History {
                 last.insert((step, node.as_ref()), (*phase, record));
             }
         }
-        sorted(last.into_values().filter(|(phase, _)| *phase == wanted).map(|(_, record)| record))
+        oldest_first(last.into_values().filter(|(phase, _)| *phase == wanted).map(|(_, record)| record))
     }
 }
 
-fn sorted<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Vec<&'a JournalRecord> {
+fn oldest_first<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Vec<&'a JournalRecord> {
     let mut records: Vec<_> = records.collect();
     records.sort_by_key(|record| record.seq);
     records
@@ -263,15 +278,13 @@ pub(crate) fn salvage(path: &Path) -> Result<(History, Vec<Damage>), JournalErro
 /// # Errors
 /// The version of the first record that is newer than this program can read.
 pub fn parse(bytes: &[u8]) -> Result<(History, Vec<Damage>), u32> {
-    let mut history = History::default();
+    let complete = complete_length(bytes);
+    let mut history = History { records: Vec::new(), torn: complete < bytes.len() };
     let mut damage = Vec::new();
-    let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-    history.torn = complete < bytes.len();
     let mut expected: u64 = 1;
     for (index, line) in bytes[..complete].split_inclusive(|byte| *byte == b'\n').enumerate() {
         match parse_line(line) {
-            Ok((version, _)) if version > VERSION => return Err(version),
-            Ok((_, Some(record))) => {
+            Ok(record) => {
                 if record.seq != expected {
                     let what = Defect::OutOfSequence { expected, found: record.seq };
                     damage.push(Damage { line: index + 1, what });
@@ -279,17 +292,20 @@ pub fn parse(bytes: &[u8]) -> Result<(History, Vec<Damage>), u32> {
                 expected = record.seq.saturating_add(1);
                 history.records.push(record);
             }
-            Ok((_, None)) => {
-                damage.push(Damage { line: index + 1, what: Defect::InvalidRecord });
-                expected = expected.saturating_add(1);
-            }
-            Err(what) => {
+            Err(LineError::Newer { version }) => return Err(version),
+            Err(LineError::Damaged(what)) => {
                 damage.push(Damage { line: index + 1, what });
+                // The damaged line probably held the expected record.
                 expected = expected.saturating_add(1);
             }
         }
     }
     Ok((history, damage))
+}
+
+/// The number of bytes up to and including the last newline. What follows it is a line whose write was interrupted.
+fn complete_length(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1)
 }
 
 fn to_line(record: &JournalRecord) -> serde_json::Result<Vec<u8>> {
@@ -305,30 +321,52 @@ pub fn with_checksum(json: &[u8]) -> Vec<u8> {
 }
 
 const CHECKSUM_KEY: &str = ",\"sum\":\"";
-/// Length of the checksum in characters: the first four bytes of a SHA-256, in hex.
+/// The length of the checksum in characters: the first four bytes of a SHA-256, in hex.
 const CHECKSUM_LENGTH: usize = 8;
+/// What follows the checksum in a line.
+const LINE_END: &[u8] = b"\"}\n";
 
-/// Returns the record's version, and the record unless it is invalid. The checksum must stay the same in all versions, and is
-/// checked first, so that a flipped bit is not mistaken for a newer version.
-fn parse_line(line: &[u8]) -> Result<(u32, Option<JournalRecord>), Defect> {
+/// Why a line yields no record.
+#[derive(Debug)]
+enum LineError {
+    /// The line is intact, but a newer version of this program wrote it.
+    Newer { version: u32 },
+    /// The line is not what any version would write.
+    Damaged(Defect),
+}
+
+/// Parses one line, including its newline. The checksum must stay the same in all versions, and is checked first, so that a
+/// flipped bit is not mistaken for a newer version.
+fn parse_line(line: &[u8]) -> Result<JournalRecord, LineError> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,
     }
-    let tail = CHECKSUM_KEY.len() + CHECKSUM_LENGTH + 3;
-    let Some(cut) = line.len().checked_sub(tail).filter(|cut| line[*cut..].starts_with(CHECKSUM_KEY.as_bytes())) else {
-        return Err(Defect::NoChecksum);
+    let json = without_checksum(line).map_err(LineError::Damaged)?;
+    let record = serde_json::from_slice::<JournalRecord>(&json).ok();
+    let version = match &record {
+        Some(record) => record.version,
+        None => serde_json::from_slice::<Versioned>(&json).map_err(|_| LineError::Damaged(Defect::NoVersion))?.version,
     };
-    let mut body = line[..cut].to_vec();
-    body.push(b'}');
-    let end = &line[cut + CHECKSUM_KEY.len()..];
-    if end[..CHECKSUM_LENGTH] != *checksum(&body).as_bytes() || end[CHECKSUM_LENGTH..] != *b"\"}\n" {
+    if version > VERSION {
+        return Err(LineError::Newer { version });
+    }
+    record.ok_or(LineError::Damaged(Defect::InvalidRecord))
+}
+
+/// The inverse of [`with_checksum`]: verifies the checksum of a line, and returns the JSON object that it covers.
+fn without_checksum(line: &[u8]) -> Result<Vec<u8>, Defect> {
+    let tail_length = CHECKSUM_KEY.len() + CHECKSUM_LENGTH + LINE_END.len();
+    let members_length = line.len().checked_sub(tail_length).ok_or(Defect::NoChecksum)?;
+    let (members, tail) = line.split_at(members_length);
+    let after_key = tail.strip_prefix(CHECKSUM_KEY.as_bytes()).ok_or(Defect::NoChecksum)?;
+    let (stored_checksum, end) = after_key.split_at(CHECKSUM_LENGTH);
+    let mut json = members.to_vec();
+    json.push(b'}');
+    if stored_checksum != checksum(&json).as_bytes() || end != LINE_END {
         return Err(Defect::WrongChecksum);
     }
-    match serde_json::from_slice::<JournalRecord>(&body) {
-        Ok(record) => Ok((record.version, Some(record))),
-        Err(_) => Ok((serde_json::from_slice::<Versioned>(&body).map_err(|_| Defect::NoVersion)?.version, None)),
-    }
+    Ok(json)
 }
 
 fn checksum(body: &[u8]) -> String {
@@ -346,16 +384,48 @@ pub struct Journal {
     path: PathBuf,
     run: Uuid,
     verb: String,
-    inner: Mutex<Inner>,
+    writer: Mutex<Writer>,
 }
 
+/// The open file of a journal, and the position at which it continues.
 #[derive(Debug)]
-struct Inner {
+struct Writer {
     file: File,
-    next: u64,
-    /// Length of the file in bytes, up to the last complete line.
+    /// The sequence number of the next record.
+    next_seq: u64,
+    /// The length of the file in bytes, up to the last complete line.
     length: u64,
+    /// Whether a partial line could not be removed. Nothing may be appended after it.
     closed: bool,
+}
+
+impl Writer {
+    /// Appends a line and flushes it. If that fails, removes what was written of it, or else closes the journal.
+    fn append(&mut self, line: &[u8]) -> io::Result<()> {
+        if let Err(error) = self.write_and_flush(line) {
+            self.closed = truncate(&self.file, self.length).is_err();
+            return Err(error);
+        }
+        self.next_seq = self.next_seq.saturating_add(1);
+        self.length += line.len() as u64;
+        Ok(())
+    }
+
+    fn write_and_flush(&mut self, line: &[u8]) -> io::Result<()> {
+        failpoint::check_space()?;
+        self.file.write_all(line)?;
+        self.file.sync_data()
+    }
+}
+
+/// Shortens a file to `length` bytes, and flushes it.
+fn truncate(file: &File, length: u64) -> io::Result<()> {
+    file.set_len(length)?;
+    file.sync_all()
+}
+
+fn write_error(path: &Path) -> impl FnOnce(io::Error) -> JournalError {
+    move |source| JournalError::Write { path: path.to_owned(), source }
 }
 
 impl Journal {
@@ -366,30 +436,29 @@ impl Journal {
     /// [`JournalError::Write`] if it cannot be created, opened or truncated. No complete line is changed.
     pub fn open(path: &Path, run: Uuid, verb: &str) -> Result<(Journal, History), JournalError> {
         let history = read(path)?;
-        let write = |source| JournalError::Write { path: path.to_owned(), source };
         let file = OpenOptions::new()
             .append(true)
             .create(true)
             .mode(files::SECRET)
             .custom_flags(nix::fcntl::OFlag::O_NOFOLLOW.bits())
             .open(path)
-            .map_err(write)?;
-        let mut length = file.metadata().map_err(write)?.len();
+            .map_err(write_error(path))?;
+        let mut length = file.metadata().map_err(write_error(path))?.len();
         if history.torn {
             let bytes = files::read_secret_bytes(path)?;
-            length = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last as u64 + 1);
-            file.set_len(length).map_err(write)?;
-            file.sync_all().map_err(write)?;
+            length = complete_length(&bytes) as u64;
+            truncate(&file, length).map_err(write_error(path))?;
         }
         if length == 0 {
+            // The file may be new, and its name must survive a crash too.
             files::sync_dir(path.parent().unwrap_or(Path::new(".")))?;
         }
-        let next = history.records.last().map_or(1, |record| record.seq.saturating_add(1));
-        let inner = Mutex::new(Inner { file, next, length, closed: false });
-        Ok((Journal { path: path.to_owned(), run, verb: verb.to_owned(), inner }, history))
+        let next_seq = history.records.last().map_or(1, |record| record.seq.saturating_add(1));
+        let writer = Mutex::new(Writer { file, next_seq, length, closed: false });
+        Ok((Journal { path: path.to_owned(), run, verb: verb.to_owned(), writer }, history))
     }
 
-    /// Id of this run.
+    /// The id of this run.
     pub fn run(&self) -> Uuid {
         self.run
     }
@@ -449,33 +518,22 @@ impl Journal {
 
     /// Writes and flushes one record, and returns its sequence number. If the write fails, removes the partial line.
     pub(crate) fn append(&self, entry: Entry) -> Result<u64, JournalError> {
-        let name = match &entry {
-            Entry::Step { step, phase, .. } => format!("{} {step}", phase.as_str()),
-            Entry::Undo { key, .. } => format!("undo {key}"),
-            Entry::Undone { key } => format!("undone {key}"),
-        };
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        if inner.closed {
+        let name = entry.failpoint_name();
+        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        if writer.closed {
             return Err(JournalError::Closed { path: self.path.clone() });
         }
         let record = JournalRecord {
             version: VERSION,
-            seq: inner.next,
+            seq: writer.next_seq,
             at: Timestamp::now(),
             run: self.run,
             verb: self.verb.clone(),
             entry,
         };
-        let line = to_line(&record).map_err(|error| JournalError::Write { path: self.path.clone(), source: error.into() })?;
+        let line = to_line(&record).map_err(io::Error::from).map_err(write_error(&self.path))?;
         failpoint::at(Class::Journal, &format!("before {name}"));
-        let inner = &mut *inner;
-        let written = failpoint::check_space().and_then(|()| inner.file.write_all(&line)).and_then(|()| inner.file.sync_data());
-        if let Err(source) = written {
-            inner.closed = inner.file.set_len(inner.length).and_then(|()| inner.file.sync_all()).is_err();
-            return Err(JournalError::Write { path: self.path.clone(), source });
-        }
-        inner.next = inner.next.saturating_add(1);
-        inner.length += line.len() as u64;
+        writer.append(&line).map_err(write_error(&self.path))?;
         failpoint::at(Class::Journal, &name);
         Ok(record.seq)
     }
@@ -491,16 +549,15 @@ pub(crate) fn set_aside(path: &Path) -> Result<Option<PathBuf>, JournalError> {
         Err(JournalError::File(FileError::TooLarge { .. })) => History::default(),
         Err(error) => return Err(error),
     };
-    let write = |source| JournalError::Write { path: path.to_owned(), source };
     let aside = (1..)
         .map(|n: u32| path.with_extension(format!("damaged-{n}.jsonl")))
         .find(|aside| aside.symlink_metadata().is_err())
         .unwrap_or_else(|| path.with_extension("damaged.jsonl"));
     // Link the old file to its new name, then replace it atomically, so that the journal always exists.
-    std::fs::hard_link(path, &aside).map_err(write)?;
+    std::fs::hard_link(path, &aside).map_err(write_error(path))?;
     let mut text = Vec::new();
     for (seq, record) in (1..).zip(history.records) {
-        text.extend(to_line(&JournalRecord { seq, ..record }).map_err(|error| write(error.into()))?);
+        text.extend(to_line(&JournalRecord { seq, ..record }).map_err(|error| write_error(path)(error.into()))?);
     }
     files::write_atomic(path, &text, files::SECRET)?;
     Ok(Some(aside))

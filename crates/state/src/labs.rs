@@ -23,35 +23,23 @@ pub fn parse_progress<T: DeserializeOwned>(text: &str) -> Result<T, StoreError> 
 
 impl ClusterDir {
     /// The lab records; `None` if no lab was ever started.
-    ///
-    /// # Errors
-    /// The [read errors](ClusterDir#read-errors) of `labs.json`.
     pub fn load_labs<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
         Ok(read_json::<ProgressFile<T>>(&self.path().join("labs.json"))?.map(|file| file.kept))
     }
 
     /// Replaces the records of all labs.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of `labs.json`.
     pub fn save_labs<T: Serialize>(&self, lock: &Lock, labs: &T) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         write_json(&self.path().join("labs.json"), &ProgressFile { format: FORMAT, kept: labs })
     }
 
     /// The progress of the tour; `None` if it was never started.
-    ///
-    /// # Errors
-    /// The [read errors](ClusterDir#read-errors) of `tour.json`.
     pub fn load_tour<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
         Ok(read_json::<ProgressFile<T>>(&self.path().join("tour.json"))?.map(|file| file.kept))
     }
 
     /// Saves the progress of the tour. Needs no lock: the file is written atomically, and if two tours run at once, the last write
     /// wins.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of `tour.json`.
     pub fn save_tour<T: Serialize>(&self, progress: &T) -> Result<(), StoreError> {
         write_json(&self.path().join("tour.json"), &ProgressFile { format: FORMAT, kept: progress })
     }

@@ -33,6 +33,7 @@ pub use staging::finish_removals;
 
 use files::FileError;
 use journal::JournalError;
+use ktcw_model::spec::ClusterName;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -64,7 +65,7 @@ pub enum StoreError {
     Busy {
         /// The cluster's directory.
         dir: PathBuf,
-        /// `None` if the lock file names no live process, for example because the disk is full.
+        /// The other process. It is `None` if the lock file names no live process, for example because the disk is full.
         holder: Option<Holder>,
     },
     /// The cluster changed between being read and being locked. Exit code 75.
@@ -151,7 +152,15 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// The disk or the user's quota is full.
+    fn damaged(path: &Path, what: impl Into<String>) -> StoreError {
+        StoreError::Damaged { path: path.to_owned(), what: what.into() }
+    }
+
+    fn exists(parent: &Path, name: &ClusterName) -> StoreError {
+        StoreError::Exists { name: name.to_string(), parent: parent.to_owned() }
+    }
+
+    /// Whether the disk or the user's quota is full.
     pub fn is_full(&self) -> bool {
         match self {
             StoreError::File(error) => error.is_full(),

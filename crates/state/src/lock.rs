@@ -3,7 +3,8 @@
 
 use super::StoreError;
 use super::failpoint::check_space;
-use super::files::{FileError, is_full};
+use super::files::is_full;
+use crate::io_error;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const NAME: &str = "lock";
-/// Maximum number of characters of the command that are stored for error messages.
+/// The maximum number of characters of the command that are stored for error messages.
 const COMMAND_LIMIT: usize = 200;
 
 /// An exclusive lock on a cluster's directory, released on drop.
@@ -66,9 +67,13 @@ impl fmt::Display for Holder {
     }
 }
 
-/// How often to retry, and the delay in between, while the lock is held but its file does not name a live process. The holder may
-/// be about to write its entry, or to release the lock.
-const HOLDER_RETRIES: (u32, Duration) = (50, Duration::from_millis(20));
+/// How often to retry while the lock is held but its file does not name a live process. The holder may be about to write its
+/// entry, or to release the lock.
+const HOLDER_RETRIES: u32 = 50;
+/// The delay between those retries.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How often the locked file may turn out to be deleted before the cluster counts as removed.
+const REPLACED_LIMIT: u32 = 8;
 
 /// Takes the lock. `command` is what the user typed; other processes show it in their error message.
 ///
@@ -77,50 +82,61 @@ const HOLDER_RETRIES: (u32, Duration) = (50, Duration::from_millis(20));
 /// a second, for example because the disk is full.
 pub(super) fn take(dir: &Path, command: &str, now: Timestamp) -> Result<Lock, StoreError> {
     let path = dir.join(NAME);
-    let io = |action, source| StoreError::File(FileError::Io { action, path: path.clone(), source });
-    let (mut retries, mut replaced) = (0, 0);
-    // If the cluster was removed in the meantime, we may have locked a deleted file. Try again, a few times.
-    while replaced < 8 {
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags(nix::fcntl::OFlag::O_NOFOLLOW.bits())
-            .open(&path)
-            .map_err(|error| match error.kind() {
-                std::io::ErrorKind::NotFound => StoreError::Vanished { path: dir.to_owned() },
-                _ => io("open", error),
-            })?;
+    let mut retries = 0;
+    let mut replaced = 0;
+    while replaced < REPLACED_LIMIT {
+        let mut file = open_lock_file(dir)?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => match live_holder(&mut file) {
-                None if retries < HOLDER_RETRIES.0 => {
-                    retries += 1;
-                    pause();
-                    continue;
+            Err(TryLockError::WouldBlock) => {
+                let holder = live_holder(&mut file);
+                if holder.is_some() || retries >= HOLDER_RETRIES {
+                    return Err(StoreError::Busy { dir: dir.to_owned(), holder });
                 }
-                holder => return Err(StoreError::Busy { dir: dir.to_owned(), holder }),
-            },
-            Err(TryLockError::Error(error)) => return Err(io("lock", error)),
-        }
-        let locked = file.metadata().map_err(|error| io("read the metadata of", error))?;
-        match std::fs::symlink_metadata(&path) {
-            Ok(named) if (named.dev(), named.ino()) == (locked.dev(), locked.ino()) => {}
-            _ => {
-                replaced += 1;
+                retries += 1;
+                pause();
                 continue;
             }
+            Err(TryLockError::Error(error)) => return Err(io_error("lock", &path, error)),
+        }
+        // If the cluster was removed in the meantime, we may have locked a deleted file.
+        if !is_still_at(&file, &path)? {
+            replaced += 1;
+            continue;
         }
         let command = command.chars().filter(|c| !c.is_control()).take(COMMAND_LIMIT).collect();
-        match write_holder(&mut file, &Holder { pid: std::process::id(), command, since: now }) {
-            // On a full disk, keep the lock without an entry: `down` must still work, to free up space.
-            Err(error) if !is_full(&error) => return Err(io("write", error)),
-            _ => return Ok(Lock { file, dir: dir.to_owned() }),
+        // On a full disk, keep the lock without an entry: `down` must still work, to free up space.
+        if let Err(error) = write_holder(&mut file, &Holder { pid: std::process::id(), command, since: now })
+            && !is_full(&error)
+        {
+            return Err(io_error("write", &path, error));
         }
+        return Ok(Lock { file, dir: dir.to_owned() });
     }
     Err(StoreError::Vanished { path: dir.to_owned() })
+}
+
+/// Opens or creates the lock file in `dir`. It is not truncated, because it may name the current holder.
+fn open_lock_file(dir: &Path) -> Result<File, StoreError> {
+    let path = dir.join(NAME);
+    let opened = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .custom_flags(nix::fcntl::OFlag::O_NOFOLLOW.bits())
+        .open(&path);
+    opened.map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => StoreError::Vanished { path: dir.to_owned() },
+        _ => io_error("open", &path, error),
+    })
+}
+
+/// Whether `path` still names the open `file`.
+fn is_still_at(file: &File, path: &Path) -> Result<bool, StoreError> {
+    let opened = file.metadata().map_err(|error| io_error("read the metadata of", path, error))?;
+    Ok(std::fs::symlink_metadata(path).is_ok_and(|named| named.dev() == opened.dev() && named.ino() == opened.ino()))
 }
 
 /// Writes the holder's entry into the locked file. Not atomic: a partly written entry is read as an unknown holder.
@@ -134,7 +150,7 @@ pub(super) fn write_holder(file: &mut File, holder: &Holder) -> std::io::Result<
 
 #[expect(clippy::disallowed_methods, reason = "may be called without an async runtime")]
 fn pause() {
-    std::thread::sleep(HOLDER_RETRIES.1);
+    std::thread::sleep(RETRY_DELAY);
 }
 
 fn live_holder(file: &mut File) -> Option<Holder> {
@@ -149,27 +165,38 @@ fn read_holder(file: &mut File) -> Option<Holder> {
 }
 
 fn is_alive(holder: &Holder) -> bool {
-    let read = |path: &str| std::fs::read_to_string(path).ok();
     // Without /proc we cannot check, and trust the entry.
-    read("/proc/stat")
-        .is_none_or(|kernel| is_same_process(holder, read(&format!("/proc/{}/stat", holder.pid)).as_deref(), &kernel))
+    let Ok(kernel) = std::fs::read_to_string("/proc/stat") else { return true };
+    let process = std::fs::read_to_string(format!("/proc/{}/stat", holder.pid)).ok();
+    is_same_process(holder, process.as_deref(), &kernel)
 }
 
 /// Whether the process with the holder's pid is the one that wrote the entry. It is not if it is dead, or if it started after the
 /// entry was written: then the pid was reused. `process` is the text of `/proc/PID/stat`, `kernel` that of `/proc/stat`.
 fn is_same_process(holder: &Holder, process: Option<&str>, kernel: &str) -> bool {
-    /// Unit of the start time in `/proc/PID/stat`; 100 on every architecture.
+    /// Both times are rounded to seconds.
+    const TOLERANCE_S: i64 = 2;
+    let started = process.and_then(|process| start_of_live_process(process, kernel));
+    started.is_some_and(|started| started <= holder.since.as_second().saturating_add(TOLERANCE_S))
+}
+
+/// When a process started, in seconds since the epoch, from the texts of `/proc/PID/stat` and `/proc/stat`. Returns `None` if the
+/// process is dead or a text cannot be parsed.
+fn start_of_live_process(process: &str, kernel: &str) -> Option<i64> {
+    /// The unit of the start time, which is the same on every architecture.
     const TICKS_PER_S: i64 = 100;
-    let started = || {
-        let booted: i64 = kernel.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-        // The second field is the process name in parentheses, which may itself contain spaces and parentheses.
-        let mut fields = process?.rsplit_once(')')?.1.split_whitespace();
-        let dead = matches!(fields.next()?, "Z" | "X");
-        let ticks: i64 = fields.nth(18)?.parse().ok()?;
-        (!dead).then_some(booted.saturating_add(ticks / TICKS_PER_S))
-    };
-    // Both times are rounded to seconds.
-    started().is_some_and(|started| started <= holder.since.as_second().saturating_add(2))
+    /// The state is field 3, and the start time field 22.
+    const FIELDS_BETWEEN_STATE_AND_START: usize = 18;
+    let booted: i64 = kernel.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    // The second field is the process name in parentheses, which may itself contain spaces and parentheses.
+    let (_, after_name) = process.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
+    let is_dead = matches!(fields.next()?, "Z" | "X");
+    if is_dead {
+        return None;
+    }
+    let ticks: i64 = fields.nth(FIELDS_BETWEEN_STATE_AND_START)?.parse().ok()?;
+    Some(booted.saturating_add(ticks / TICKS_PER_S))
 }
 
 #[cfg(test)]

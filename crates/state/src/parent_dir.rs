@@ -18,8 +18,9 @@ pub(super) fn ensure_parent(parent: &Path) -> Result<(), FileError> {
         return Err(io_error("create directory", parent)(error));
     }
     let metadata = fs::metadata(parent).map_err(io_error("read the metadata of", parent))?;
-    let sticky = metadata.mode() & 0o1000 != 0;
-    if metadata.mode() & 0o002 != 0 && !sticky {
+    let is_sticky = metadata.mode() & 0o1000 != 0;
+    let is_world_writable = metadata.mode() & 0o002 != 0;
+    if is_world_writable && !is_sticky {
         return Err(FileError::TooPermissive { path: parent.to_owned(), mode: metadata.mode() & 0o7777, allowed: 0o775 });
     }
     Ok(())

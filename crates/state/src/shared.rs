@@ -1,8 +1,7 @@
 //! Edits a user's file that other programs edit too, such as `~/.kube/config`. Uses the same lock file as kubectl
 //! (`<path>.lock`), follows symbolic links and keeps the file's owner.
 
-use super::files::io_error;
-use super::files::{FileError, FileKind, if_exists};
+use super::files::{FileError, FileKind, if_exists, io_error, remove_if_exists};
 use super::parent_dir::{ensure_dir, inherit_owner, is_missing, parent_of};
 use super::{Class, StoreError, failpoint};
 use ktcw_model::secret::Secret;
@@ -22,7 +21,7 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
     let path = resolve(path)?;
     let _lock = LockFile::take(&path)?;
     let temporary = path.with_added_extension("ktcw-new");
-    if_exists(fs::remove_file(&temporary).map_err(io_error("remove", &temporary)))?;
+    remove_if_exists(&temporary)?;
     let existing = if_exists(fs::metadata(&path).map_err(io_error("read the metadata of", &path)))?;
     if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
         return Err(FileError::Kind { path, found: FileKind::NotRegular, want: FileKind::Regular }.into());
@@ -33,27 +32,34 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
     };
     let new = change(old.expose()).map_err(|why| StoreError::Refused { path: path.clone(), why })?;
     let Some(new) = new.filter(|new| *new != old) else { return Ok(false) };
+    replace(&path, &temporary, &new, existing.as_ref())?;
+    Ok(true)
+}
+
+/// Writes `text` to `temporary`, and renames that to `path`. `existing` describes the file that is replaced, whose owner and
+/// owner's permissions are kept. A new file gets the owner of its directory.
+fn replace(path: &Path, temporary: &Path, text: &Secret, existing: Option<&fs::Metadata>) -> Result<(), FileError> {
     let mut file = tempfile::Builder::new()
         .prefix(temporary.file_name().unwrap_or_default())
         .rand_bytes(0)
-        .tempfile_in(parent(&path))
-        .map_err(io_error("create", &temporary))?;
-    failpoint::check_space().and_then(|()| file.write_all(new.expose().as_bytes())).map_err(io_error("write", &path))?;
-    match &existing {
+        .tempfile_in(parent(path))
+        .map_err(io_error("create", temporary))?;
+    failpoint::check_space().and_then(|()| file.write_all(text.expose().as_bytes())).map_err(io_error("write", path))?;
+    match existing {
         Some(metadata) => {
             // Under sudo we are root, but the file must still belong to the user.
-            fchown(&file, Some(metadata.uid()), Some(metadata.gid())).map_err(io_error("keep the owner of", &path))?;
+            fchown(&file, Some(metadata.uid()), Some(metadata.gid())).map_err(io_error("keep the owner of", path))?;
             let mode = Permissions::from_mode(metadata.mode() & 0o700);
-            file.as_file().set_permissions(mode).map_err(io_error("set the mode of", &path))?;
+            file.as_file().set_permissions(mode).map_err(io_error("set the mode of", path))?;
         }
-        None => inherit_owner(file.as_file(), parent(&path))?,
+        None => inherit_owner(file.as_file(), parent(path))?,
     }
-    file.as_file().sync_all().map_err(io_error("flush", &path))?;
+    file.as_file().sync_all().map_err(io_error("flush", path))?;
     failpoint(Class::File, "shared/written");
-    file.persist(&path).map_err(|error| io_error("rename into place", &path)(error.error))?;
-    super::files::sync_dir(parent(&path))?;
+    file.persist(path).map_err(|error| io_error("rename into place", path)(error.error))?;
+    super::files::sync_dir(parent(path))?;
     failpoint(Class::File, "shared/renamed");
-    Ok(true)
+    Ok(())
 }
 
 /// The file's path without symbolic links. Creates missing parent directories.
@@ -71,16 +77,18 @@ fn parent(path: &Path) -> &Path {
 /// The lock file `<path>.lock`, removed on drop. kubectl's is an empty file, and ours a symbolic link to `OURS`.
 struct LockFile {
     path: PathBuf,
-    /// Locked with `flock` first. So if a lock file of ours exists nevertheless, its process has died.
+    /// The file's directory, which we lock with `flock` first. If a lock file of ours exists nevertheless, its process has died.
     directory: File,
 }
 
+/// The target of our lock file, by which it can be told from kubectl's.
 const OURS: &str = "locked-by-ktcw-vm";
 
 impl LockFile {
+    /// Creates the lock file of `path`, or takes over one that a dead process of ours has left behind.
     fn take(path: &Path) -> Result<LockFile, StoreError> {
-        let (lock, directory) =
-            (path.with_added_extension("lock"), File::open(parent(path)).map_err(io_error("open", parent(path)))?);
+        let lock = path.with_added_extension("lock");
+        let directory = File::open(parent(path)).map_err(io_error("open", parent(path)))?;
         // Not all file systems support `flock`. There, a stale lock file must be removed by hand.
         let locked = directory.try_lock();
         if matches!(locked, Err(fs::TryLockError::WouldBlock)) {

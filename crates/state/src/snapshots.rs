@@ -3,14 +3,13 @@
 
 use super::checked_json::{FORMAT, parse_json, read_json, write_json};
 use super::cluster::ClusterDir;
-use super::files::{self, FileError, if_exists};
+use super::files;
 use super::{Lock, StoreError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Starts with a dot, which no snapshot name does.
+/// The file that names the current snapshot. It starts with a dot, which no snapshot name does.
 const CURRENT: &str = ".current.json";
 
 #[derive(Serialize, Deserialize)]
@@ -42,11 +41,9 @@ pub(super) fn load_records<F: DeserializeOwned, T>(
     dir: &Path,
     unwrap: impl Fn(F) -> T,
 ) -> Result<Vec<NamedRecord<T>>, StoreError> {
-    let failed = |source| FileError::Io { action: "list", path: dir.to_owned(), source };
-    let Some(entries) = if_exists(fs::read_dir(dir).map_err(failed))? else { return Ok(Vec::new()) };
     let mut all = Vec::new();
-    for entry in entries {
-        let file = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+    for entry in files::entries(dir)? {
+        let file = entry?.file_name().to_string_lossy().into_owned();
         let Some(name) = file.strip_suffix(".json").filter(|name| !name.starts_with('.')) else { continue };
         match read_json::<F>(&dir.join(&file)) {
             Ok(Some(file)) => all.push((name.to_owned(), Ok(unwrap(file)))),
@@ -84,8 +81,7 @@ impl ClusterDir {
     /// [`StoreError::NotOurs`] for a name that [`ClusterDir::save_snapshot`] refuses. Also the [write errors](ClusterDir#write-errors).
     pub fn remove_snapshot(&self, lock: &Lock, name: &str) -> Result<(), StoreError> {
         let path = self.record_path(lock, name)?;
-        let io = |source| FileError::Io { action: "remove", path: path.clone(), source };
-        if if_exists(fs::remove_file(&path).map_err(io))?.is_some() {
+        if files::remove_if_exists(&path)? {
             files::sync_dir(&self.snapshots())?;
         }
         Ok(())
@@ -100,9 +96,6 @@ impl ClusterDir {
     }
 
     /// Records which snapshot was last saved or restored; `None` clears it. Does not check that the snapshot exists.
-    ///
-    /// # Errors
-    /// The [write errors](ClusterDir#write-errors) of `snapshots/.current.json`.
     pub fn set_current_snapshot(&self, lock: &Lock, current: Option<&str>) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         files::ensure_dir(&self.snapshots())?;

@@ -3,6 +3,7 @@
 
 use super::StoreError;
 use super::files::{self, FileError, PUBLIC, SECRET, if_exists};
+use crate::io_error;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
@@ -44,55 +45,67 @@ pub(super) fn ensure(
 ) -> Result<(SshKeys, usize), StoreError> {
     files::ensure_dir(dir)?;
     let mut generated = 0;
-    let mut load_or_generate = |path: PathBuf, comment: String| -> Result<SshKey, StoreError> {
-        if let Some(key) = load_pair(&path)? {
+    let keys = collect_keys(dir, nodes, |path, comment| {
+        if let Some(key) = load_pair(path)? {
             return Ok(key);
         }
-        let key = generate(&comment).map_err(|reason| StoreError::Generate { what: format!("SSH key {comment}"), reason })?;
-        // Write the private key last: if it exists, the pair is complete.
-        files::write_atomic(&public_path(&path), line(&key.public).as_bytes(), PUBLIC)?;
-        files::write_atomic(&path, key.private.expose().as_bytes(), SECRET)?;
+        let key = generate(comment).map_err(|reason| StoreError::Generate { what: format!("SSH key {comment}"), reason })?;
+        let key = SshKey { public: with_one_newline(&key.public), ..key };
+        write_pair(path, &key)?;
         generated += 1;
-        Ok(SshKey { public: line(&key.public), ..key })
-    };
-    let client = load_or_generate(client_path(dir), "ktcw-vm".to_owned())?;
-    let hosts = nodes.iter().map(|node| Ok((node.clone(), load_or_generate(host_path(dir, node), node.to_string())?)));
-    let hosts = hosts.collect::<Result<_, StoreError>>()?;
-    Ok((SshKeys { client, hosts }, generated))
+        Ok(key)
+    })?;
+    Ok((keys, generated))
 }
 
 /// Loads the client key and the host keys of `nodes`. Fails if one is missing.
 pub(super) fn load(dir: &Path, nodes: &[NodeName]) -> Result<SshKeys, StoreError> {
     files::check_dir(dir)?;
-    let one = |path: PathBuf| -> Result<SshKey, StoreError> {
-        let missing = || FileError::Io { action: "open", path: path.clone(), source: std::io::ErrorKind::NotFound.into() };
-        Ok(load_pair(&path)?.ok_or_else(missing)?)
-    };
-    let client = one(client_path(dir))?;
-    let hosts = nodes.iter().map(|node| Ok((node.clone(), one(host_path(dir, node))?)));
-    Ok(SshKeys { client, hosts: hosts.collect::<Result<_, StoreError>>()? })
+    collect_keys(dir, nodes, |path, _| {
+        load_pair(path)?.ok_or_else(|| io_error("open", path, std::io::ErrorKind::NotFound.into()))
+    })
 }
 
+/// Gets the client key and then the host key of each node from `obtain`, which receives the private key's path and its comment.
+fn collect_keys(
+    dir: &Path,
+    nodes: &[NodeName],
+    mut obtain: impl FnMut(&Path, &str) -> Result<SshKey, StoreError>,
+) -> Result<SshKeys, StoreError> {
+    let client = obtain(&client_path(dir), "ktcw-vm")?;
+    let mut hosts = BTreeMap::new();
+    for node in nodes {
+        hosts.insert(node.clone(), obtain(&host_path(dir, node), &node.to_string())?);
+    }
+    Ok(SshKeys { client, hosts })
+}
+
+/// Writes the private key last: if it exists, the pair is complete.
+fn write_pair(path: &Path, key: &SshKey) -> Result<(), FileError> {
+    files::write_atomic(&public_path(path), key.public.as_bytes(), PUBLIC)?;
+    files::write_atomic(path, key.private.expose().as_bytes(), SECRET)
+}
+
+/// Reads the private key at `path` and its public key, and checks their form. Returns `None` if there is no private key.
 fn load_pair(path: &Path) -> Result<Option<SshKey>, StoreError> {
-    let damaged = |path: &Path, what: &str| StoreError::Damaged { path: path.to_owned(), what: what.to_owned() };
     let Some(private) = if_exists(files::read_secret(path))? else { return Ok(None) };
     if !private.expose().starts_with("-----BEGIN OPENSSH PRIVATE KEY-----\n")
         || !private.expose().trim_end().ends_with("-----END OPENSSH PRIVATE KEY-----")
     {
-        return Err(damaged(path, "not an OpenSSH private key"));
+        return Err(StoreError::damaged(path, "not an OpenSSH private key"));
     }
     let public_path = public_path(path);
     let Some(public) = if_exists(files::read_text(&public_path))? else {
-        return Err(damaged(&public_path, "the private key exists, but its public key is missing"));
+        return Err(StoreError::damaged(&public_path, "the private key exists, but its public key is missing"));
     };
     let words: Vec<_> = public.split_whitespace().collect();
     if public.trim_end().lines().count() != 1 || words.len() < 2 || !words[0].starts_with("ssh-") {
-        return Err(damaged(&public_path, "not an OpenSSH public key on one line"));
+        return Err(StoreError::damaged(&public_path, "not an OpenSSH public key on one line"));
     }
-    Ok(Some(SshKey { private, public: line(&public) }))
+    Ok(Some(SshKey { private, public: with_one_newline(&public) }))
 }
 
-/// `public` with exactly one newline at the end.
-fn line(public: &str) -> String {
+/// Returns `public` with exactly one newline at the end.
+fn with_one_newline(public: &str) -> String {
     format!("{}\n", public.trim_end())
 }

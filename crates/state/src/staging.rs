@@ -3,7 +3,7 @@
 //! exactly are never touched.
 
 use super::StoreError;
-use super::files::{FileError, if_exists};
+use super::files::{self, FileError};
 use crate::io_error;
 use ktcw_model::spec::ClusterName;
 use std::os::unix::fs::MetadataExt;
@@ -23,7 +23,7 @@ pub(super) enum StagingKind {
 }
 
 impl StagingKind {
-    /// Starts with a dot, which no cluster name does.
+    /// The start of a temporary name. It has a leading dot, which no cluster name has.
     pub(super) fn prefix(self) -> &'static str {
         match self {
             StagingKind::Creating => ".creating-",
@@ -31,7 +31,7 @@ impl StagingKind {
         }
     }
 
-    /// `.removing-lab-2-0123456789abcdef0123456789abcdef`
+    /// The temporary name of a cluster's directory, such as `.removing-lab-2-0123456789abcdef0123456789abcdef`.
     pub(super) fn name(self, cluster: &ClusterName, instance: Uuid) -> String {
         format!("{}{cluster}-{}", self.prefix(), instance.simple())
     }
@@ -54,14 +54,12 @@ impl StagingKind {
 /// [`StoreError::File`] if `parent` cannot be listed or a directory cannot be deleted. A directory that contains another user's files
 /// or another file system is skipped without an error.
 pub fn finish_removals(parent: &Path) -> Result<(), StoreError> {
-    let failed = |source| FileError::Io { action: "list", path: parent.to_owned(), source };
-    let Some(entries) = if_exists(fs::read_dir(parent).map_err(failed))? else { return Ok(()) };
-    for entry in entries {
-        let entry = entry.map_err(|source| io_error("list", parent, source))?;
+    for entry in files::entries(parent)? {
+        let entry = entry?;
         let Some(kind) = StagingKind::parse(&entry.file_name().to_string_lossy()) else { continue };
         let Ok(metadata) = entry.metadata() else { continue };
-        let old = metadata.modified().ok().and_then(|at| at.elapsed().ok()).is_some_and(|age| age > CREATION_LIMIT);
-        let interrupted = kind == StagingKind::Removing || old;
+        let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
+        let interrupted = kind == StagingKind::Removing || age.is_some_and(|age| age > CREATION_LIMIT);
         if metadata.is_dir() && interrupted && check_tree(&entry.path(), &metadata).is_ok() {
             remove_tree(&entry.path())?;
         }

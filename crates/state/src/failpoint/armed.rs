@@ -1,25 +1,63 @@
 //! The failpoints of a build for tests.
 
 use super::Class;
+use nix::errno::Errno;
+use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The failpoint at which the process aborts.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
+    /// The failpoint with this number in its class, counted from 1.
     Number(Class, u64),
+    /// The first failpoint with this name in its class.
     Name(Class, String),
 }
 
+/// What the environment asks of the failpoints of this process, and how many of them it has reached.
 struct Armed {
-    target: Option<Trigger>,
-    count: Option<PathBuf>,
-    look: Option<PathBuf>,
-    passed: [AtomicU64; 3],
+    /// Where to abort, from `KTCW_FAIL_AT`.
+    trigger: Option<Trigger>,
+    /// The file that lists the failpoints reached, from `KTCW_FAIL_COUNT`.
+    log: Option<PathBuf>,
+    /// The directory whose fingerprint goes into the log, from `KTCW_FAIL_LOOK`.
+    watched_dir: Option<PathBuf>,
+    /// The number of failpoints reached so far, for each [`Class`].
+    reached: [AtomicU64; 3],
 }
 
+impl Armed {
+    fn from_environment() -> Armed {
+        Armed {
+            trigger: std::env::var("KTCW_FAIL_AT").ok().as_deref().and_then(parse),
+            log: std::env::var_os("KTCW_FAIL_COUNT").map(Into::into),
+            watched_dir: std::env::var_os("KTCW_FAIL_LOOK").map(Into::into),
+            reached: [const { AtomicU64::new(0) }; 3],
+        }
+    }
+
+    /// Counts and logs a failpoint, and returns whether the process must abort there.
+    fn reach(&self, class: Class, name: &str) -> bool {
+        let number = self.reached[class as usize].fetch_add(1, Ordering::SeqCst) + 1;
+        if let Some(log) = &self.log {
+            let state = self.watched_dir.as_deref().map(|dir| format!("\t{}", fingerprint(dir))).unwrap_or_default();
+            if let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(log) {
+                let _ = file.write_all(format!("{}:{name}{state}\n", class.word()).as_bytes());
+            }
+        }
+        match &self.trigger {
+            Some(Trigger::Number(wanted_class, wanted)) => *wanted_class == class && *wanted == number,
+            Some(Trigger::Name(wanted_class, wanted)) => *wanted_class == class && wanted == name,
+            None => false,
+        }
+    }
+}
+
+/// Parses the value of `KTCW_FAIL_AT`. Without a class, it means a journal failpoint.
 pub(super) fn parse(text: &str) -> Option<Trigger> {
     let named = [Class::Journal, Class::File, Class::Effect].into_iter().find_map(|class| {
         let rest = text.strip_prefix(class.word())?.strip_prefix(':')?;
@@ -33,51 +71,54 @@ pub(super) fn parse(text: &str) -> Option<Trigger> {
     }
 }
 
+/// Counts the events of a thread, one of which a test has chosen to fail.
+#[derive(Clone, Copy)]
+struct Counter {
+    /// The number of the chosen event, counted from 1. It is 0 if none is chosen.
+    chosen: u64,
+    /// The number of events so far.
+    seen: u64,
+}
+
+impl Counter {
+    const fn new(chosen: u64) -> Counter {
+        Counter { chosen, seen: 0 }
+    }
+
+    /// Counts one more event, and returns the new state.
+    fn advance(cell: &Cell<Counter>) -> Counter {
+        let mut counter = cell.get();
+        counter.seen += 1;
+        cell.set(counter);
+        counter
+    }
+}
+
 thread_local! {
     /// Whether [`super::without_failpoints`] is running.
-    pub(super) static DISABLED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-    /// Number of the journal failpoint that panics, and of those reached so far.
-    pub(super) static UNWIND: std::cell::Cell<(u64, u64)> = const { std::cell::Cell::new((0, 0)) };
-    /// Number of the first write that fails, and of the writes so far.
-    pub(super) static FULL_FROM: std::cell::Cell<(u64, u64)> = const { std::cell::Cell::new((0, 0)) };
+    static DISABLED: Cell<bool> = const { Cell::new(false) };
+    /// Counts journal failpoints. The chosen one panics.
+    static UNWIND: Cell<Counter> = const { Cell::new(Counter::new(0)) };
+    /// Counts writes. The chosen one and all later ones fail.
+    static FULL_FROM: Cell<Counter> = const { Cell::new(Counter::new(0)) };
     /// The error of those writes.
-    pub(super) static WRITE_ERROR: std::cell::Cell<nix::errno::Errno> =
-        const { std::cell::Cell::new(nix::errno::Errno::ENOSPC) };
+    static WRITE_ERROR: Cell<Errno> = const { Cell::new(Errno::ENOSPC) };
 }
 
 /// Marks a failpoint. Aborts the process if `KTCW_FAIL_AT` selects it, and unwinds the thread if [`unwind_at`] does.
 pub fn at(class: Class, name: &str) {
-    if DISABLED.with(std::cell::Cell::get) {
+    static ARMED: OnceLock<Armed> = OnceLock::new();
+    if DISABLED.get() {
         return;
     }
     if class == Class::Journal {
-        let (target, passed) = UNWIND.with(std::cell::Cell::get);
-        UNWIND.with(|cell| cell.set((target, passed + 1)));
-        if target == passed + 1 {
-            // Skips the panic hook, which would print a message and a backtrace.
+        let failpoints = UNWIND.with(Counter::advance);
+        if failpoints.seen == failpoints.chosen {
+            // This skips the panic hook, which would print a message and a backtrace.
             std::panic::resume_unwind(Box::new(format!("killed at {name}")));
         }
     }
-    static ARMED: OnceLock<Armed> = OnceLock::new();
-    let armed = ARMED.get_or_init(|| Armed {
-        target: std::env::var("KTCW_FAIL_AT").ok().as_deref().and_then(parse),
-        count: std::env::var_os("KTCW_FAIL_COUNT").map(Into::into),
-        look: std::env::var_os("KTCW_FAIL_LOOK").map(Into::into),
-        passed: [const { AtomicU64::new(0) }; 3],
-    });
-    let number = armed.passed[class as usize].fetch_add(1, Ordering::SeqCst) + 1;
-    if let Some(path) = &armed.count {
-        let (class, look) = (class.word(), armed.look.as_deref().map(|dir| format!("\t{}", fingerprint(dir))));
-        if let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path) {
-            let _ = file.write_all(format!("{class}:{name}{}\n", look.unwrap_or_default()).as_bytes());
-        }
-    }
-    let hit = match &armed.target {
-        Some(Trigger::Number(of, at)) => *of == class && *at == number,
-        Some(Trigger::Name(of, at)) => *of == class && at == name,
-        None => false,
-    };
-    if hit {
+    if ARMED.get_or_init(Armed::from_environment).reach(class, name) {
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an end without destructors and flushed buffers, like `kill -9`"
@@ -88,39 +129,38 @@ pub fn at(class: Class, name: &str) {
 
 /// Call this before a write. Fails if a test simulates a full disk.
 pub(super) fn check_space() -> std::io::Result<()> {
-    if DISABLED.with(std::cell::Cell::get) {
+    if DISABLED.get() {
         return Ok(());
     }
-    let (from, passed) = FULL_FROM.with(std::cell::Cell::get);
-    FULL_FROM.with(|cell| cell.set((from, passed + 1)));
-    if from != 0 && passed + 1 >= from { Err(WRITE_ERROR.with(std::cell::Cell::get).into()) } else { Ok(()) }
+    let writes = FULL_FROM.with(Counter::advance);
+    if writes.chosen != 0 && writes.seen >= writes.chosen { Err(WRITE_ERROR.get().into()) } else { Ok(()) }
 }
 
 /// For tests: simulates a full disk for this thread from its `number`th write on; 0 ends the simulation. Returns the number of
 /// writes since the last call.
 pub fn full_from(number: u64) -> u64 {
-    WRITE_ERROR.with(|cell| cell.set(nix::errno::Errno::ENOSPC));
-    FULL_FROM.with(|cell| cell.replace((number, 0)).1)
+    WRITE_ERROR.set(Errno::ENOSPC);
+    FULL_FROM.replace(Counter::new(number)).seen
 }
 
 /// Like [`full_from`], but simulates an exceeded quota.
 pub fn over_quota_from(number: u64) -> u64 {
     let passed = full_from(number);
-    WRITE_ERROR.with(|cell| cell.set(nix::errno::Errno::EDQUOT));
+    WRITE_ERROR.set(Errno::EDQUOT);
     passed
 }
 
 /// For tests: panics at the `number`th journal failpoint of this thread instead of aborting the process, so that fakes in memory
 /// survive; 0 disables it. Returns the number of journal failpoints reached since the last call.
 pub fn unwind_at(number: u64) -> u64 {
-    UNWIND.with(|cell| cell.replace((number, 0)).1)
+    UNWIND.replace(Counter::new(number)).seen
 }
 
 /// For tests: runs `work` without failpoints and with enough disk space. Fakes save their own state this way.
 pub fn without_failpoints<T>(work: impl FnOnce() -> T) -> T {
-    DISABLED.with(|cell| cell.set(true));
+    DISABLED.set(true);
     let result = work();
-    DISABLED.with(|cell| cell.set(false));
+    DISABLED.set(false);
     result
 }
 
@@ -137,7 +177,8 @@ impl Class {
 /// A fingerprint of a directory tree, which changes when a file is created, deleted or written.
 pub(super) fn fingerprint(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
-    let (mut hasher, mut dirs) = (DefaultHasher::new(), vec![dir.to_owned()]);
+    let mut hasher = DefaultHasher::new();
+    let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {
         // Ignore errors: other threads may be changing the tree.
         let mut all: Vec<PathBuf> = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();

@@ -204,7 +204,7 @@ fn the_highest_possible_sequence_number_does_not_overflow() {
     let path = dir.path().join("journal.jsonl");
     let intact = write_sample(dir.path());
     let first = intact.split_inclusive(|byte| *byte == b'\n').next().expect("a line");
-    let record = parse_line(first).expect("a valid checksum").1.expect("a record");
+    let record = parse_line(first).expect("a record with a valid checksum");
     let last = to_line(&JournalRecord { seq: u64::MAX, ..record }).expect("JSON");
     for after in [b"garbage\n".to_vec(), with_checksum(b"{\"version\":1}")] {
         let bytes = [&last[..], &after, &after].concat();
