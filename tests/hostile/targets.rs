@@ -200,7 +200,7 @@ fn kubeconfig(bytes: &[u8]) {
     let key = Secret::new("KEY");
     let credentials = kubeconfig::Credentials { ca: "CA", cert: "CERT", key: &key };
     let name = ClusterName::parse(&plan.cluster).expect("a name");
-    if let Ok(merged) = kubeconfig::merge(&text, plan, credentials, true) {
+    if let Ok(merged) = kubeconfig::merge(&text, plan, credentials, kubeconfig::CurrentContext::Switch) {
         let without =
             kubeconfig::remove(merged.expose(), &name, "CA").expect("our own output parses").expect("our entries are present");
         assert_eq!(kubeconfig::remove(without.expose(), &name, "CA"), Ok(None), "a second removal must find nothing");

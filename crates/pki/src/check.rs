@@ -1,16 +1,17 @@
 //! Compares certificates (PEM) with their plans. Does not read files or the clock.
 
+mod parse;
+
 use jiff::Timestamp;
 use ktcw_model::plan::{Ca, CertPlan, Usage};
 use ktcw_model::spec::NodeName;
+use parse::{Parsed, parse, with_certificate};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::IpAddr;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
-use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 /// A certificate that expires in fewer days than this causes a warning.
 pub(crate) const SOON_DAYS: i64 = 30;
@@ -18,7 +19,7 @@ pub(crate) const SOON_DAYS: i64 = 30;
 /// A problem with one certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Id of the `CertPlan`, or name of the CA.
+    /// The id of the `CertPlan`, or the name of the CA.
     pub cert: String,
     /// What is wrong. A certificate with several problems has one finding for each.
     #[serde(flatten)]
@@ -127,31 +128,31 @@ fn listed(label: &str, names: &[String]) -> String {
 /// A row of `certs list`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CertificateRow {
-    /// Id of the `CertPlan`, or name of the CA.
+    /// The id of the `CertPlan`, or the name of the CA.
     pub id: String,
     /// The CA that signed it. CAs are self-signed.
     pub ca: Ca,
     /// The node that it was issued for; `None` if it does not belong to a single node.
     pub node: Option<NodeName>,
-    /// `O=system:nodes, CN=system:node:worker-0`
+    /// The subject, such as `O=system:nodes, CN=system:node:worker-0`.
     pub subject: String,
     /// Subject alternative names, such as DNS names and IP addresses, sorted as text.
     pub sans: Vec<String>,
     /// Its extended key usages, without those that [`Usage`] cannot express.
     pub usages: Vec<Usage>,
-    /// Start of the validity. We set it ten minutes before the time of issue, because the clocks of nodes may be behind.
+    /// The start of the validity. We set it ten minutes before the time of issue, because the clocks of nodes may be behind.
     pub not_before: Timestamp,
     /// The last moment at which it is valid.
     pub not_after: Timestamp,
     /// Full days until it expires; negative if it has expired.
     pub days_left: i64,
-    /// Serial number, lower-case hex.
+    /// The serial number, in lower-case hex.
     pub serial: String,
 }
 
 /// Checks a leaf certificate against its plan and its CA's certificate. Returns all problems.
 pub fn check_leaf(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<Finding> {
-    problems(pem, ca_pem, plan, now).into_iter().map(|problem| Finding { cert: plan.id.clone(), problem }).collect()
+    leaf_problems(pem, ca_pem, plan, now).into_iter().map(|problem| Finding { cert: plan.id.clone(), problem }).collect()
 }
 
 /// Checks a CA certificate. Returns all problems.
@@ -169,8 +170,10 @@ pub fn carries_key(pem: &str, public_key: &[u8]) -> bool {
 /// # Errors
 /// A finding with [`CertificateProblem::Unreadable`] if `pem` is not exactly one certificate. Dates and signature are not checked.
 pub fn row(id: &str, ca: Ca, node: Option<NodeName>, pem: &str, now: Timestamp) -> Result<CertificateRow, Finding> {
-    let cert =
-        parse(pem).map_err(|reason| Finding { cert: id.to_owned(), problem: CertificateProblem::Unreadable { reason } })?;
+    let cert = parse(pem).map_err(|error| Finding {
+        cert: id.to_owned(),
+        problem: CertificateProblem::Unreadable { reason: error.to_string() },
+    })?;
     Ok(CertificateRow {
         id: id.to_owned(),
         ca,
@@ -190,36 +193,25 @@ pub(super) fn not_after(pem: &str) -> Option<Timestamp> {
     parse(pem).ok().map(|cert| cert.not_after)
 }
 
-fn problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<CertificateProblem> {
+/// Checks the signature, subject, names, usages, key type and dates of a leaf certificate, in this order.
+fn leaf_problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<CertificateProblem> {
     let cert = match parse(pem) {
         Ok(cert) => cert,
-        Err(reason) => return vec![CertificateProblem::Unreadable { reason }],
+        Err(error) => return vec![CertificateProblem::Unreadable { reason: error.to_string() }],
     };
     let mut problems = Vec::new();
-    if let Err(reason) = verify_chain(&cert, ca_pem, plan, now) {
-        problems.push(CertificateProblem::Chain { ca: plan.ca, reason });
+    if let Err(error) = verify_chain(&cert, ca_pem, plan, now) {
+        problems.push(CertificateProblem::Chain { ca: plan.ca, reason: error.to_string() });
     }
-    let mut planned: Vec<String> = plan.organizations.iter().map(|o| format!("O={o}")).collect();
-    planned.push(format!("CN={}", plan.common_name));
-    problems.extend(check_subject(&cert, planned));
-    let names = |dns: &[String], ips: &[std::net::Ipv4Addr]| -> BTreeSet<String> {
-        dns.iter().cloned().chain(ips.iter().map(ToString::to_string)).collect()
-    };
-    let planned = names(&plan.dns_names, &plan.ips);
-    if planned != cert.names {
-        problems.push(CertificateProblem::Names {
-            missing: planned.difference(&cert.names).cloned().collect(),
-            unplanned: cert.names.difference(&planned).cloned().collect(),
-        });
-    }
-    let usages: BTreeSet<String> = plan.usages.iter().map(|usage| usage_name(*usage).to_owned()).collect();
-    if usages != cert.usages {
-        problems.push(CertificateProblem::Usages { planned: joined(&usages), seen: joined(&cert.usages) });
-    }
-    if cert.authority || cert.signs_certificates {
+    let mut subject: Vec<String> = plan.organizations.iter().map(|organization| format!("O={organization}")).collect();
+    subject.push(format!("CN={}", plan.common_name));
+    problems.extend(check_subject(&cert, subject));
+    problems.extend(check_names(&cert, plan));
+    problems.extend(check_usages(&cert, plan));
+    if cert.is_authority || cert.signs_certificates {
         problems.push(CertificateProblem::Authority);
     }
-    if !cert.signs {
+    if !cert.has_digital_signature {
         problems.push(CertificateProblem::KeyUsage);
     }
     problems.extend(check_key_and_dates(&cert, now));
@@ -229,17 +221,18 @@ fn problems(pem: &str, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Vec<Cer
 fn ca_problems(pem: &str, ca: Ca, now: Timestamp) -> Vec<CertificateProblem> {
     let cert = match parse(pem) {
         Ok(cert) => cert,
-        Err(reason) => return vec![CertificateProblem::Unreadable { reason }],
+        Err(error) => return vec![CertificateProblem::Unreadable { reason: error.to_string() }],
     };
     let mut problems = Vec::new();
     problems.extend(check_subject(&cert, vec![format!("CN={ca}")]));
-    if !cert.authority || !cert.signs_certificates {
+    if !cert.is_authority || !cert.signs_certificates {
         problems.push(CertificateProblem::NotAuthority);
     }
     problems.extend(check_key_and_dates(&cert, now));
     problems
 }
 
+/// Compares the subject with the planned attributes, in any order.
 fn check_subject(cert: &Parsed, mut planned: Vec<String>) -> Option<CertificateProblem> {
     let mut found = cert.subject.clone();
     found.sort();
@@ -247,47 +240,78 @@ fn check_subject(cert: &Parsed, mut planned: Vec<String>) -> Option<CertificateP
     (found != planned).then(|| CertificateProblem::Subject { planned: planned.join(", "), seen: cert.subject.join(", ") })
 }
 
-fn check_key_and_dates(cert: &Parsed, now: Timestamp) -> impl Iterator<Item = CertificateProblem> {
+/// Checks that the subject alternative names are exactly the planned ones.
+fn check_names(cert: &Parsed, plan: &CertPlan) -> Option<CertificateProblem> {
+    let addresses = plan.ips.iter().map(ToString::to_string);
+    let planned: BTreeSet<String> = plan.dns_names.iter().cloned().chain(addresses).collect();
+    (planned != cert.names).then(|| CertificateProblem::Names {
+        missing: planned.difference(&cert.names).cloned().collect(),
+        unplanned: cert.names.difference(&planned).cloned().collect(),
+    })
+}
+
+/// Checks that the extended key usages are exactly the planned ones.
+fn check_usages(cert: &Parsed, plan: &CertPlan) -> Option<CertificateProblem> {
+    let planned: BTreeSet<String> = plan.usages.iter().map(|usage| usage_name(*usage).to_owned()).collect();
+    (planned != cert.usages).then(|| CertificateProblem::Usages { planned: joined(&planned), seen: joined(&cert.usages) })
+}
+
+/// The checks that leaf and CA certificates share.
+fn check_key_and_dates(cert: &Parsed, now: Timestamp) -> Vec<CertificateProblem> {
+    let mut problems = Vec::new();
+    if !cert.is_p256 {
+        problems.push(CertificateProblem::KeyType);
+    }
     let days_left = days(now, cert.not_after);
-    let time = if now < cert.not_before {
-        Some(CertificateProblem::NotYetValid { from: cert.not_before })
+    if now < cert.not_before {
+        problems.push(CertificateProblem::NotYetValid { from: cert.not_before });
     } else if now > cert.not_after {
-        Some(CertificateProblem::Expired { at: cert.not_after })
-    } else {
-        (days_left < SOON_DAYS).then_some(CertificateProblem::ExpiresSoon { at: cert.not_after, days_left })
-    };
-    (!cert.p256).then_some(CertificateProblem::KeyType).into_iter().chain(time)
+        problems.push(CertificateProblem::Expired { at: cert.not_after });
+    } else if days_left < SOON_DAYS {
+        problems.push(CertificateProblem::ExpiresSoon { at: cert.not_after, days_left });
+    }
+    problems
+}
+
+/// Why a peer that trusts the CA would reject a certificate.
+#[derive(Debug, thiserror::Error)]
+enum ChainError {
+    #[error("the CA certificate cannot be read: {0}")]
+    UnreadableCa(parse::ParseError),
+    #[error("the CA is valid from {from} to {to}")]
+    CaNotValid { from: Timestamp, to: Timestamp },
+    #[error("the CA certificate cannot be used: {0}")]
+    UnusableCa(webpki::Error),
+    #[error("{0}")]
+    Rejected(webpki::Error),
 }
 
 /// Verifies the signature as a TLS peer does, for each planned usage. Uses a time at which the leaf is valid, because its dates
 /// are checked separately: an expired certificate of the wrong CA has two problems.
-fn verify_chain(cert: &Parsed, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Result<(), String> {
-    let authority = parse(ca_pem).map_err(|reason| format!("the CA certificate cannot be read: {reason}"))?;
+fn verify_chain(cert: &Parsed, ca_pem: &str, plan: &CertPlan, now: Timestamp) -> Result<(), ChainError> {
+    let authority = parse(ca_pem).map_err(ChainError::UnreadableCa)?;
     // webpki ignores the dates of a trust anchor, but Go, and so Kubernetes and etcd, checks them.
     if now < authority.not_before || now > authority.not_after {
-        return Err(format!("the CA is valid from {} to {}", authority.not_before, authority.not_after));
+        return Err(ChainError::CaNotValid { from: authority.not_before, to: authority.not_after });
     }
     let anchor_der = CertificateDer::from(authority.der);
-    let anchor =
-        webpki::anchor_from_trusted_cert(&anchor_der).map_err(|error| format!("the CA certificate cannot be used: {error}"))?;
+    let anchors = [webpki::anchor_from_trusted_cert(&anchor_der).map_err(ChainError::UnusableCa)?];
     let leaf_der = CertificateDer::from(cert.der.clone());
-    let leaf = EndEntityCert::try_from(&leaf_der).map_err(|error| error.to_string())?;
-    let at = now.min(cert.not_after).max(cert.not_before).as_second();
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(at).unwrap_or_default()));
+    let leaf = EndEntityCert::try_from(&leaf_der).map_err(ChainError::Rejected)?;
+    let valid_second = now.min(cert.not_after).max(cert.not_before).as_second();
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(valid_second).unwrap_or_default()));
     let algorithms = [webpki::ring::ECDSA_P256_SHA256];
-    let anchors = [anchor];
-    let message = |error: webpki::Error| error.to_string();
     // A missing usage is reported separately, not as a broken chain.
     let usages: Vec<&Usage> = plan.usages.iter().filter(|usage| cert.usages.contains(usage_name(**usage))).collect();
     if usages.is_empty() {
-        leaf.verify_for_usage(&algorithms, &anchors, &[], at, AnyUsage, None, None).map_err(message)?;
+        leaf.verify_for_usage(&algorithms, &anchors, &[], time, AnyUsage, None, None).map_err(ChainError::Rejected)?;
     }
     for usage in usages {
         let usage = match usage {
             Usage::Server => KeyUsage::server_auth(),
             Usage::Client => KeyUsage::client_auth(),
         };
-        leaf.verify_for_usage(&algorithms, &anchors, &[], at, usage, None, None).map_err(message)?;
+        leaf.verify_for_usage(&algorithms, &anchors, &[], time, usage, None, None).map_err(ChainError::Rejected)?;
     }
     Ok(())
 }
@@ -301,114 +325,7 @@ impl webpki::ExtendedKeyUsageValidator for AnyUsage {
     }
 }
 
-/// The relevant fields of a certificate.
-struct Parsed {
-    der: Vec<u8>,
-    /// `O=…` and `CN=…` in the certificate's order. Other attributes have their object identifier as name.
-    subject: Vec<String>,
-    /// DNS names and IP addresses. Names of other kinds are included as a description, so that they count as unexpected.
-    names: BTreeSet<String>,
-    /// Extended key usages: `server`, `client`, `anything` or `something else`.
-    usages: BTreeSet<String>,
-    authority: bool,
-    signs_certificates: bool,
-    signs: bool,
-    p256: bool,
-    not_before: Timestamp,
-    not_after: Timestamp,
-    serial: String,
-}
-
-fn parse(pem: &str) -> Result<Parsed, String> {
-    with_certificate(pem, parse_certificate)?
-}
-
-/// Parses text that must contain exactly one certificate, and passes it to `read`.
-fn with_certificate<T>(pem: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, String> {
-    if pem.matches("-----BEGIN ").count() > 1 {
-        return Err("more than one PEM block".to_owned());
-    }
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| "no PEM block".to_owned())?;
-    if block.label != "CERTIFICATE" {
-        return Err(format!("the PEM block is a {}", block.label));
-    }
-    let (rest, cert) = X509Certificate::from_der(&block.contents).map_err(|_| "invalid DER".to_owned())?;
-    if !rest.is_empty() {
-        return Err("extra bytes after the certificate".to_owned());
-    }
-    Ok(read(&cert))
-}
-
-fn parse_certificate(cert: &X509Certificate<'_>) -> Result<Parsed, String> {
-    const CURVE_P256: &str = "1.2.840.10045.3.1.7";
-    let mut parsed = Parsed {
-        der: cert.as_raw().to_vec(),
-        subject: Vec::new(),
-        names: BTreeSet::new(),
-        usages: BTreeSet::new(),
-        authority: false,
-        signs_certificates: false,
-        signs: false,
-        p256: cert
-            .public_key()
-            .algorithm
-            .parameters
-            .as_ref()
-            .and_then(|p| p.as_oid().ok())
-            .is_some_and(|o| o.to_id_string() == CURVE_P256),
-        not_before: timestamp(cert.validity().not_before.timestamp())?,
-        not_after: timestamp(cert.validity().not_after.timestamp())?,
-        serial: cert.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect(),
-    };
-    for attribute in cert.subject().iter_attributes() {
-        let oid = attribute.attr_type().to_id_string();
-        let name = match oid.as_str() {
-            "2.5.4.3" => "CN",
-            "2.5.4.10" => "O",
-            other => other,
-        };
-        parsed.subject.push(format!("{name}={}", attribute.as_str().unwrap_or("(not text)")));
-    }
-    for extension in cert.extensions() {
-        match extension.parsed_extension() {
-            ParsedExtension::SubjectAlternativeName(san) => parsed.names.extend(san.general_names.iter().map(name)),
-            ParsedExtension::BasicConstraints(constraints) => parsed.authority = constraints.ca,
-            ParsedExtension::KeyUsage(usage) => {
-                parsed.signs_certificates = usage.key_cert_sign();
-                parsed.signs = usage.digital_signature();
-            }
-            ParsedExtension::ExtendedKeyUsage(usage) => {
-                let known = [(usage.server_auth, "server"), (usage.client_auth, "client"), (usage.any, "anything")];
-                parsed.usages.extend(known.iter().filter(|(set, _)| *set).map(|(_, name)| (*name).to_owned()));
-                let others = [usage.code_signing, usage.email_protection, usage.time_stamping, usage.ocsp_signing];
-                if others.contains(&true) || !usage.other.is_empty() {
-                    parsed.usages.insert("something else".to_owned());
-                }
-            }
-            ParsedExtension::ParseError { .. } => return Err("an extension cannot be parsed".to_owned()),
-            _ => {}
-        }
-    }
-    Ok(parsed)
-}
-
-fn name(name: &GeneralName<'_>) -> String {
-    match name {
-        GeneralName::DNSName(name) => (*name).to_owned(),
-        GeneralName::IPAddress(octets) => {
-            let v4 = <[u8; 4]>::try_from(*octets).map(IpAddr::from);
-            let address = v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from));
-            address.map_or_else(|_| "(an address of odd length)".to_owned(), |address| address.to_string())
-        }
-        other => format!("({other:?})"),
-    }
-}
-
-fn timestamp(seconds: i64) -> Result<Timestamp, String> {
-    Timestamp::from_second(seconds).map_err(|_| "a date is out of range".to_owned())
-}
-
-/// Full days from `now`, rounded down: 0 is less than a day ahead, -1 less than a day ago.
+/// The number of full days from `now`, rounded down: 0 is less than a day ahead, -1 less than a day ago.
 fn days(now: Timestamp, until: Timestamp) -> i64 {
     (until.as_second() - now.as_second()).div_euclid(24 * 60 * 60)
 }

@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_model::secret::Secret;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Renders the API server's `EncryptionConfiguration`. It encrypts Secrets with `secretbox`; `identity` allows reading
 /// unencrypted ones.
@@ -29,23 +30,21 @@ resources:
 /// Checks that a text is a configuration in which every resource has a provider, and every key has a length that the API server accepts.
 ///
 /// # Errors
-/// What is wrong. It quotes nothing of the text.
+/// A message that says what is wrong. It quotes nothing of the text.
 pub fn check(text: &str) -> Result<(), String> {
     let config = parse(text);
-    let has_providers = |rule: &Value| items(&rule["resources"]).next().is_some() && items(&rule["providers"]).next().is_some();
-    if config["kind"] != "EncryptionConfiguration" || rules(&config).next().is_none() || !rules(&config).all(has_providers) {
+    if config["kind"] != "EncryptionConfiguration" || rules(&config).next().is_none() || !rules(&config).all(is_complete) {
         return Err("not an EncryptionConfiguration with resources and providers".to_owned());
     }
-    let is_valid = |key: &Key| match key.provider {
-        "identity" | "kms" => true,
-        provider => STANDARD
-            .decode(key.secret)
-            .is_ok_and(|secret| secret.len() == 32 || provider != "secretbox" && [16, 24].contains(&secret.len())),
-    };
-    match rules(&config).flat_map(keys).all(|key| is_valid(&key)) {
-        true => Ok(()),
-        false => Err("a key is not 32 bytes in base64".to_owned()),
+    if !rules(&config).flat_map(keys).all(|key| key.has_valid_length()) {
+        return Err("a key is not 32 bytes in base64".to_owned());
     }
+    Ok(())
+}
+
+/// Whether a rule has at least one resource and one provider.
+fn is_complete(rule: &Value) -> bool {
+    items(&rule["resources"]).next().is_some() && items(&rule["providers"]).next().is_some()
 }
 
 /// What an API server with the configuration `now` cannot read of the data that was stored under the configuration `then`, such as
@@ -54,17 +53,15 @@ pub fn check(text: &str) -> Result<(), String> {
 /// Any key of `then` may be in use, because a key that is no longer the first one stays in use until its objects are written again.
 /// The same goes for `identity`, which stores them unencrypted.
 pub fn unreadable(then: &str, now: &str) -> Vec<String> {
-    let (then, now) = (parse(then), parse(now));
-    let all = rules(&then).chain(rules(&now)).flat_map(|rule| items(&rule["resources"])).filter_map(Value::as_str);
+    let then = parse(then);
+    let now = parse(now);
+    let all_rules = rules(&then).chain(rules(&now));
+    let resources: BTreeSet<&str> = all_rules.flat_map(|rule| items(&rule["resources"])).filter_map(Value::as_str).collect();
     let mut found = Vec::new();
-    for resource in all.collect::<std::collections::BTreeSet<_>>() {
+    for resource in resources {
         let available = keys_for(&now, resource);
-        found.extend(keys_for(&then, resource).into_iter().filter(|key| !available.contains(key)).map(
-            |key| match key.provider {
-                "identity" => format!("unencrypted {resource}"),
-                provider => format!("{resource} with the {provider} key {}", key.name),
-            },
-        ));
+        let lost = keys_for(&then, resource).into_iter().filter(|key| !available.contains(key));
+        found.extend(lost.map(|key| key.describe_data(resource)));
     }
     found
 }
@@ -77,9 +74,29 @@ struct Key<'a> {
     secret: &'a str,
 }
 
+impl Key<'_> {
+    /// Whether the provider accepts the secret. Providers other than `secretbox` use AES, which has three key sizes.
+    fn has_valid_length(&self) -> bool {
+        let lengths: &[usize] = match self.provider {
+            "identity" | "kms" => return true,
+            "secretbox" => &[32],
+            _ => &[16, 24, 32],
+        };
+        STANDARD.decode(self.secret).is_ok_and(|secret| lengths.contains(&secret.len()))
+    }
+
+    /// Names the objects of `resource` that are stored with this key.
+    fn describe_data(&self, resource: &str) -> String {
+        match self.provider {
+            "identity" => format!("unencrypted {resource}"),
+            provider => format!("{resource} with the {provider} key {}", self.name),
+        }
+    }
+}
+
 const IDENTITY: Key<'static> = Key { provider: "identity", name: "", secret: "" };
 
-/// `Null` if it is not YAML. The parser's error may quote a key.
+/// Parses leniently, because users edit the file. Returns `Null` if it is not YAML: the parser's error may quote a key.
 fn parse(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap_or_default()
 }
@@ -92,13 +109,14 @@ fn rules(config: &Value) -> impl Iterator<Item = &Value> {
     items(&config["resources"])
 }
 
-/// The first one encrypts.
+/// The keys of all providers of a rule, in order. The first one encrypts.
 fn keys(rule: &Value) -> Vec<Key<'_>> {
     let mut found = Vec::new();
     for (provider, options) in items(&rule["providers"]).filter_map(Value::as_object).flatten() {
         // `identity` and `kms` have no list of keys.
         for key in options["keys"].as_array().map_or(std::slice::from_ref(options), Vec::as_slice) {
-            let [name, secret] = ["name", "secret"].map(|field| key[field].as_str().unwrap_or_default());
+            let name = key["name"].as_str().unwrap_or_default();
+            let secret = key["secret"].as_str().unwrap_or_default();
             found.push(Key { provider, name, secret });
         }
     }
@@ -107,9 +125,13 @@ fn keys(rule: &Value) -> Vec<Key<'_>> {
 
 /// The keys of the first rule that covers a resource, such as `secrets` or `deployments.apps`.
 fn keys_for<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
-    let of_group = format!("*.{}", resource.split_once('.').map_or("", |(_, group)| group));
-    let covers = |rule: &&Value| items(&rule["resources"]).any(|name| name == resource || name == "*.*" || *name == *of_group);
-    rules(config).find(covers).map_or_else(|| vec![IDENTITY], keys)
+    rules(config).find(|rule| covers(rule, resource)).map_or_else(|| vec![IDENTITY], keys)
+}
+
+/// Whether a rule names the resource, directly or with a wildcard.
+fn covers(rule: &Value, resource: &str) -> bool {
+    let whole_group = format!("*.{}", resource.split_once('.').map_or("", |(_, group)| group));
+    items(&rule["resources"]).any(|name| name == resource || name == "*.*" || *name == *whole_group)
 }
 
 #[cfg(test)]

@@ -35,14 +35,14 @@ pub struct SigningRequest<'a> {
     pub signer: Signer,
     /// `spec.request`: PKCS#10, PEM.
     pub pem: &'a str,
-    /// `spec.usages`
+    /// `spec.usages`, such as `client auth`.
     pub usages: &'a [String],
     /// `spec.expirationSeconds`. Limited to between ten minutes and a year. Default: a year.
     pub lifetime: Option<Duration>,
 }
 
 impl SigningRequest<'_> {
-    /// Why the request cannot be issued. `None`: it can.
+    /// Why the request cannot be issued, or `None` if it can.
     pub fn refusal(&self) -> Option<SigningRefusal> {
         validate_request(self.signer, self.pem, self.usages).err()
     }
@@ -51,9 +51,9 @@ impl SigningRequest<'_> {
 /// An issued certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// PEM.
+    /// The certificate, in PEM.
     pub cert: String,
-    /// In the format of RFC 4514, for example `CN=jane,O=dev`. Chosen by the requester, so do not trust it.
+    /// The subject in the format of RFC 4514, for example `CN=jane,O=dev`. The requester chose it, so do not trust it.
     pub subject: String,
     /// When it expires, in full seconds. This is never later than the expiry of the CA.
     pub not_after: Timestamp,
@@ -99,24 +99,22 @@ impl User {
     }
 }
 
-/// Maximum length of common names and organizations (`ub-common-name` in X.520).
+/// The maximum length of common names and organizations (`ub-common-name` in X.520).
 const MAX_NAME_LEN: usize = 64;
 
 fn check_name(kind: &str, name: &str) -> Result<(), String> {
-    let invalid = |reason: &str| Err(format!("invalid {kind} name {name:?}: {reason}"));
-    if name.trim().is_empty() {
-        return invalid("it is empty");
-    }
-    if name.len() > MAX_NAME_LEN {
-        return invalid(&format!("it has {} bytes, and the limit is {MAX_NAME_LEN}", name.len()));
-    }
-    if name.chars().any(char::is_control) {
-        return invalid("it contains control characters");
-    }
-    if name.starts_with("system:") {
-        return invalid("names that start with system: are reserved for Kubernetes");
-    }
-    Ok(())
+    let reason = if name.trim().is_empty() {
+        "it is empty".to_owned()
+    } else if name.len() > MAX_NAME_LEN {
+        format!("it has {} bytes, and the limit is {MAX_NAME_LEN}", name.len())
+    } else if name.chars().any(char::is_control) {
+        "it contains control characters".to_owned()
+    } else if name.starts_with("system:") {
+        "names that start with system: are reserved for Kubernetes".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(format!("invalid {kind} name {name:?}: {reason}"))
 }
 
 impl Keyring {
@@ -151,6 +149,7 @@ impl Keyring {
         Ok((KeyCert { cert: issued.cert, key }, issued.not_after))
     }
 
+    /// Signs a leaf certificate with the Kubernetes CA. It expires after `lifetime`, or with the CA if that is earlier.
     fn sign(&self, content: &Content, now: Timestamp, lifetime: Duration) -> Result<Issued, PkiError> {
         let authority = self.authority_pair(Ca::Kubernetes)?;
         let ca = Certificate::from_pem(&authority.cert).map_err(failed)?;

@@ -5,7 +5,7 @@ mod paths;
 mod versions;
 
 use super::check::{self, CertificateProblem, CertificateRow, Finding};
-use super::kubeconfig::{self, Credentials, KubeconfigError, Names};
+use super::kubeconfig::{self, Credentials, CurrentContext, Names};
 use super::make::{self, Authority, KeyCert, Lifetimes};
 use super::{Mismatch, PkiError, encryption};
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ use std::time::Duration;
 pub struct Ensured {
     /// Descriptions of the created keys and files.
     pub made: Vec<String>,
-    /// Number of existing keys and files.
+    /// The number of existing keys and files.
     pub(crate) kept: usize,
 }
 
@@ -34,7 +34,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Path of a CA certificate in `dir`. Does not require the keys to be readable.
+    /// The path of a CA certificate in `dir`. Does not require the keys to be readable.
     pub fn ca_cert(dir: &Path, ca: Ca) -> PathBuf {
         Paths(dir).ca_cert(ca)
     }
@@ -43,7 +43,7 @@ impl Keyring {
     /// so that the next run can complete an interrupted one.
     ///
     /// # Errors
-    /// Before any file is written: those of [`Keyring::load`], [`PkiError::Lost`] if an existing certificate lacks its key or that of
+    /// Before any file is written: the errors of [`Keyring::load`], [`PkiError::Lost`] if an existing certificate lacks its key or that of
     /// its CA, and [`PkiError::Mismatch`] with all differences from the plan.
     ///
     /// Later: [`PkiError::File`] if a write fails, [`PkiError::Unusable`] if a key or the host's kubeconfig cannot be parsed, and
@@ -104,12 +104,12 @@ impl Keyring {
             keyring.insert(PkiItem::Key { id: id.clone() }, if_exists(files::read_secret(&paths.key(id)))?);
         }
         if let Some(key) = if_exists(files::read_secret(&paths.service_account()))? {
-            let public = make::public_key(&key).map_err(|what| PkiError::Unusable { path: paths.service_account(), what })?;
+            let public = make::public_key(&key).map_err(|error| PkiError::unusable(paths.service_account(), error))?;
             keyring.insert(PkiItem::ServiceAccountPublicKey, Some(Secret::from(public)));
             keyring.insert(PkiItem::ServiceAccountKey, Some(key));
         }
         if let Some(config) = if_exists(files::read_secret(&paths.encryption()))? {
-            encryption::check(config.expose()).map_err(|what| PkiError::Unusable { path: paths.encryption(), what })?;
+            encryption::check(config.expose()).map_err(|error| PkiError::unusable(paths.encryption(), error))?;
             keyring.insert(PkiItem::EncryptionConfig, Some(config));
         }
         for (sha256, content) in Keyring::user_files(dir)? {
@@ -125,14 +125,13 @@ impl Keyring {
     /// [`PkiError::File`] if the files cannot be listed, or one is unreadable or not private to this user. A missing directory gives an
     /// empty map.
     pub fn user_files(dir: &Path) -> Result<BTreeMap<String, Secret>, PkiError> {
-        let files = Paths(dir).user_files();
-        let failed = |source| FileError::Io { action: "list", path: files.clone(), source };
+        let stored = Paths(dir).user_files();
         let mut found = BTreeMap::new();
-        for entry in if_exists(std::fs::read_dir(&files).map_err(failed))?.into_iter().flatten() {
-            let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        for entry in files::entries(&stored)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
             // Skips temporary files of an interrupted write.
             if !name.starts_with('.') {
-                let content = files::read_secret(&files.join(&name))?;
+                let content = files::read_secret(&stored.join(&name))?;
                 found.insert(name, content);
             }
         }
@@ -179,13 +178,13 @@ impl Keyring {
         self.item(&PkiItem::CaCert { ca }).map(Secret::expose)
     }
 
-    /// Certificate and key of the `CertPlan` with this id, for TLS clients on the host.
+    /// The certificate and key of the `CertPlan` with this id, for TLS clients on the host.
     pub fn identity(&self, id: &str) -> Option<KeyCert> {
         let cert = self.item(&PkiItem::Cert { id: id.to_owned() })?.expose().to_owned();
         Some(KeyCert { cert, key: self.item(&PkiItem::Key { id: id.to_owned() })?.clone() })
     }
 
-    /// Path of an item on the host, for programs that need a file (`curl --cacert`, `etcdctl --key`). `None` if it exists only in
+    /// The path of an item on the host, for programs that need a file (`curl --cacert`, `etcdctl --key`). `None` if it exists only in
     /// memory.
     pub fn path(&self, item: &PkiItem) -> Option<PathBuf> {
         let paths = Paths(&self.dir);
@@ -212,7 +211,6 @@ impl Keyring {
 
     /// Checks all planned certificates and keys on the host. Returns all problems, including warnings.
     pub fn check(&self, certs: &[CertPlan], now: Timestamp) -> Vec<Finding> {
-        let missing = |cert: &str| Finding { cert: cert.to_owned(), problem: CertificateProblem::Missing };
         let mut findings = Vec::new();
         for ca in Ca::ALL {
             match self.ca_pem(ca) {
@@ -221,11 +219,11 @@ impl Keyring {
             }
         }
         for plan in certs {
-            match self.item(&PkiItem::Cert { id: plan.id.clone() }) {
+            match self.cert_of(plan) {
                 Some(pem) => findings.extend(self.check_cert(plan, pem.expose(), now)),
                 None => findings.push(missing(&plan.id)),
             }
-            if self.item(&PkiItem::Key { id: plan.id.clone() }).is_none() {
+            if self.key_of(plan).is_none() {
                 findings.push(missing(&format!("private key {}", plan.id)));
             }
         }
@@ -235,7 +233,7 @@ impl Keyring {
     /// Checks a certificate against its plan, our CA and our private key. For example one that was read from a node.
     pub fn check_cert(&self, plan: &CertPlan, pem: &str, now: Timestamp) -> Vec<Finding> {
         let mut findings = check::check_leaf(pem, self.ca_pem(plan.ca).unwrap_or_default(), plan, now);
-        if let Some(key) = self.item(&PkiItem::Key { id: plan.id.clone() }) {
+        if let Some(key) = self.key_of(plan) {
             let matches = make::public_key_der(key).is_ok_and(|public| check::carries_key(pem, &public));
             if !matches {
                 findings.push(Finding { cert: plan.id.clone(), problem: CertificateProblem::KeyMismatch });
@@ -248,7 +246,7 @@ impl Keyring {
     pub fn list(&self, certs: &[CertPlan], now: Timestamp) -> Vec<CertificateRow> {
         let authorities = Ca::ALL.into_iter().filter_map(|ca| check::row(ca.common_name(), ca, None, self.ca_pem(ca)?, now).ok());
         let leaves = certs.iter().filter_map(|plan| {
-            let pem = self.item(&PkiItem::Cert { id: plan.id.clone() })?;
+            let pem = self.cert_of(plan)?;
             check::row(&plan.id, plan.ca, plan.node.clone(), pem.expose(), now).ok()
         });
         authorities.chain(leaves).collect()
@@ -273,11 +271,11 @@ impl Keyring {
     /// kubeconfig.
     ///
     /// # Errors
-    /// Before any file is replaced: those of [`Keyring::issue`], [`PkiError::Unusable`] if a key is missing, and [`PkiError::Mismatch`]
+    /// Before any file is replaced: the errors of [`Keyring::issue`], [`PkiError::Unusable`] if a key is missing, and [`PkiError::Mismatch`]
     /// if a new certificate would not work. After a failed write ([`PkiError::File`]), some
     /// certificates may be new and others old.
     pub fn renew(&mut self, certs: &[CertPlan], now: Timestamp, lifetime: Duration) -> Result<(), PkiError> {
-        let mut made = Vec::new();
+        let mut renewed = Vec::new();
         for ca in Ca::ALL {
             let plans: Vec<_> = certs.iter().filter(|plan| plan.ca == ca).collect();
             if plans.is_empty() {
@@ -285,32 +283,48 @@ impl Keyring {
             }
             let authority = self.authority(ca)?;
             for plan in plans {
-                let missing = || PkiError::Unusable { path: Paths(&self.dir).key(&plan.id), what: "file is missing".to_owned() };
-                let key = self.item(&PkiItem::Key { id: plan.id.clone() }).ok_or_else(missing)?;
+                let key =
+                    self.key_of(plan).ok_or_else(|| PkiError::unusable(Paths(&self.dir).key(&plan.id), "file is missing"))?;
                 let cert = authority.sign(plan, key, now, lifetime)?;
-                let path = Paths(&self.dir).cert(&plan.id);
-                let errors = self.check_cert(plan, &cert, now).into_iter().filter(|finding| !finding.problem.is_warning());
-                let mismatches: Vec<Mismatch> = errors.map(|finding| Mismatch { path: path.clone(), finding }).collect();
-                if !mismatches.is_empty() {
-                    return Err(PkiError::Mismatch(mismatches));
-                }
-                made.push((plan.id.clone(), path, cert));
+                self.ensure_cert_works(plan, &cert, now)?;
+                renewed.push((plan, cert));
             }
         }
-        for (id, path, cert) in made {
-            files::write_atomic(&path, cert.as_bytes(), PUBLIC)?;
-            self.insert(PkiItem::Cert { id }, Some(cert.into()));
+        for (plan, cert) in renewed {
+            self.store_cert(plan, cert)?;
         }
+        Ok(())
+    }
+
+    /// Fails if a certificate has any problem but a warning.
+    fn ensure_cert_works(&self, plan: &CertPlan, pem: &str, now: Timestamp) -> Result<(), PkiError> {
+        let path = Paths(&self.dir).cert(&plan.id);
+        let errors = self.check_cert(plan, pem, now).into_iter().filter(|finding| !finding.problem.is_warning());
+        let mismatches: Vec<Mismatch> = errors.map(|finding| Mismatch { path: path.clone(), finding }).collect();
+        if mismatches.is_empty() { Ok(()) } else { Err(PkiError::Mismatch(mismatches)) }
+    }
+
+    /// Writes a leaf certificate to its file, and keeps it in memory.
+    fn store_cert(&mut self, plan: &CertPlan, pem: String) -> Result<(), PkiError> {
+        files::write_atomic(&Paths(&self.dir).cert(&plan.id), pem.as_bytes(), PUBLIC)?;
+        self.insert(PkiItem::Cert { id: plan.id.clone() }, Some(pem.into()));
         Ok(())
     }
 
     /// The planned certificates whose names differ from those that exist.
     pub fn with_other_names(&self, certs: &[CertPlan], now: Timestamp) -> Vec<CertPlan> {
         let findings = self.check(certs, now);
-        let differs = |cert: &&CertPlan| {
-            findings.iter().any(|finding| finding.cert == cert.id && matches!(finding.problem, CertificateProblem::Names { .. }))
-        };
-        certs.iter().filter(differs).cloned().collect()
+        let findings = findings.iter().filter(|finding| matches!(finding.problem, CertificateProblem::Names { .. }));
+        let ids: Vec<&String> = findings.map(|finding| &finding.cert).collect();
+        certs.iter().filter(|plan| ids.contains(&&plan.id)).cloned().collect()
+    }
+
+    fn cert_of(&self, plan: &CertPlan) -> Option<&Secret> {
+        self.item(&PkiItem::Cert { id: plan.id.clone() })
+    }
+
+    fn key_of(&self, plan: &CertPlan) -> Option<&Secret> {
+        self.item(&PkiItem::Key { id: plan.id.clone() })
     }
 
     fn insert(&mut self, item: PkiItem, content: Option<Secret>) {
@@ -323,7 +337,6 @@ impl Keyring {
     /// cause this, because it writes keys first, so the key was lost.
     fn check_nothing_lost(&self, certs: &[CertPlan]) -> Result<(), PkiError> {
         let paths = Paths(&self.dir);
-        let exists = |path: &Path| path.symlink_metadata().is_ok();
         for ca in Ca::ALL {
             let signed = certs.iter().filter(|plan| plan.ca == ca).map(|plan| paths.cert(&plan.id)).find(|path| exists(path));
             let needed_by = if self.ca_pem(ca).is_some() { Some(paths.ca_cert(ca)) } else { signed };
@@ -332,8 +345,8 @@ impl Keyring {
             }
         }
         for plan in certs {
-            let cert = self.item(&PkiItem::Cert { id: plan.id.clone() });
-            if cert.is_some() && self.item(&PkiItem::Key { id: plan.id.clone() }).is_none() {
+            let cert = self.cert_of(plan);
+            if cert.is_some() && self.key_of(plan).is_none() {
                 return Err(PkiError::Lost { path: paths.key(&plan.id), needed_by: paths.cert(&plan.id) });
             }
         }
@@ -354,7 +367,7 @@ impl Keyring {
             }
             mismatches.extend(findings.into_iter().map(|finding| Mismatch { path: paths.ca_cert(ca), finding }));
             for plan in certs.iter().filter(|plan| plan.ca == ca) {
-                let Some(pem) = self.item(&PkiItem::Cert { id: plan.id.clone() }) else { continue };
+                let Some(pem) = self.cert_of(plan) else { continue };
                 let findings = self.check_cert(plan, pem.expose(), now);
                 mismatches.extend(findings.into_iter().map(|finding| Mismatch { path: paths.cert(&plan.id), finding }));
             }
@@ -363,6 +376,7 @@ impl Keyring {
         Ok(mismatches)
     }
 
+    /// Creates the key and the certificate of a CA, as far as they are missing.
     fn ensure_ca(&mut self, ca: Ca, now: Timestamp, lifetime: Duration, done: &mut Ensured) -> Result<(), PkiError> {
         let paths = Paths(&self.dir);
         let item = PkiItem::CaCert { ca };
@@ -378,6 +392,8 @@ impl Keyring {
         Ok(())
     }
 
+    /// Creates the missing keys and certificates of `plans`, which all belong to `ca`. The CA's key is loaded only if there is
+    /// something to sign.
     fn ensure_leaves(
         &mut self,
         ca: Ca,
@@ -388,31 +404,30 @@ impl Keyring {
     ) -> Result<(), PkiError> {
         let mut authority = None;
         for plan in plans {
-            let id = || plan.id.clone();
-            let key = ensure_key(&Paths(&self.dir).key(&plan.id), &PkiItem::Key { id: id() }.to_string(), done)?;
-            self.insert(PkiItem::Key { id: id() }, Some(key.clone()));
-            let item = PkiItem::Cert { id: id() };
+            let key_item = PkiItem::Key { id: plan.id.clone() };
+            let key = ensure_key(&Paths(&self.dir).key(&plan.id), &key_item.to_string(), done)?;
+            self.insert(key_item, Some(key.clone()));
+            let item = PkiItem::Cert { id: plan.id.clone() };
             if self.items.contains_key(&item) {
                 done.kept += 1;
                 continue;
             }
-            if authority.is_none() {
-                authority = Some(self.authority(ca)?);
-            }
-            let Some(authority) = &authority else { continue };
+            let authority = match &mut authority {
+                Some(loaded) => loaded,
+                not_loaded => not_loaded.insert(self.authority(ca)?),
+            };
             let cert = authority.sign(plan, &key, now, lifetime)?;
-            files::write_atomic(&Paths(&self.dir).cert(&plan.id), cert.as_bytes(), PUBLIC)?;
+            self.store_cert(plan, cert)?;
             done.made.push(item.to_string());
-            self.insert(item, Some(cert.into()));
         }
         Ok(())
     }
 
-    /// The service-account key and the encryption configuration.
+    /// Creates the service-account key and the encryption configuration, as far as they are missing.
     fn ensure_api_server_keys(&mut self, done: &mut Ensured) -> Result<(), PkiError> {
         let path = Paths(&self.dir).service_account();
         let key = ensure_key(&path, &PkiItem::ServiceAccountKey.to_string(), done)?;
-        let public = make::public_key(&key).map_err(|what| PkiError::Unusable { path, what })?;
+        let public = make::public_key(&key).map_err(|error| PkiError::unusable(path, error))?;
         self.insert(PkiItem::ServiceAccountPublicKey, Some(public.into()));
         self.insert(PkiItem::ServiceAccountKey, Some(key));
         if self.items.contains_key(&PkiItem::EncryptionConfig) {
@@ -429,17 +444,16 @@ impl Keyring {
     /// Loads a CA for signing.
     fn authority(&self, ca: Ca) -> Result<Authority, PkiError> {
         let paths = Paths(&self.dir);
-        let unusable = |path: PathBuf, what: String| PkiError::Unusable { path, what };
         let KeyCert { cert, key } = self.authority_pair(ca)?;
-        let not_after = check::not_after(&cert).ok_or_else(|| unusable(paths.ca_cert(ca), "not a certificate".to_owned()))?;
-        Authority::load(ca, &cert, &key, not_after).map_err(|what| unusable(paths.ca_key(ca), what))
+        let not_after = check::not_after(&cert).ok_or_else(|| PkiError::unusable(paths.ca_cert(ca), "not a certificate"))?;
+        Authority::load(ca, &cert, &key, not_after).map_err(|error| PkiError::unusable(paths.ca_key(ca), error))
     }
 
-    /// Certificate and key of a CA. Reads the key from disk each time.
+    /// The certificate and key of a CA. Reads the key from disk each time.
     pub(super) fn authority_pair(&self, ca: Ca) -> Result<KeyCert, PkiError> {
         let paths = Paths(&self.dir);
-        let missing = || PkiError::Unusable { path: paths.ca_cert(ca), what: "file is missing".to_owned() };
-        Ok(KeyCert { cert: self.ca_pem(ca).ok_or_else(missing)?.to_owned(), key: files::read_secret(&paths.ca_key(ca))? })
+        let cert = self.ca_pem(ca).ok_or_else(|| PkiError::unusable(paths.ca_cert(ca), "file is missing"))?;
+        Ok(KeyCert { cert: cert.to_owned(), key: files::read_secret(&paths.ca_key(ca))? })
     }
 
     /// Renders all planned kubeconfigs in memory. Those for nodes are never stored on the host.
@@ -466,8 +480,9 @@ impl Keyring {
         let credentials = Credentials { ca, cert: &identity.cert, key: &identity.key };
         let existing = if_exists(files::read_secret(&path))?;
         let old = existing.as_ref().map_or("", Secret::expose);
-        let unusable = |error: KubeconfigError| PkiError::Unusable { path: path.clone(), what: error.to_string() };
-        let new = kubeconfig::put(old, &Names::planned(plan), &plan.server, credentials, existing.is_none()).map_err(unusable)?;
+        let current = if existing.is_none() { CurrentContext::Switch } else { CurrentContext::Keep };
+        let new = kubeconfig::put(old, &Names::planned(plan), &plan.server, credentials, current)
+            .map_err(|error| PkiError::unusable(&path, error))?;
         if old == new.expose() {
             done.kept += 1;
         } else {
@@ -478,10 +493,19 @@ impl Keyring {
     }
 }
 
+fn missing(cert: &str) -> Finding {
+    Finding { cert: cert.to_owned(), problem: CertificateProblem::Missing }
+}
+
+/// Whether anything is at `path`, even a dangling symbolic link.
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
 /// Loads a key, or creates it and writes it to disk.
 fn ensure_key(path: &Path, what: &str, done: &mut Ensured) -> Result<Secret, PkiError> {
     if let Some(key) = if_exists(files::read_secret(path))? {
-        make::public_key_der(&key).map_err(|what| PkiError::Unusable { path: path.to_owned(), what })?;
+        make::public_key_der(&key).map_err(|error| PkiError::unusable(path, error))?;
         done.kept += 1;
         return Ok(key);
     }

@@ -7,7 +7,7 @@ use ktcw_model::plan::KubeconfigPlan;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::ClusterName;
 use kube::config::{AuthInfo, Cluster, Kubeconfig};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Certificates and key for a kubeconfig, PEM.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +29,15 @@ pub enum KubeconfigError {
     /// The text cannot be parsed as a kubeconfig, or has another `apiVersion` or `kind`. Names the line or the field, if known.
     #[error("not a kubeconfig: {0}")]
     Shape(String),
+}
+
+/// What happens to the `current-context` of a kubeconfig when a cluster is added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CurrentContext {
+    /// The added cluster becomes the current one.
+    Switch,
+    /// The current context stays as it is.
+    Keep,
 }
 
 /// Names of our entries in a kubeconfig.
@@ -55,7 +64,7 @@ impl Names {
 /// # Errors
 /// [`KubeconfigError::Unreadable`] if the YAML serializer fails. The credentials are not validated.
 pub fn render(plan: &KubeconfigPlan, credentials: Credentials<'_>) -> Result<Secret, KubeconfigError> {
-    put("", &Names::planned(plan), &plan.server, credentials, true)
+    put("", &Names::planned(plan), &plan.server, credentials, CurrentContext::Switch)
 }
 
 /// Adds the cluster, its user and its context to the kubeconfig `existing`, all named `ktcw-<cluster>`, or replaces them.
@@ -67,13 +76,13 @@ pub fn merge(
     existing: &str,
     plan: &KubeconfigPlan,
     credentials: Credentials<'_>,
-    make_current: bool,
+    current: CurrentContext,
 ) -> Result<Secret, KubeconfigError> {
-    put(existing, &Names::merged(&plan.cluster), &plan.server, credentials, make_current)
+    put(existing, &Names::merged(&plan.cluster), &plan.server, credentials, current)
 }
 
 /// Removes `ktcw-<cluster>` if the file contains this CA certificate; otherwise the entries belong to another cluster of the same
-/// name. `None`: there was nothing to remove.
+/// name. Returns `None` if there was nothing to remove.
 ///
 /// # Errors
 /// The same as for [`merge`].
@@ -85,16 +94,21 @@ pub fn remove(existing: &str, cluster: &ClusterName, ca: &str) -> Result<Option<
     config.auth_infos.retain(|user| user.name != names.user);
     config.contexts.retain(|context| context.name != names.context);
     config.current_context.take_if(|current| *current == names.context);
-    (existing.contains(&STANDARD.encode(ca)) && json!(config) != before).then(|| to_yaml(&config)).transpose()
+    let has_our_ca = existing.contains(&STANDARD.encode(ca));
+    if !has_our_ca || json!(config) == before {
+        return Ok(None);
+    }
+    to_yaml(&config).map(Some)
 }
 
-/// Returns `existing` byte for byte if it already has these entries.
+/// Adds or replaces the cluster, user and context with these names. Returns `existing` byte for byte if it already has these
+/// entries.
 pub(super) fn put(
     existing: &str,
     names: &Names,
     server: &str,
     credentials: Credentials<'_>,
-    make_current: bool,
+    current: CurrentContext,
 ) -> Result<Secret, KubeconfigError> {
     let mut config = parse(existing)?;
     let before = json!(config);
@@ -105,8 +119,9 @@ pub(super) fn put(
     entry(&mut config.auth_infos, &names.user, |entry| &mut entry.name).auth_info = Some(user);
     // Keep other fields of the context, such as a namespace that the user chose.
     let context = entry(&mut config.contexts, &names.context, |entry| &mut entry.name).context.get_or_insert_default();
-    (context.cluster, context.user) = (names.cluster.clone(), Some(names.user.clone()));
-    if make_current {
+    context.cluster = names.cluster.clone();
+    context.user = Some(names.user.clone());
+    if current == CurrentContext::Switch {
         config.current_context = Some(names.context.clone());
     }
     if json!(config) == before { Ok(Secret::new(existing)) } else { to_yaml(&config) }
@@ -115,26 +130,45 @@ pub(super) fn put(
 /// Whether `existing` has one of the clusters or users of `ours` with other content. A renewed certificate does not count.
 pub(super) fn has_edited_entries(existing: &str, ours: &str) -> bool {
     let (Ok(existing), Ok(ours)) = (parse(existing), parse(ours)) else { return false };
-    let entries = |config: Kubeconfig| {
-        let users = config.auth_infos.into_iter().map(|user| {
-            let rest = user.auth_info.map(|info| AuthInfo { client_certificate_data: None, ..info });
-            (("user", user.name), json!(rest))
-        });
-        users.chain(config.clusters.into_iter().map(|entry| (("cluster", entry.name), json!(entry.cluster)))).collect::<Vec<_>>()
-    };
-    let ours = entries(ours);
-    entries(existing).iter().any(|(name, content)| ours.iter().any(|(own, planned)| own == name && planned != content))
+    let ours = comparable_entries(ours);
+    comparable_entries(existing)
+        .iter()
+        .any(|(id, content)| ours.iter().any(|(our_id, planned)| our_id == id && planned != content))
+}
+
+/// Identifies an entry of a kubeconfig.
+#[derive(PartialEq)]
+enum EntryId {
+    User(String),
+    Cluster(String),
+}
+
+/// The users without their certificates, and the clusters. They are JSON, because their own types cannot be compared.
+fn comparable_entries(config: Kubeconfig) -> Vec<(EntryId, Value)> {
+    let mut entries = Vec::new();
+    for user in config.auth_infos {
+        let without_certificate = user.auth_info.map(|info| AuthInfo { client_certificate_data: None, ..info });
+        entries.push((EntryId::User(user.name), json!(without_certificate)));
+    }
+    for cluster in config.clusters {
+        entries.push((EntryId::Cluster(cluster.name), json!(cluster.cluster)));
+    }
+    entries
 }
 
 /// The entry with this name. Adds it if it is missing.
 fn entry<'a, T: Default>(list: &'a mut Vec<T>, name: &str, name_of: fn(&mut T) -> &mut String) -> &'a mut T {
-    let at = list.iter_mut().position(|entry| name_of(entry) == name).unwrap_or(list.len());
-    list.resize_with(list.len().max(at + 1), T::default);
-    *name_of(&mut list[at]) = name.to_owned();
-    &mut list[at]
+    if let Some(index) = list.iter_mut().position(|entry| name_of(entry) == name) {
+        return &mut list[index];
+    }
+    let mut added = T::default();
+    *name_of(&mut added) = name.to_owned();
+    let index = list.len();
+    list.push(added);
+    &mut list[index]
 }
 
-/// Like kubectl, accepts an empty file. `Kubeconfig` keeps the fields that it does not know.
+/// Parses a kubeconfig. Like kubectl, it accepts an empty file. `Kubeconfig` keeps the fields that it does not know.
 fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
     let parsed = serde_saphyr::from_str::<Option<Kubeconfig>>(text).map_err(|error| {
         KubeconfigError::Shape(error.location().map_or("invalid YAML".to_owned(), |at| format!("see line {}", at.line())))
@@ -148,7 +182,7 @@ fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
     Ok(config)
 }
 
-/// One line for each scalar. Quotes strings that a YAML 1.1 parser, such as kubectl's, would read as another type.
+/// Serializes with one line for each scalar. Quotes strings that kubectl's YAML 1.1 parser would read as another type.
 fn to_yaml(value: &Kubeconfig) -> Result<Secret, KubeconfigError> {
     let text = serde_saphyr::to_string_with_options(value, serde_saphyr::ser_options! { prefer_block_scalars: false });
     text.map(Secret::from).map_err(|error| KubeconfigError::Unreadable(error.to_string()))
@@ -173,7 +207,8 @@ mod tests {
         then(Credentials { ca: CA, cert, key: &Secret::new("KEY\n") })
     }
     fn merged(existing: &str, cert: &str, make_current: bool) -> Result<String, KubeconfigError> {
-        with(cert, |credentials| merge(existing, &plan(), credentials, make_current)).map(|secret| secret.expose().to_owned())
+        let current = if make_current { CurrentContext::Switch } else { CurrentContext::Keep };
+        with(cert, |credentials| merge(existing, &plan(), credentials, current)).map(|secret| secret.expose().to_owned())
     }
     fn lab() -> ClusterName {
         ClusterName::parse("lab").expect("valid")

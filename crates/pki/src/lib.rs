@@ -18,6 +18,7 @@ pub use request::{Signer, SigningRefusal};
 use check::{CertificateProblem, Finding};
 use ktcw_model::plan::Ca;
 use ktcw_state::files::FileError;
+use std::fmt::Display;
 use std::path::PathBuf;
 
 /// Why keys or certificates cannot be loaded or created. [`PkiError::hint`] suggests a remedy.
@@ -56,7 +57,7 @@ pub enum PkiError {
     /// The plan asks for something that cannot be issued or stored.
     #[error("invalid plan for {id}: {why}")]
     Plan {
-        /// Id of the planned certificate or kubeconfig, or the certificate's common name.
+        /// The id of the planned certificate or kubeconfig, or the certificate's common name.
         id: String,
         /// The rule that the plan breaks.
         why: String,
@@ -80,6 +81,14 @@ impl Mismatch {
 }
 
 impl PkiError {
+    fn unusable(path: impl Into<PathBuf>, what: impl Display) -> PkiError {
+        PkiError::Unusable { path: path.into(), what: what.to_string() }
+    }
+
+    fn plan(id: &str, why: &str) -> PkiError {
+        PkiError::Plan { id: id.to_owned(), why: why.to_owned() }
+    }
+
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         match self {

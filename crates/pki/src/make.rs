@@ -17,7 +17,7 @@ use time::OffsetDateTime;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetimes {
     pub(crate) ca: Duration,
-    /// Limited by the remaining lifetime of the CA.
+    /// The lifetime of leaf certificates. It is limited by the remaining lifetime of the CA.
     pub leaf: Duration,
 }
 
@@ -41,6 +41,15 @@ pub struct KeyCert {
 /// Certificates are valid from this long before their creation, because the clocks of nodes may be behind the host's.
 pub(super) const BACK_DATED: SignedDuration = SignedDuration::from_mins(10);
 
+/// Why a stored key or CA cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError {
+    #[error("not a PKCS#8 PEM of an ECDSA P-256 key")]
+    Key,
+    #[error(transparent)]
+    CaCertificate(rcgen::Error),
+}
+
 /// A new private key, PKCS#8 PEM.
 pub(super) fn key() -> Result<Secret, PkiError> {
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| failed("a key", &error))?;
@@ -56,18 +65,17 @@ pub(super) fn random<const N: usize>() -> Result<[u8; N], PkiError> {
 
 /// The public key as PEM, for the API server's `--service-account-key-file`. That flag does not accept private EC keys in PKCS#8
 /// format, which is what we use.
-pub(super) fn public_key(key: &Secret) -> Result<String, String> {
+pub(super) fn public_key(key: &Secret) -> Result<String, LoadError> {
     Ok(load_key(key)?.public_key_pem())
 }
 
 /// The public key as DER-encoded SubjectPublicKeyInfo, as certificates contain it.
-pub(super) fn public_key_der(key: &Secret) -> Result<Vec<u8>, String> {
+pub(super) fn public_key_der(key: &Secret) -> Result<Vec<u8>, LoadError> {
     Ok(load_key(key)?.subject_public_key_info())
 }
 
-fn load_key(key: &Secret) -> Result<KeyPair, String> {
-    KeyPair::from_pkcs8_pem_and_sign_algo(key.expose(), &PKCS_ECDSA_P256_SHA256)
-        .map_err(|_| "not a PKCS#8 PEM of an ECDSA P-256 key".to_owned())
+fn load_key(key: &Secret) -> Result<KeyPair, LoadError> {
+    KeyPair::from_pkcs8_pem_and_sign_algo(key.expose(), &PKCS_ECDSA_P256_SHA256).map_err(|_| LoadError::Key)
 }
 
 /// A CA with its private key loaded. Keep it only as long as needed.
@@ -80,7 +88,7 @@ pub(super) struct Authority {
 impl Authority {
     /// Creates the self-signed certificate of `ca` for an existing key.
     pub(crate) fn certificate(ca: Ca, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
-        let pair = load_key(key).map_err(|reason| PkiError::Make { what: format!("{ca}'s certificate"), reason })?;
+        let pair = load_key(key).map_err(|error| failed(&format!("{ca}'s certificate"), &error))?;
         let mut params = params(ca.common_name(), &[], now, end(ca.common_name(), now, lifetime)?)?;
         // It may sign only leaf certificates.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -89,26 +97,26 @@ impl Authority {
     }
 
     /// Loads a CA from PEM. The caller must ensure that the key belongs to the certificate and that `not_after` is its expiry.
-    pub(crate) fn load(ca: Ca, cert: &str, key: &Secret, not_after: Timestamp) -> Result<Authority, String> {
-        let issuer = Issuer::from_ca_cert_pem(cert, load_key(key)?).map_err(|error| error.to_string())?;
+    pub(crate) fn load(ca: Ca, cert: &str, key: &Secret, not_after: Timestamp) -> Result<Authority, LoadError> {
+        let issuer = Issuer::from_ca_cert_pem(cert, load_key(key)?).map_err(LoadError::CaCertificate)?;
         Ok(Authority { ca, not_after, issuer })
     }
 
     /// Signs the planned certificate for an existing key.
     pub(crate) fn sign(&self, plan: &CertPlan, key: &Secret, now: Timestamp, lifetime: Duration) -> Result<String, PkiError> {
-        let invalid = |why: &str| PkiError::Plan { id: plan.id.clone(), why: why.to_owned() };
         if plan.ca != self.ca {
-            return Err(invalid("it belongs to another CA"));
+            return Err(PkiError::plan(&plan.id, "it belongs to another CA"));
         }
-        let not_made = |reason| PkiError::Make { what: format!("certificate {}", plan.id), reason };
+        let what = format!("certificate {}", plan.id);
         if self.not_after <= now {
-            return Err(not_made(format!("its CA, {}, expired at {}", self.ca.common_name(), self.not_after)));
+            let reason = format!("its CA, {}, expired at {}", self.ca.common_name(), self.not_after);
+            return Err(PkiError::Make { what, reason });
         }
-        let pair = load_key(key).map_err(not_made)?;
+        let pair = load_key(key).map_err(|error| failed(&what, &error))?;
         let end = end(&plan.id, now, lifetime)?.min(self.not_after);
         let mut params = params(&plan.common_name, &plan.organizations, now, end)?;
         for name in &plan.dns_names {
-            let name = name.as_str().try_into().map_err(|_| invalid("a DNS name is not ASCII"))?;
+            let name = name.as_str().try_into().map_err(|_| PkiError::plan(&plan.id, "a DNS name is not ASCII"))?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         params.subject_alt_names.extend(plan.ips.iter().map(|ip| SanType::IpAddress(IpAddr::V4(*ip))));
@@ -133,7 +141,7 @@ fn params(common_name: &str, organizations: &[String], now: Timestamp, end: Time
     params.distinguished_name = DistinguishedName::new();
     match organizations {
         [] => {}
-        [one] => params.distinguished_name.push(DnType::OrganizationName, one.as_str()),
+        [organization] => params.distinguished_name.push(DnType::OrganizationName, organization.as_str()),
         _ => {
             let why = "more than one organization in a subject is not supported".to_owned();
             return Err(PkiError::Plan { id: common_name.to_owned(), why });
@@ -149,6 +157,7 @@ fn params(common_name: &str, organizations: &[String], now: Timestamp, end: Time
 /// A random, positive serial number that is always 16 bytes long.
 pub(super) fn serial() -> Result<[u8; 16], PkiError> {
     let mut serial = random::<16>()?;
+    // The highest bit is the sign. Setting the next one rules out a leading zero byte, which DER would drop.
     serial[0] = serial[0] & 0x7f | 0x40;
     Ok(serial)
 }

@@ -30,7 +30,7 @@ pub enum Signer {
 }
 
 impl Signer {
-    /// The signer with this `spec.signerName`. `None`: a custom signer, which is not handled here.
+    /// The signer with this `spec.signerName`. Returns `None` for a custom signer, which is not handled here.
     pub fn from_name(name: &str) -> Option<Signer> {
         match name {
             "kubernetes.io/kube-apiserver-client" => Some(Signer::ApiserverClient),
@@ -48,10 +48,10 @@ pub enum SigningRefusal {
     /// `spec.request` contains no valid PEM block.
     #[error("the request is not PEM")]
     NotPem,
-    /// Holds the block's label.
+    /// The PEM block is not a request. Holds the block's label.
     #[error("the request's PEM block is a {0:?}, not a CERTIFICATE REQUEST")]
     OtherPemBlock(String),
-    /// Holds the parser's error, if it has a useful one.
+    /// The PEM block cannot be parsed. Holds the parser's error, if it has a useful one.
     #[error("the request is not PKCS#10{}", .0.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
     NotPkcs10(Option<String>),
     /// The request's signature uses an algorithm that cannot be verified here.
@@ -101,13 +101,13 @@ pub enum SigningRefusal {
     ServerWithOtherNames,
 }
 
-/// Content of a certificate, except for its issuer, dates and serial number.
+/// The content of a certificate, except for its issuer, dates and serial number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Content {
     pub subject: Name,
     pub public_key: SubjectPublicKeyInfo,
     pub alternative_names: GeneralNames,
-    /// If empty, the certificate does not have this extension.
+    /// The key usages. If there are none, the certificate does not have this extension.
     pub key_usages: FlagSet<KeyUsages>,
     /// Extended key usages. If empty, the certificate does not have this extension.
     pub purposes: Vec<ObjectIdentifier>,
@@ -217,13 +217,18 @@ struct Subject {
 
 impl Subject {
     fn read(name: &Name) -> Result<Subject, SigningRefusal> {
-        let texts = |oid: ObjectIdentifier| -> Result<Vec<String>, SigningRefusal> {
-            let values = name.iter().filter(|attribute| attribute.oid == oid);
-            let texts = values.map(|attribute| DirectoryString::try_from(&attribute.value).map(String::from));
-            texts.collect::<Result<_, _>>().map_err(|_| SigningRefusal::SubjectNotText)
-        };
-        Ok(Subject { common_names: texts(COMMON_NAME)?, organizations: texts(ORGANIZATION_NAME)? })
+        Ok(Subject {
+            common_names: attribute_texts(name, COMMON_NAME)?,
+            organizations: attribute_texts(name, ORGANIZATION_NAME)?,
+        })
     }
+}
+
+/// The values of all attributes of one type in a subject.
+fn attribute_texts(name: &Name, oid: ObjectIdentifier) -> Result<Vec<String>, SigningRefusal> {
+    let attributes = name.iter().filter(|attribute| attribute.oid == oid);
+    let texts = attributes.map(|attribute| DirectoryString::try_from(&attribute.value).map(String::from));
+    texts.collect::<Result<_, _>>().map_err(|_| SigningRefusal::SubjectNotText)
 }
 
 /// The requested DNS names, IP addresses, email addresses and URIs. Like Kubernetes, ignores other kinds of names.
@@ -245,6 +250,7 @@ fn alternative_names(request: &CertReq) -> Result<GeneralNames, SigningRefusal> 
     Ok(names)
 }
 
+/// The rules of [`Signer::ApiserverClient`].
 fn check_client(subject: &Subject, usages: &BTreeSet<&str>) -> Result<(), SigningRefusal> {
     // Kubernetes rejects this group with the admission plugin CertificateSubjectRestriction, because its rights cannot be
     // revoked.
@@ -276,6 +282,7 @@ fn check_kubelet(subject: &Subject, usages: &BTreeSet<&str>, purpose: &'static s
     Ok(())
 }
 
+/// Checks that a kubelet's serving certificate has at least one name, and only DNS names and IP addresses.
 fn check_server_names(names: &GeneralNames) -> Result<(), SigningRefusal> {
     if names.is_empty() {
         return Err(SigningRefusal::ServerWithoutNames);

@@ -36,8 +36,11 @@ pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
     let cert = item(&session.keyring, &PkiItem::Cert { id: plan.cert.clone() })?;
     let key = item(&session.keyring, &PkiItem::Key { id: plan.cert.clone() })?;
     let credentials = Credentials { ca, cert: cert.expose(), key: &key };
-    let merged =
-        |existing: &str| kubeconfig::merge(existing, plan, credentials, true).map(Some).map_err(|error| error.to_string());
+    let merged = |existing: &str| {
+        kubeconfig::merge(existing, plan, credentials, kubeconfig::CurrentContext::Switch)
+            .map(Some)
+            .map_err(|error| error.to_string())
+    };
     shared::edit(&path, merged).map_err(|error| {
         OpError::failed(format!("{}: {error}; it was not changed", path.display()))
             .hint("KUBECONFIG=… ktcw-vm kubeconfig --merge")

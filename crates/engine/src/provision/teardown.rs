@@ -130,7 +130,7 @@ mod tests {
         let (name, key) = (&plan.cluster, Secret::new("KEY"));
         let remove = |ca: &str| KubeconfigContext { path: &path, name: name.clone(), ca: ca.to_owned() }.remove();
         let credentials = kubeconfig::Credentials { ca: "CA", cert: "CERT", key: &key };
-        let merged = kubeconfig::merge("", admin, credentials, true).expect("merged");
+        let merged = kubeconfig::merge("", admin, credentials, kubeconfig::CurrentContext::Switch).expect("merged");
         std::fs::write(&path, merged.expose()).expect("written");
         assert!(!remove("another CA").expect("read"), "a cluster of the same name");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), merged.expose());

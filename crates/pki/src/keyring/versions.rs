@@ -49,17 +49,21 @@ impl Keyring {
     /// # Errors
     /// [`PkiError::File`] if a copy cannot be written.
     pub fn keep_edited_certs(&self, certs: &[CertPlan], now: Timestamp) -> Result<Vec<(PathBuf, PathBuf)>, PkiError> {
-        let differs =
-            |finding: &Finding| !finding.problem.is_warning() && !matches!(finding.problem, CertificateProblem::Expired { .. });
-        let is_edited = |plan: &&CertPlan| {
-            let Some(pem) = self.item(&PkiItem::Cert { id: plan.id.clone() }).map(Secret::expose) else { return false };
-            let has_our_lifetime = check::row(&plan.id, plan.ca, None, pem, now).is_ok_and(|row| {
-                row.not_after == row.not_before + BACK_DATED + Lifetimes::default().leaf
-                    || self.ca_pem(plan.ca).and_then(check::not_after) == Some(row.not_after)
-            });
-            !has_our_lifetime || self.check_cert(plan, pem, now).iter().any(differs)
-        };
-        certs.iter().filter(is_edited).map(|plan| keep_copy(Paths(&self.dir).cert(&plan.id))).collect()
+        let edited = certs.iter().filter(|plan| self.is_edited(plan, now));
+        edited.map(|plan| keep_copy(Paths(&self.dir).cert(&plan.id))).collect()
+    }
+
+    /// Whether the stored certificate is one that we cannot have issued.
+    fn is_edited(&self, plan: &CertPlan, now: Timestamp) -> bool {
+        let Some(pem) = self.cert_of(plan).map(Secret::expose) else { return false };
+        !self.has_our_lifetime(plan, pem, now) || self.check_cert(plan, pem, now).iter().any(differs_from_plan)
+    }
+
+    /// Whether a certificate has the default lifetime, or expires with its CA.
+    fn has_our_lifetime(&self, plan: &CertPlan, pem: &str, now: Timestamp) -> bool {
+        let Ok(row) = check::row(&plan.id, plan.ca, None, pem, now) else { return false };
+        row.not_after == row.not_before + BACK_DATED + Lifetimes::default().leaf
+            || self.ca_pem(plan.ca).and_then(check::not_after) == Some(row.not_after)
     }
 
     /// Like [`Keyring::keep_edited_certs`], for the host's kubeconfigs in which [`Keyring::ensure`] would replace more than a certificate.
@@ -69,7 +73,8 @@ impl Keyring {
     pub fn keep_edited_kubeconfigs(&self, plans: &[KubeconfigPlan]) -> Result<Vec<(PathBuf, PathBuf)>, PkiError> {
         let mut kept = Vec::new();
         for plan in plans.iter().filter(|plan| plan.node.is_none()) {
-            let (path, ours) = (Paths(&self.dir).kubeconfig(&plan.id), self.item(&PkiItem::Kubeconfig { id: plan.id.clone() }));
+            let path = Paths(&self.dir).kubeconfig(&plan.id);
+            let ours = self.item(&PkiItem::Kubeconfig { id: plan.id.clone() });
             if let Some((ours, existing)) = ours.zip(if_exists(files::read_secret(&path))?)
                 && kubeconfig::has_edited_entries(existing.expose(), ours.expose())
             {
@@ -80,11 +85,18 @@ impl Keyring {
     }
 }
 
+/// Whether a finding has another cause than the passing of time.
+fn differs_from_plan(finding: &Finding) -> bool {
+    !finding.problem.is_warning() && !matches!(finding.problem, CertificateProblem::Expired { .. })
+}
+
 /// Copies a file to `FILE.edited`, or else to `FILE.edited.2` and so on, with its mode. Returns both paths.
 fn keep_copy(path: PathBuf) -> Result<(PathBuf, PathBuf), PkiError> {
-    let failed = |source| FileError::Io { action: "copy", path: path.clone(), source };
-    let (mode, text) = (path.metadata().map_err(failed)?.mode() & 0o777, files::read_text(&path)?);
-    let (mut copy, mut number) = (path.with_added_extension("edited"), 1);
+    let metadata = path.metadata().map_err(|source| FileError::Io { action: "copy", path: path.clone(), source })?;
+    let mode = metadata.mode() & 0o777;
+    let text = files::read_text(&path)?;
+    let mut copy = path.with_added_extension("edited");
+    let mut number = 1;
     // An interrupted command may have made the copy already.
     while if_exists(files::read_text(&copy))?.is_some_and(|earlier| earlier != text) {
         number += 1;

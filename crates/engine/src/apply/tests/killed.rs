@@ -160,7 +160,9 @@ impl TestHost {
         std::fs::create_dir(path.parent().expect("a directory")).expect("made");
         std::fs::write(&path, THEIRS).expect("written");
         let credentials = Credentials { ca, cert: &pair.cert, key: &pair.key };
-        let merged = |there: &str| kubeconfig::merge(there, admin, credentials, true).map(Some).map_err(|e| e.to_string());
+        let merged = |there: &str| {
+            kubeconfig::merge(there, admin, credentials, kubeconfig::CurrentContext::Switch).map(Some).map_err(|e| e.to_string())
+        };
         assert!(shared::edit(&path, merged).expect("merged"));
         assert!(std::fs::read_to_string(&path).expect("there").contains("ktcw-lab"));
     }
