@@ -109,6 +109,8 @@ impl Component {
         }
     }
 
+    /// The values of an argument with which the cluster still works, and what would happen with any other value. Returns `None`
+    /// if the argument is not restricted.
     fn rule(self, name: &str) -> Option<(Accepted, &'static str)> {
         use Accepted::{ListWith, Nothing, OneOf, OwnFile};
         use Component::{Apiserver, ControllerManager, Etcd, KubeProxy, Kubelet, Scheduler};

@@ -25,11 +25,11 @@ pub struct Membership {
 /// A node being removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaving {
-    /// Its VM and disks may still exist.
+    /// The node's name. Its VM and disks may still exist.
     pub node: NodeName,
     /// Whether it runs the control plane.
     pub control_plane: bool,
-    /// Continue even if its pods cannot be evicted in time.
+    /// Whether the removal continues even if its pods cannot be evicted in time.
     pub force: bool,
 }
 
@@ -62,8 +62,8 @@ impl Membership {
     }
 }
 
-/// Maximum number of nodes with this role. An address is reserved for each.
-fn slots(role: Role) -> u8 {
+/// The maximum number of nodes with this role. An address is reserved for each.
+pub(super) fn slots(role: Role) -> u8 {
     match role {
         Role::Controller => MAX_ETCD,
         Role::Worker => MAX_WORKERS,
@@ -73,12 +73,20 @@ fn slots(role: Role) -> u8 {
 impl ClusterSpec {
     /// All nodes with this role, in order.
     pub fn nodes_of(&self, role: Role) -> Vec<NodeName> {
-        let count = match role {
+        let names = (0..slots(role)).map(|index| NodeName::new(role, index));
+        names.filter(|name| !self.membership.gaps.contains(name)).take(self.count_of(role).into()).collect()
+    }
+
+    /// The number of nodes with this role.
+    pub(super) fn count_of(&self, role: Role) -> u8 {
+        match role {
             Role::Controller => self.etcd,
             Role::Worker => self.workers,
-        };
-        let exists = |name: &NodeName| !self.membership.gaps.contains(name);
-        (0..slots(role)).map(|index| NodeName::new(role, index)).filter(exists).take(count.into()).collect()
+        }
+    }
+
+    fn leaving_node(&self) -> Option<&NodeName> {
+        self.membership.leaving.as_ref().map(|leaving| &leaving.node)
     }
 
     /// The nodes that run etcd, in order. Includes one that is joining, but not one that is being removed.
@@ -105,8 +113,9 @@ impl ClusterSpec {
         let may_fill_gaps = role == Role::Worker || self.control_planes == self.etcd;
         if may_fill_gaps {
             for _ in current..count {
-                let first = spec.membership.gaps.iter().position(|gap| gap.role() == role);
-                first.map(|at| spec.membership.gaps.remove(at));
+                if let Some(first) = spec.membership.gaps.iter().position(|gap| gap.role() == role) {
+                    spec.membership.gaps.remove(first);
+                }
             }
         }
         if role == Role::Controller && self.control_planes == self.etcd {
@@ -118,7 +127,7 @@ impl ClusterSpec {
         Ok(spec)
     }
 
-    /// `wanted`, with the nodes that this cluster keeps under their present names.
+    /// Returns `wanted`, with the nodes that this cluster keeps under their present names.
     pub(super) fn resized(&self, wanted: &ClusterSpec) -> Result<ClusterSpec, String> {
         let sized = self.sized(Role::Controller, wanted.etcd)?.sized(Role::Worker, wanted.workers)?;
         Ok(ClusterSpec { membership: sized.membership, ..wanted.clone() })
@@ -129,10 +138,10 @@ impl ClusterSpec {
     /// # Errors
     /// A message for the user if the cluster has the maximum number of such nodes, or no free name for another one.
     pub fn with_one_more(&self, role: Role) -> Result<ClusterSpec, String> {
-        let current = self.nodes_of(role).len();
-        let full = || format!("a cluster has at most {} {role}s", slots(role));
-        let count = u8::try_from(current + 1).ok().filter(|count| *count <= slots(role)).ok_or_else(full)?;
-        self.sized(role, count)
+        match u8::try_from(self.nodes_of(role).len() + 1) {
+            Ok(count) if count <= slots(role) => self.sized(role, count),
+            _ => Err(format!("a cluster has at most {} {role}s", slots(role))),
+        }
     }
 
     /// Starts the removal of a node, which may still be joining.
@@ -217,57 +226,71 @@ impl ClusterSpec {
         self.membership_steps_to(target).into_iter().map(|step| step.with_placement_of(target)).collect()
     }
 
+    /// The steps of [`ClusterSpec::steps_to`], before they get the placement of `target`.
     fn membership_steps_to(&self, target: &ClusterSpec) -> Vec<ClusterSpec> {
-        let mut steps = Vec::new();
-        let mut current = self.clone();
-        let leaving = |spec: &ClusterSpec| spec.membership.leaving.as_ref().map(|leaving| leaving.node.clone());
-        if self.membership.joining.is_some() && self.membership.joining == leaving(target) {
+        let cancels_addition = self.membership.joining.is_some() && self.membership.joining.as_ref() == target.leaving_node();
+        if cancels_addition {
             return vec![target.clone()];
         }
-        let continues_removal = leaving(self).is_some() && leaving(self) == leaving(target);
+        let mut steps = Vec::new();
+        let mut current = self.clone();
+        let continues_removal = self.leaving_node().is_some() && self.leaving_node() == target.leaving_node();
         if continues_removal {
             // `force` may be set now.
             current.membership.leaving.clone_from(&target.membership.leaving);
         }
+        // Finish the change that has begun.
         if current.membership.is_changing() {
             steps.push(current.clone());
             current = current.settled();
         }
-        if !continues_removal && leaving(target).is_some() {
+        if !continues_removal && target.leaving_node().is_some() {
             steps.push(target.clone());
             return steps;
         }
         let existing = current.controllers();
-        let new: Vec<NodeName> = target.controllers().into_iter().filter(|node| !existing.contains(node)).collect();
-        for (i, node) in new.iter().enumerate() {
-            let Ok(mut next) = current.with_one_more(Role::Controller) else { break };
-            next.membership.joining = Some(node.clone());
-            next.control_planes = target.control_planes.min(next.etcd);
-            if i + 1 == new.len() {
-                // The last step also adds the workers.
-                let membership = Membership { gaps: target.membership.gaps.clone(), ..next.membership };
-                next = ClusterSpec { membership, ..target.clone() };
-            }
-            steps.push(next.clone());
-            current = next.settled();
-        }
-        if new.is_empty() {
-            let membership = Membership { gaps: target.membership.gaps.clone(), ..current.membership.clone() };
-            let last = ClusterSpec { membership, ..target.clone() }.with_placement_of(target);
+        let new_controllers: Vec<NodeName> = target.controllers().into_iter().filter(|node| !existing.contains(node)).collect();
+        if new_controllers.is_empty() {
+            let last = target.with_members_of(&current).with_placement_of(target);
             if steps.is_empty() || last != current {
                 steps.push(last);
             }
+        } else {
+            steps.extend(current.steps_adding(&new_controllers, target));
         }
         steps
     }
 
-    /// Checks that `membership`, as read from a file, fits the node counts. `None`: it does.
+    /// One step for each new controller, in which it joins etcd. The last step also makes all other changes of `target`, such as
+    /// adding workers.
+    fn steps_adding(&self, controllers: &[NodeName], target: &ClusterSpec) -> Vec<ClusterSpec> {
+        let mut steps = Vec::new();
+        let mut current = self.clone();
+        for (index, node) in controllers.iter().enumerate() {
+            let Ok(mut next) = current.with_one_more(Role::Controller) else { break };
+            next.membership.joining = Some(node.clone());
+            next.control_planes = target.control_planes.min(next.etcd);
+            if index + 1 == controllers.len() {
+                next = target.with_members_of(&next);
+            }
+            current = next.settled();
+            steps.push(next);
+        }
+        steps
+    }
+
+    /// This specification with its own gaps, but with the joined, joining and leaving nodes of `other`.
+    fn with_members_of(&self, other: &ClusterSpec) -> ClusterSpec {
+        let membership = Membership { gaps: self.membership.gaps.clone(), ..other.membership.clone() };
+        ClusterSpec { membership, ..self.clone() }
+    }
+
+    /// Checks that `membership`, as read from a file, is consistent and fits the node counts. Returns the first problem, if any.
     pub(super) fn membership_problem(&self) -> Option<String> {
         let Membership { gaps, joined, joining, leaving } = &self.membership;
         let controllers = self.controllers();
-        let ordered = |names: &[NodeName]| names.windows(2).all(|pair| pair[0] < pair[1]);
         for role in [Role::Controller, Role::Worker] {
-            let count = if role == Role::Controller { self.etcd } else { self.workers };
+            let count = self.count_of(role);
             let nodes = self.nodes_of(role);
             if nodes.len() != usize::from(count) {
                 return Some(format!("there are too few names for {count} {role}s"));
@@ -276,7 +299,7 @@ impl ClusterSpec {
                 return Some(format!("there is a gap after the last {role}"));
             }
         }
-        if !ordered(gaps) || !ordered(joined) {
+        if !gaps.is_sorted_by(|a, b| a < b) || !joined.is_sorted_by(|a, b| a < b) {
             return Some("a list of nodes is not sorted".to_owned());
         }
         if joined.iter().chain(joining).any(|node| !controllers.contains(node)) {

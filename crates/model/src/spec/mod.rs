@@ -45,7 +45,7 @@ pub const BASE_DISK_GIB: u64 = 10;
 /// A validated cluster specification. Every field is within its range, so later code does not check again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
-    /// Set by `--cluster`. The default is `ktcw`.
+    /// The cluster's name, set by `--cluster`. The default is `ktcw`.
     pub name: ClusterName,
     /// Number of etcd members, 1–7. Each runs on its own controller. Even numbers result only from adding or removing a node.
     pub etcd: u8,
@@ -60,7 +60,7 @@ pub struct ClusterSpec {
     pub vms: VmSpec,
     /// What the user asked for. The plan records which accelerator was chosen.
     pub accel: AccelChoice,
-    /// For emulated VMs. `None`: choose one that suits the host.
+    /// The time dilation of emulated VMs. If it is `None`, one is chosen that suits the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_dilation: Option<Dilation>,
     /// Guest kernel to boot instead of the image's.
@@ -82,9 +82,9 @@ pub struct ClusterSpec {
 /// Address ranges of the cluster. They never overlap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// VM network, a /24. `None`: choose a free one.
+    /// The VM network, a /24. If it is `None`, a free one is chosen.
     pub subnet: Option<Ipv4Net>,
-    /// No access to other networks, not even through NAT.
+    /// Whether the VMs have no access to other networks, not even through NAT.
     pub isolated: bool,
     /// Pod addresses, a /16. Each worker gets a /24 of it.
     pub pod_cidr: Ipv4Net,
@@ -107,7 +107,8 @@ pub enum Cni {
 }
 
 impl Cni {
-    /// If not, Nodes become Ready and add-ons start only after the user has installed a plugin, so no command may wait for that.
+    /// Whether ktcw-vm sets up the pod network. If not, Nodes become Ready and add-ons start only after the user has installed a
+    /// plugin, so no command may wait for that.
     pub fn is_built_in(&self) -> bool {
         *self == Cni::Bridge
     }
@@ -157,6 +158,6 @@ pub struct KernelSpec {
     pub path: PathBuf,
     /// Its initial ramdisk. `None`: it boots without one.
     pub initrd: Option<PathBuf>,
-    /// Appended to the kernel command line.
+    /// Arguments that are appended to the kernel command line.
     pub args: Option<String>,
 }

@@ -8,9 +8,9 @@ use std::fmt;
 /// Accepts `[a-z][a-z0-9-]{0,30}`, not ending in `-`.
 fn label(text: &str, what: &str, example: &str) -> Result<String, String> {
     let mut chars = text.chars();
-    let first = chars.next().is_some_and(|c| c.is_ascii_lowercase());
-    let rest = chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    if first && rest && text.len() <= 31 && !text.ends_with('-') {
+    let starts_with_letter = chars.next().is_some_and(|c| c.is_ascii_lowercase());
+    let rest_is_valid = chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    if starts_with_letter && rest_is_valid && text.len() <= 31 && !text.ends_with('-') {
         return Ok(text.to_owned());
     }
     let shown: String = text.chars().take(40).collect();
@@ -156,22 +156,23 @@ impl NodeName {
     /// A message for the user if the role is unknown, or if the index is missing, above 255 or has leading zeros.
     /// For a likely typo, it suggests a name.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        Self::parse_exact(text).ok_or_else(|| {
             let shown: String = text.chars().take(40).collect();
             let suggestion = Self::closest(text).map_or_else(String::new, |name| format!("; did you mean {name}?"));
             format!("{shown:?} is not a node name; accepted: controller-<n> or worker-<n>{suggestion}")
-        };
-        let (role, index) = text.split_once('-').ok_or_else(wrong)?;
+        })
+    }
+
+    /// The inverse of `Display`. It accepts no other spelling of the index, such as `01` or `+1`.
+    fn parse_exact(text: &str) -> Option<Self> {
+        let (role, digits) = text.split_once('-')?;
         let role = match role {
             "controller" => Role::Controller,
             "worker" => Role::Worker,
-            _ => return Err(wrong()),
+            _ => return None,
         };
-        let number: u8 = index.parse().map_err(|_| wrong())?;
-        if number.to_string() != index {
-            return Err(wrong());
-        }
-        Ok(Self::new(role, number))
+        let index: u8 = digits.parse().ok()?;
+        (index.to_string() == digits).then(|| Self::new(role, index))
     }
 
     /// The name to suggest for a mistyped role or a missing dash.

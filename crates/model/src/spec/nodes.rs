@@ -24,7 +24,7 @@ pub struct NodeSettings {
 /// A taint in the form that the API uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taint {
-    /// Has the syntax of a label's key, such as `example.org/gpu`.
+    /// The taint's key. It has the syntax of a label's key, such as `example.org/gpu`.
     pub key: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) value: String,
@@ -33,6 +33,11 @@ pub struct Taint {
 }
 
 impl Taint {
+    /// Whether one of `others` has the same key and effect. The API refuses two such taints on a Node.
+    fn conflicts_with(&self, others: &[Taint]) -> bool {
+        others.iter().any(|other| other.key == self.key && other.effect == self.effect)
+    }
+
     /// Parses `KEY[=VALUE]:EFFECT`, as `kubectl taint` does.
     pub(crate) fn parse(text: &str) -> Option<Taint> {
         let (label, effect) = text.split_once(':')?;
@@ -42,18 +47,51 @@ impl Taint {
     }
 }
 
-/// Source: "Syntax and character set" in Kubernetes' documentation of labels.
+/// Whether a key and a value form a valid label. Source: "Syntax and character set" in Kubernetes' documentation of labels.
 fn is_label(key: &str, value: &str) -> bool {
-    let is_word = |word: &str, punctuation: &[char]| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(&c);
-        (1..=63).contains(&word.len()) && word.chars().all(is_allowed) && word.trim_matches(punctuation) == word
+    let is_valid_key = match key.split_once('/') {
+        Some((domain, name)) => is_domain(domain) && is_label_name(name),
+        None => is_label_name(key),
     };
-    let is_name = |name| is_word(name, &['-', '_', '.']);
-    let is_domain = |domain: &str| {
-        domain.len() <= 253 && domain == domain.to_lowercase() && domain.split('.').all(|part| is_word(part, &['-']))
-    };
-    key.split_once('/').map_or(is_name(key), |(domain, name)| is_domain(domain) && is_name(name))
-        && (value.is_empty() || is_name(value))
+    is_valid_key && (value.is_empty() || is_label_name(value))
+}
+
+fn is_label_name(name: &str) -> bool {
+    is_word(name, &['-', '_', '.'])
+}
+
+fn is_domain(domain: &str) -> bool {
+    domain.len() <= 253 && domain == domain.to_lowercase() && domain.split('.').all(|part| is_word(part, &['-']))
+}
+
+/// Whether `word` has 1 to 63 letters, digits and characters of `punctuation`, and no punctuation at either end.
+fn is_word(word: &str, punctuation: &[char]) -> bool {
+    let has_only_allowed = word.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(&c));
+    (1..=63).contains(&word.len()) && has_only_allowed && word.trim_matches(punctuation) == word
+}
+
+impl NodeSettings {
+    /// A message for each invalid label, and for each taint that is invalid or repeated.
+    fn problems(&self) -> Vec<String> {
+        let mut messages = Vec::new();
+        for (key, value) in self.labels.iter().filter(|(key, value)| !is_label(key, value)) {
+            messages
+                .push(format!("{key:?} = {value:?} is not a valid label; accepted: for example \"example.org/disk\" = \"ssd\""));
+        }
+        let mut taints: Vec<Taint> = Vec::new();
+        for text in self.taints.iter().flatten() {
+            match Taint::parse(text) {
+                None => messages.push(format!(
+                    "{text:?} is not a taint; accepted: KEY[=VALUE]:EFFECT, with NoSchedule, PreferNoSchedule or NoExecute"
+                )),
+                Some(taint) if taint.conflicts_with(&taints) => {
+                    messages.push(format!("{text:?} has the same key and effect as another taint"))
+                }
+                Some(taint) => taints.push(taint),
+            }
+        }
+        messages
+    }
 }
 
 impl ClusterSpec {
@@ -67,12 +105,12 @@ impl ClusterSpec {
     pub fn runs(&self, node: &NodeName, component: Component) -> bool {
         let is_leaving_control_plane =
             self.membership.leaving.iter().any(|leaving| leaving.node == *node && leaving.control_plane);
-        let (worker, control_plane) =
-            (node.role() == Role::Worker, is_leaving_control_plane || self.control_plane_nodes().contains(node));
+        let worker = node.role() == Role::Worker;
+        let control_plane = is_leaving_control_plane || self.control_plane_nodes().contains(node);
         match component {
             Component::Etcd => !worker,
             Component::Apiserver | Component::ControllerManager | Component::Scheduler => control_plane,
-            Component::Kubelet => worker || control_plane && self.settings.controller_kubelet,
+            Component::Kubelet => worker || (control_plane && self.settings.controller_kubelet),
             Component::KubeProxy => worker || control_plane,
         }
     }
@@ -88,27 +126,39 @@ impl ClusterSpec {
         self.settings.arg(Component::Kubelet, name).into_iter().flat_map(|list| list.split(',')).map(str::trim)
     }
 
-    /// On a single computer, each node is a zone of its own: it can fail alone, and pods that must spread over zones can be scheduled.
+    /// The labels of a node: our defaults, overridden by the kubelet's `--node-labels`, the node's group and the node's own
+    /// settings.
+    ///
+    /// On a single computer, each node is a zone of its own: it can fail alone, and pods that must spread over zones can be
+    /// scheduled.
     pub fn labels_of(&self, node: &NodeName) -> BTreeMap<String, String> {
-        let role = (node.role() == Role::Controller).then(|| (CONTROL_PLANE_ROLE.to_owned(), String::new()));
+        let mut labels = BTreeMap::new();
+        if node.role() == Role::Controller {
+            labels.insert(CONTROL_PLANE_ROLE.to_owned(), String::new());
+        }
         // An empty zone without room for pods would stop a hard spread over zones.
         let runs_pods = node.role() == Role::Worker || self.taints_of(node).is_empty();
-        let zone = (self.placement.is_none() && runs_pods).then(|| (ZONE.to_owned(), node.to_string()));
-        let of_kubelet = self.kubelet_list("node-labels").filter_map(|label| label.split_once('='));
-        let defaults = role.into_iter().chain(zone).chain(of_kubelet.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        defaults.chain(self.node_settings(node).flat_map(|settings| settings.labels.clone())).collect()
+        if self.placement.is_none() && runs_pods {
+            labels.insert(ZONE.to_owned(), node.to_string());
+        }
+        for (key, value) in self.kubelet_list("node-labels").filter_map(|label| label.split_once('=')) {
+            labels.insert(key.to_owned(), value.to_owned());
+        }
+        for settings in self.node_settings(node) {
+            labels.extend(settings.labels.clone());
+        }
+        labels
     }
 
     /// The taints configured for the node, or else for its group, or else kubeadm's taint for a controller.
-    /// Those in the kubelet's `--register-with-taints` are added.
+    /// The taints in the kubelet's `--register-with-taints` are added.
     pub fn taints_of(&self, node: &NodeName) -> Vec<Taint> {
         let default = Vec::from_iter((node.role() == Role::Controller).then(|| format!("{CONTROL_PLANE_ROLE}:NoSchedule")));
         let chosen = self.node_settings(node).filter_map(|settings| settings.taints.as_ref()).last();
         let all = chosen.unwrap_or(&default).iter().map(String::as_str).chain(self.kubelet_list("register-with-taints"));
-        // The API refuses two taints with the same key and effect.
         let mut taints: Vec<Taint> = Vec::new();
         for taint in all.filter_map(Taint::parse) {
-            if taints.iter().all(|other| (&other.key, &other.effect) != (&taint.key, &taint.effect)) {
+            if !taint.conflicts_with(&taints) {
                 taints.push(taint);
             }
         }
@@ -133,23 +183,7 @@ impl ClusterSpec {
             } else if !known.contains(name) {
                 messages.push(format!("there is no Node {name:?}; accepted: {}", known.join(", ")));
             }
-            for (key, value) in settings.labels.iter().filter(|(key, value)| !is_label(key, value)) {
-                messages.push(format!(
-                    "{key:?} = {value:?} is not a valid label; accepted: for example \"example.org/disk\" = \"ssd\""
-                ));
-            }
-            let mut seen = Vec::new();
-            for text in settings.taints.iter().flatten() {
-                match Taint::parse(text).map(|taint| (taint.key, taint.effect)) {
-                    None => messages.push(format!(
-                        "{text:?} is not a taint; accepted: KEY[=VALUE]:EFFECT, with NoSchedule, PreferNoSchedule or NoExecute"
-                    )),
-                    Some(taint) if seen.contains(&taint) => {
-                        messages.push(format!("{text:?} has the same key and effect as another taint"))
-                    }
-                    Some(taint) => seen.push(taint),
-                }
-            }
+            messages.extend(settings.problems());
         }
         messages.into_iter().map(|message| Problem { field: "nodes", message }).collect()
     }

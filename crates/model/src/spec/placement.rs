@@ -1,6 +1,7 @@
 //! Which physical host runs which node, for a cluster that does not run on this computer's own libvirt.
 //! A node never changes its host. To empty a host, new nodes are created elsewhere and its own nodes are removed.
 
+use super::membership::slots;
 use super::{ClusterSpec, HostName, MAX_ETCD, MAX_WORKERS, NodeName, RemovalError, Role, failure_tolerance};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -22,9 +23,9 @@ pub enum Strategy {
 /// The hosts of a cluster, and the host of each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// At most [`MAX_HOSTS`], including hosts that are being emptied.
+    /// The cluster's hosts. There are at most [`MAX_HOSTS`], including hosts that are being emptied.
     pub hosts: BTreeMap<HostName, PlacedHost>,
-    /// Includes a node that is being removed.
+    /// The host of each node, including a node that is being removed.
     pub nodes: BTreeMap<NodeName, HostName>,
     /// Largest IP packet between VMs, in bytes.
     pub mtu: u16,
@@ -35,6 +36,7 @@ pub struct Placement {
     pub(crate) size_to_keep: Option<Size>,
 }
 
+/// The numbers of controllers and of workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Size {
     pub etcd: u8,
@@ -46,9 +48,9 @@ pub(crate) struct Size {
 pub struct PlacedHost {
     /// The failure domain: hosts of one zone may fail together.
     pub zone: HostName,
-    /// Determines the host's address in the cluster's network. Below `MAX_HOSTS`.
+    /// The number that determines the host's address in the cluster's network. It is below `MAX_HOSTS`.
     pub(crate) slot: u8,
-    /// Only an active host gets new nodes.
+    /// Whether the host stays in the cluster. Only an active host gets new nodes.
     pub state: HostState,
 }
 
@@ -135,7 +137,8 @@ impl Placement {
         hosts.filter(|(_, host)| host.state == HostState::Active)
     }
 
-    /// etcd members go to the zone with the fewest of them. Workers go where most memory is left, once two zones have one.
+    /// Chooses the host for a new node. etcd members go to the zone with the fewest of them. Workers go where most memory is
+    /// left, once two zones have one.
     fn best_host(&self, role: Role, unallocated: &Unallocated) -> Option<HostName> {
         let zones: BTreeSet<&HostName> = self.staying(role).map(|(_, host)| &host.zone).collect();
         let must_spread = role == Role::Controller || zones.len() < 2;
@@ -150,7 +153,9 @@ impl Placement {
     /// The zone with too many etcd members, if any. A cluster on a single host makes no promise, so it has none.
     pub fn unsafe_zone(&self) -> Option<UnsafeZone> {
         let mut held: BTreeMap<&HostName, usize> = BTreeMap::new();
-        self.staying(Role::Controller).for_each(|(_, host)| *held.entry(&host.zone).or_default() += 1);
+        for (_, host) in self.staying(Role::Controller) {
+            *held.entry(&host.zone).or_default() += 1;
+        }
         let members = held.values().sum();
         let tolerated = failure_tolerance(members);
         let (zone, held) = held.into_iter().min_by_key(|(_, held)| Reverse(*held))?;
@@ -179,8 +184,8 @@ impl ClusterSpec {
 
     /// The nodes that still need a host. Empty for a cluster on this computer's own libvirt.
     pub fn unplaced_nodes(&self) -> Vec<NodeName> {
-        let is_unplaced = |node: &NodeName| self.placement.as_ref().is_some_and(|placement| placement.host_of(node).is_none());
-        self.all_nodes().into_iter().filter(is_unplaced).collect()
+        let Some(placement) = &self.placement else { return Vec::new() };
+        self.all_nodes().into_iter().filter(|node| placement.host_of(node).is_none()).collect()
     }
 
     /// Chooses a host for every node that has none.
@@ -188,7 +193,8 @@ impl ClusterSpec {
     /// # Errors
     /// [`EvacuationError::NoOtherHost`] if a node needs a host and none is active.
     pub fn with_nodes_placed(&self, unallocated: &Unallocated) -> Result<ClusterSpec, EvacuationError> {
-        let (mut spec, mut unallocated) = (self.clone(), unallocated.clone());
+        let mut spec = self.clone();
+        let mut unallocated = unallocated.clone();
         let Some(placement) = &mut spec.placement else { return Ok(spec) };
         for node in self.unplaced_nodes() {
             let host = placement.best_host(node.role(), &unallocated).ok_or(EvacuationError::NoOtherHost)?;
@@ -229,7 +235,9 @@ impl ClusterSpec {
             && let Some(host) = placement.hosts.get_mut(host).filter(|host| host.state == HostState::Draining)
         {
             host.state = HostState::Active;
-            placement.size_to_keep.take_if(|_| placement.hosts.values().all(|host| host.state == HostState::Active));
+            if placement.hosts.values().all(|host| host.state == HostState::Active) {
+                placement.size_to_keep = None;
+            }
         }
         spec
     }
@@ -239,20 +247,29 @@ impl ClusterSpec {
     /// Lost nodes go first, because etcd accepts no new member while another one is unreachable. A node that still works goes
     /// only after its replacement has joined, so that the cluster survives another failure meanwhile.
     pub fn next_move(&self) -> Option<Move> {
-        let placement = self.placement.as_ref()?;
-        let size = placement.size_to_keep?;
-        let in_state = |role: Role, state: HostState| {
-            self.nodes_of(role).into_iter().find(|node| placement.host_of(node).is_some_and(|(_, host)| host.state == state))
-        };
-        if let Some(lost) = [Role::Worker, Role::Controller].into_iter().find_map(|role| in_state(role, HostState::Lost)) {
-            return Some(Move::Remove(lost));
+        let size = self.placement.as_ref()?.size_to_keep?;
+        for role in [Role::Worker, Role::Controller] {
+            if let Some(lost) = self.first_node_on_host_in(HostState::Lost, role) {
+                return Some(Move::Remove(lost));
+            }
         }
-        let roles = [(Role::Controller, self.etcd, size.etcd, MAX_ETCD), (Role::Worker, self.workers, size.workers, MAX_WORKERS)];
-        roles.into_iter().find_map(|(role, count, wanted, maximum)| match in_state(role, HostState::Draining) {
-            Some(node) if count > wanted || count == maximum => Some(Move::Remove(node)),
+        self.next_move_of(Role::Controller, size.etcd).or_else(|| self.next_move_of(Role::Worker, size.workers))
+    }
+
+    /// The next change that takes the nodes of one role off the draining hosts, and leaves `wanted` of them. A node is removed once
+    /// its replacement exists, or first if the cluster has no room for one more.
+    fn next_move_of(&self, role: Role, wanted: u8) -> Option<Move> {
+        let count = self.count_of(role);
+        match self.first_node_on_host_in(HostState::Draining, role) {
+            Some(node) if count > wanted || count == slots(role) => Some(Move::Remove(node)),
             Some(_) => Some(Move::Add(role)),
             None => (count < wanted).then_some(Move::Add(role)),
-        })
+        }
+    }
+
+    fn first_node_on_host_in(&self, state: HostState, role: Role) -> Option<NodeName> {
+        let placement = self.placement.as_ref()?;
+        self.nodes_of(role).into_iter().find(|node| placement.host_of(node).is_some_and(|(_, host)| host.state == state))
     }
 
     /// The specification after all moves, with the emptied hosts still in it.

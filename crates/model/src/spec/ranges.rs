@@ -22,7 +22,7 @@ const fn numeric(field: &'static str, default: u64, low: u64, high: u64, unit: &
     NumericSetting { field, default, low, high, unit }
 }
 
-// Also used for the JSON schema of the config file.
+// Each setting has its field, default, minimum, maximum and unit. They are also used for the JSON schema of the config file.
 pub(super) const WORKERS: NumericSetting = numeric("workers", 2, 0, MAX_WORKERS as u64, "");
 pub(super) const CONTROLLER_MEMORY: NumericSetting = numeric("controller-mem", 2048, 768, 65536, " MiB");
 pub(super) const WORKER_MEMORY: NumericSetting = numeric("worker-mem", 1024, 512, 65536, " MiB");
@@ -39,10 +39,12 @@ pub(super) const ETCD_SIZES: &str = "1, 3, 5 or 7";
 
 /// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
 pub fn accepted(field: &str) -> String {
-    match (NUMERIC_SETTINGS.iter().find(|setting| setting.field == field), field) {
-        (Some(setting), _) => setting.accepted(),
-        (None, "etcd") => ETCD_SIZES.to_owned(),
-        (None, "control-planes") => format!("1 to {MAX_ETCD}, and at most the number of etcd members"),
+    if let Some(setting) = NUMERIC_SETTINGS.iter().find(|setting| setting.field == field) {
+        return setting.accepted();
+    }
+    match field {
+        "etcd" => ETCD_SIZES.to_owned(),
+        "control-planes" => format!("1 to {MAX_ETCD}, and at most the number of etcd members"),
         _ => "a whole number, for example 3".to_owned(),
     }
 }

@@ -177,7 +177,8 @@ impl RawSpec {
     }
 }
 
-/// The settings of an existing cluster, as defaults for flags that are not repeated. Not its `Settings`: `validate_existing` keeps those.
+/// The settings of an existing cluster, as defaults for flags that are not repeated. Its `Settings` are left out, because
+/// `validate_existing` keeps those.
 impl From<&ClusterSpec> for RawSpec {
     fn from(spec: &ClusterSpec) -> RawSpec {
         let ClusterSpec {
@@ -226,7 +227,7 @@ impl From<&ClusterSpec> for RawSpec {
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 #[error("line {line}: {message}")]
 pub struct ConfigError {
-    /// 1-based; 0 if unknown.
+    /// The line number, starting at 1. It is 0 if the line is unknown.
     pub line: usize,
     /// What is wrong, without the file's name or the line number.
     pub message: String,
@@ -237,42 +238,49 @@ pub struct ConfigError {
 pub fn parse_config(text: &str) -> (RawSpec, Vec<ConfigError>) {
     let table: BTreeMap<toml::Spanned<String>, toml::Value> = match toml::from_str(text) {
         Ok(table) => table,
-        Err(error) => {
-            let line = error.span().map_or(0, |span| line_at(text, span.start));
-            let mut message = error.message().to_owned();
-            if error.span().and_then(|span| text.get(span)) == Some("etcd") {
-                message.push_str("; with a table [etcd], write `members = N` in it instead of `etcd = N`");
-            }
-            return (RawSpec::default(), vec![ConfigError { line, message }]);
-        }
+        Err(error) => return (RawSpec::default(), vec![syntax_error(text, &error)]),
     };
     let mut errors = Vec::new();
-    let mut good = toml::Table::new();
+    let mut valid = toml::Table::new();
     let mut etcd_table = None;
     for (key, mut value) in table {
-        if let ("etcd", toml::Value::Table(etcd)) = (key.get_ref().as_str(), &mut value) {
+        let line = line_at(text, key.span().start);
+        let key = key.into_inner();
+        // `etcd` is either the number of members, or a table that has this number as `members`.
+        if key == "etcd"
+            && let toml::Value::Table(etcd) = &mut value
+        {
             let members = etcd.remove("members");
             match etcd.clone().try_into() {
                 Ok(table) => etcd_table = Some(table),
-                Err(error) => {
-                    errors.push(ConfigError { line: line_at(text, key.span().start), message: error.message().to_owned() })
-                }
+                Err(error) => errors.push(ConfigError { line, message: error.message().to_owned() }),
             }
             let Some(members) = members else { continue };
             value = members;
         }
-        let one = toml::Table::from_iter([(key.get_ref().clone(), value)]);
-        match one.clone().try_into::<RawSpec>() {
-            Ok(_) => good.extend(one),
+        // Each key is parsed on its own, because the parser stops at the first error.
+        let setting = toml::Table::from_iter([(key.clone(), value)]);
+        match setting.clone().try_into::<RawSpec>() {
+            Ok(_) => valid.extend(setting),
             Err(error) => {
                 // The TOML parser says "expected u64", which means little to users.
-                let message = error.message().replace("expected u64", &format!("expected {}", accepted(key.get_ref())));
-                errors.push(ConfigError { line: line_at(text, key.span().start), message });
+                let message = error.message().replace("expected u64", &format!("expected {}", accepted(&key)));
+                errors.push(ConfigError { line, message });
             }
         }
     }
     errors.sort_by_key(|error| error.line);
-    (RawSpec { etcd_table, ..good.try_into().unwrap_or_default() }, errors)
+    (RawSpec { etcd_table, ..valid.try_into().unwrap_or_default() }, errors)
+}
+
+/// Describes why `text` is not TOML. A likely cause is that it has both `etcd = N` and a table `[etcd]`.
+fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
+    let line = error.span().map_or(0, |span| line_at(text, span.start));
+    let mut message = error.message().to_owned();
+    if error.span().and_then(|span| text.get(span)) == Some("etcd") {
+        message.push_str("; with a table [etcd], write `members = N` in it instead of `etcd = N`");
+    }
+    ConfigError { line, message }
 }
 
 /// The line (1-based) that sets `key`, for problems found after parsing.
@@ -282,8 +290,8 @@ pub fn line_of(text: &str, key: &str) -> Option<usize> {
     Some(line_at(text, key.span().start))
 }
 
-fn line_at(text: &str, at: usize) -> usize {
-    text[..at.min(text.len())].matches('\n').count() + 1
+fn line_at(text: &str, offset: usize) -> usize {
+    text[..offset.min(text.len())].matches('\n').count() + 1
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::ranges::{CONTROLLER_MEMORY, CPUS, ETCD_DISK, NumericSetting, ROOT_DIS
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
 use serde_json::{Map, Value, json};
 
-/// Printed by `ktcw-vm plan --config-schema`.
+/// The schema of `cluster.toml`. It is printed by `ktcw-vm plan --config-schema`.
 pub fn schema() -> schemars::Schema {
     let mut schema = schemars::schema_for!(RawSpec);
     let root = schema.ensure_object();
@@ -33,11 +33,11 @@ fn remove_null(property: &mut Map<String, Value>) {
     }
 }
 
-/// Constraints on the value of one key.
+/// The JSON Schema keywords that restrict the value of one key as `validate` does. The patterns for networks accept the private
+/// ranges 10/8, 172.16/12 and 192.168/16.
 fn constraints(key: &str) -> Map<String, Value> {
     const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
     const PRIVATE_172_PREFIX: &str = "172\\.(1[6-9]|2[0-9]|3[01])";
-    let within = |setting: &NumericSetting| json!({ "minimum": setting.low, "maximum": setting.high });
     let constraints = match key {
         "cluster" => json!({ "pattern": "^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", "maxLength": 31 }),
         "etcd" => {
@@ -69,6 +69,10 @@ fn constraints(key: &str) -> Map<String, Value> {
         _ => json!({}),
     };
     constraints.as_object().cloned().unwrap_or_default()
+}
+
+fn within(setting: &NumericSetting) -> Value {
+    json!({ "minimum": setting.low, "maximum": setting.high })
 }
 
 /// Constraints between keys.

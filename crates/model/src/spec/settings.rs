@@ -1,5 +1,5 @@
 //! Settings that `up` can also change on a running cluster: names of the API server, arguments and files of the Kubernetes components, and
-//! container registries. `RawSettings` types are tables of the config file; `Settings` is what a cluster stores.
+//! container registries. The `Raw…` types are tables of the config file; `Settings` is what a cluster stores.
 
 use super::problem::Problem;
 use super::{Component, NodeSettings};
@@ -32,7 +32,7 @@ pub struct Settings {
     /// Whether pods keep `imagePullPolicy: Always` even if their image is loaded.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_pull_policy: bool,
-    /// By the name of a node, `controllers` or `workers`.
+    /// Labels and taints, by the name of a node, `controllers` or `workers`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeSettings>,
     /// Additional packages and kernel modules for all nodes.
@@ -80,8 +80,15 @@ impl Settings {
 
     /// The DNS names and the addresses among `api_names`.
     pub(crate) fn api_sans(&self) -> (Vec<String>, Vec<Ipv4Addr>) {
-        let (ips, names): (Vec<&String>, Vec<&String>) = self.api_names.iter().partition(|name| name.parse::<Ipv4Addr>().is_ok());
-        (names.into_iter().cloned().collect(), ips.iter().filter_map(|ip| ip.parse().ok()).collect())
+        let mut names = Vec::new();
+        let mut ips = Vec::new();
+        for name in &self.api_names {
+            match name.parse() {
+                Ok(ip) => ips.push(ip),
+                Err(_) => names.push(name.clone()),
+            }
+        }
+        (names, ips)
     }
 }
 
@@ -106,14 +113,15 @@ impl Debian {
 
     /// A problem for each name that is not plain. Valid names need no quoting in a shell.
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "+-._".contains(c);
-        // For apt, a dash at the end means "remove".
-        let is_name = move |name: &str| {
-            name.starts_with(|c: char| c.is_ascii_alphanumeric()) && !name.ends_with('-') && name.chars().all(is_plain)
-        };
-        let invalid = self.packages.iter().chain(&self.modules).filter(move |name| !is_name(name));
+        let invalid = self.packages.iter().chain(&self.modules).filter(|name| !is_package_name(name));
         invalid.map(|name| Problem { field: "debian", message: format!("{name:?} is not the name of a package or module") })
     }
+}
+
+/// Whether `name` can be the name of a package or a module. It must not end in a dash, which means "remove" for apt.
+fn is_package_name(name: &str) -> bool {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "+-._".contains(c));
+    is_plain && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && !name.ends_with('-')
 }
 
 /// A file on the nodes that comes from the user's settings.
@@ -142,6 +150,16 @@ pub struct RawComponent {
     pub(crate) args: BTreeMap<String, ArgValue>,
     /// Files that the arguments refer to. The nodes have them in /etc/kubernetes/TABLE/, and those of etcd in /etc/etcd/files/.
     pub files: Vec<PathBuf>,
+}
+
+impl RawComponent {
+    fn value(&self, name: &str) -> Option<String> {
+        self.args.get(name).map(ToString::to_string)
+    }
+
+    fn number(&self, name: &str) -> Option<u32> {
+        self.value(name)?.parse().ok()
+    }
 }
 
 /// The value of an argument.
@@ -194,61 +212,89 @@ pub struct RawPullProxy {
 
 /// The arguments of a component as it gets them. Adds a problem for each that is invalid or would break the cluster.
 pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<Problem>) -> Vec<String> {
-    let mut reject = |message: String| problems.push(Problem { field: component.table(), message });
+    let field = component.table();
     let mut args = Vec::new();
     for (name, value) in &raw.args {
         let value = value.to_string();
-        let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_name) {
-            reject(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
-        } else if let Some(harm) = component.harm(name, &value) {
-            reject(format!("--{name}={} would break the cluster: {harm}", value.escape_debug()));
-        } else if let Some(why) = component.why_ignored(name) {
-            reject(format!("--{name} would have no effect: {why}"));
-        } else if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
-            // systemd and Podman would interpret the others.
-            reject(format!("the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"));
-        } else {
-            args.push(format!("--{name}={value}"));
+        match arg_problem(component, name, &value) {
+            Some(message) => problems.push(Problem { field, message }),
+            None => args.push(format!("--{name}={value}")),
         }
     }
-    conflict(component, raw).into_iter().for_each(|message| reject(message.to_owned()));
+    if let Some(message) = conflict(component, raw) {
+        problems.push(Problem { field, message: message.to_owned() });
+    }
     args
+}
+
+/// What is wrong with a single argument, if anything.
+fn arg_problem(component: Component, name: &str, value: &str) -> Option<String> {
+    if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_name_char) {
+        return Some(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
+    }
+    if let Some(harm) = component.harm(name, value) {
+        return Some(format!("--{name}={} would break the cluster: {harm}", value.escape_debug()));
+    }
+    if let Some(why) = component.why_ignored(name) {
+        return Some(format!("--{name} would have no effect: {why}"));
+    }
+    // systemd and Podman would interpret the other characters.
+    if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
+        return Some(format!(
+            "the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"
+        ));
+    }
+    None
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-'
 }
 
 /// What is wrong with a combination of arguments that are valid on their own.
 fn conflict(component: Component, raw: &RawComponent) -> Option<&'static str> {
-    let value = |name: &str| raw.args.get(name).map(ToString::to_string);
-    let number = |name, default: u32| value(name).and_then(|value| value.parse().ok()).unwrap_or(default);
-    let uses_webhook = value("authorization-mode").is_some_and(|modes| modes.contains("Webhook"));
     match component {
-        Component::Apiserver if uses_webhook && value("authorization-webhook-config-file").is_none() => Some(
-            "the mode Webhook also needs the argument authorization-webhook-config-file; without it, the API server would not start",
-        ),
-        Component::Apiserver
-            if value("service-account-signing-key-file").is_some() && value("service-account-key-file").is_none() =>
-        {
-            Some("a new signing key also needs service-account-key-file; without it, the API server would reject its own tokens")
-        }
-        Component::Etcd
-            if !(number("heartbeat-interval", 100).saturating_mul(5)..=50_000).contains(&number("election-timeout", 1000)) =>
-        {
-            Some(
-                "etcd would not start: election-timeout (default 1000) must be between 5 times heartbeat-interval (default 100) and 50000",
-            )
-        }
+        Component::Apiserver => apiserver_conflict(raw),
+        Component::Etcd => etcd_conflict(raw),
         _ => None,
     }
 }
 
-/// Checks the names of the optional add-ons. `existing`: those of the cluster, which stay.
+fn apiserver_conflict(raw: &RawComponent) -> Option<&'static str> {
+    let uses_webhook = raw.value("authorization-mode").is_some_and(|modes| modes.contains("Webhook"));
+    if uses_webhook && !raw.args.contains_key("authorization-webhook-config-file") {
+        return Some(
+            "the mode Webhook also needs the argument authorization-webhook-config-file; without it, the API server would not start",
+        );
+    }
+    if raw.args.contains_key("service-account-signing-key-file") && !raw.args.contains_key("service-account-key-file") {
+        return Some(
+            "a new signing key also needs service-account-key-file; without it, the API server would reject its own tokens",
+        );
+    }
+    None
+}
+
+fn etcd_conflict(raw: &RawComponent) -> Option<&'static str> {
+    let heartbeat_ms = raw.number("heartbeat-interval").unwrap_or(100);
+    let election_ms = raw.number("election-timeout").unwrap_or(1000);
+    if (heartbeat_ms.saturating_mul(5)..=50_000).contains(&election_ms) {
+        return None;
+    }
+    Some(
+        "etcd would not start: election-timeout (default 1000) must be between 5 times heartbeat-interval (default 100) and 50000",
+    )
+}
+
+/// Checks the names of the optional add-ons, and returns them in the order of the catalogue. The `existing` add-ons of a cluster
+/// stay.
 pub(super) fn addons(names: &[String], existing: &[String], problems: &mut Vec<Problem>) -> Vec<String> {
-    let mut reject = |message: String| problems.push(Problem { field: "addons", message });
     let known: Vec<&str> = crate::addons::optional().map(|addon| addon.name).collect();
     let wanted: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != "none").collect();
     for name in wanted.iter().filter(|name| !known.contains(name)) {
         let suggestion = did_you_mean(name, known.iter().copied());
-        reject(format!("there is no add-on {name:?}; accepted: none, {}{suggestion}", known.join(", ")));
+        let message = format!("there is no add-on {name:?}; accepted: none, {}{suggestion}", known.join(", "));
+        problems.push(Problem { field: "addons", message });
     }
     let stays = |name: &str| existing.iter().any(|existing| existing == name);
     known.into_iter().filter(|name| wanted.contains(name) || stays(name)).map(str::to_owned).collect()
@@ -256,14 +302,8 @@ pub(super) fn addons(names: &[String], existing: &[String], problems: &mut Vec<P
 
 /// Checks the names for the API server's certificate.
 pub(super) fn api_names(names: &[String], problems: &mut Vec<Problem>) -> Vec<String> {
-    let is_label = |label: &str| {
-        let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        (1..=63).contains(&label.len()) && label.chars().all(inner) && !label.starts_with('-') && !label.ends_with('-')
-    };
     for name in names {
-        let labels = name.strip_prefix("*.").unwrap_or(name);
-        let numeric = labels.chars().all(|c| c.is_ascii_digit() || c == '.');
-        if name.parse::<Ipv4Addr>().is_err() && (numeric || name.len() > 253 || !labels.split('.').all(is_label)) {
+        if name.parse::<Ipv4Addr>().is_err() && !is_dns_name(name) {
             let message = format!("{name:?} is not valid; accepted: a DNS name in lower case or an IPv4 address");
             problems.push(Problem { field: "api-name", message });
         }
@@ -272,6 +312,17 @@ pub(super) fn api_names(names: &[String], problems: &mut Vec<Problem>) -> Vec<St
     names.sort();
     names.dedup();
     names
+}
+
+/// Whether `name` is a DNS name in lower case, possibly with a leading `*.`. Digits and dots alone are a mistyped address.
+fn is_dns_name(name: &str) -> bool {
+    let labels = name.strip_prefix("*.").unwrap_or(name);
+    let is_numeric = labels.chars().all(|c| c.is_ascii_digit() || c == '.');
+    !is_numeric && name.len() <= 253 && labels.split('.').all(is_dns_label)
+}
+
+fn is_dns_label(label: &str) -> bool {
+    (1..=63).contains(&label.len()) && label.chars().all(is_name_char) && !label.starts_with('-') && !label.ends_with('-')
 }
 
 #[cfg(test)]

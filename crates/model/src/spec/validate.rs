@@ -22,99 +22,39 @@ pub fn validate(raw: &RawSpec) -> Result<ClusterSpec, Vec<Problem>> {
 /// their names.
 ///
 /// # Errors
-/// Those of [`validate()`]. Also a [`Problem`] if an argument changes that only a new cluster can get, if `controller-kubelet` is
+/// The problems of [`validate()`]. Also a [`Problem`] if an argument changes that only a new cluster can get, if `controller-kubelet` is
 /// switched off, if no name is free for a new node, or if the stored list of nodes is inconsistent.
 pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Result<ClusterSpec, Vec<Problem>> {
     let mut problems = Vec::new();
     let name = ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw"))
         .map_err(|message| problems.push(Problem { field: "cluster", message }))
         .ok();
-    let etcd = raw.etcd.unwrap_or(3);
-    let unchanged = existing.is_some_and(|existing| u64::from(existing.etcd) == etcd);
-    if etcd.is_multiple_of(2) && !unchanged || etcd == 0 || etcd > u64::from(MAX_ETCD) {
-        problems.push(Problem { field: "etcd", message: format!("{etcd} is not a valid member count; accepted: {ETCD_SIZES}") });
-    }
-    // Clamped so that an invalid --etcd does not cause a second problem here.
-    let possible = etcd.clamp(1, u64::from(MAX_ETCD));
-    let control_planes = raw.control_planes.unwrap_or(possible);
-    if control_planes == 0 || control_planes > possible {
-        problems.push(Problem {
-            field: "control-planes",
-            message: format!("{control_planes} is out of range; accepted: 1 to {possible} (at most one per etcd member)"),
-        });
-    }
-    let mut within = |setting: &NumericSetting, value: Option<u64>| {
-        let &NumericSetting { field, default, low, high, unit } = setting;
-        let value = value.unwrap_or(default);
-        if value < low || value > high {
-            let message = format!("{value}{unit} is out of range; accepted: {}", setting.accepted());
-            problems.push(Problem { field, message });
-        }
-        value
-    };
-    let workers = within(&WORKERS, raw.workers);
-    let controller_mem = within(&CONTROLLER_MEMORY, raw.controller_mem);
-    let worker_mem = within(&WORKER_MEMORY, raw.worker_mem);
-    let cpus = within(&CPUS, raw.cpus);
-    let etcd_disk = within(&ETCD_DISK, raw.etcd_disk);
-    let root_disk = within(&ROOT_DISK, raw.root_disk);
-    let volume_disk = within(&VOLUME_DISK, raw.volume_disk);
-    if within(&TIME_DILATION, raw.time_dilation) > 1 && raw.accel == Some(AccelChoice::Kvm) {
-        let message = "must be 1 with --accel kvm; only emulated VMs (--accel tcg) can have slower clocks".to_owned();
-        problems.push(Problem { field: "time-dilation", message });
-    }
-
-    let subnet = raw.subnet.as_deref().and_then(|text| cidr("subnet", text, 24, 24, &mut problems));
-    let pod_cidr = cidr("pod-cidr", raw.pod_cidr.as_deref().unwrap_or("10.244.0.0/16"), 16, 16, &mut problems);
-    let service_cidr = cidr("service-cidr", raw.service_cidr.as_deref().unwrap_or("10.96.0.0/16"), 12, 24, &mut problems);
-    problems.extend(overlaps(raw, existing, [subnet, pod_cidr, service_cidr]));
-    if raw.kernel.is_none() && raw.initrd.is_some() {
-        problems.push(Problem { field: "initrd", message: "needs --kernel (the image's kernel has its own initrd)".to_owned() });
-    }
-    if raw.kernel.is_none() && raw.kernel_args.is_some() {
-        let message = "needs --kernel (the image's kernel has its own command line)".to_owned();
-        problems.push(Problem { field: "kernel-args", message });
-    }
-    if let Some(args) = &raw.kernel_args
-        && (args.len() > 1024 || args.chars().any(|c| c.is_control() || !c.is_ascii()))
-    {
-        problems.push(Problem {
-            field: "kernel-args",
-            message: "accepted: up to 1024 printable ASCII characters on one line".to_owned(),
-        });
-    }
+    let etcd = etcd_members(raw, existing, &mut problems);
+    let control_planes = control_planes(raw, etcd, &mut problems);
+    let workers = within(&WORKERS, raw.workers, &mut problems);
+    let vms = vms(raw, &mut problems);
+    check_time_dilation(raw, &mut problems);
+    let network = network(raw, existing, &mut problems);
+    check_kernel(raw, &mut problems);
     let settings = settings(raw, existing.map(|existing| &existing.settings), &mut problems);
 
-    let (Some(name), Some(pod_cidr), Some(service_cidr), true) = (name, pod_cidr, service_cidr, problems.is_empty()) else {
+    let (Some(name), Some(network)) = (name, network) else { return Err(problems) };
+    if !problems.is_empty() {
         return Err(problems);
-    };
-    // The range checks above ensure that every number fits its type.
-    let small = |value: u64| u8::try_from(value).unwrap_or(u8::MAX);
+    }
     let spec = ClusterSpec {
         name,
-        etcd: small(etcd),
-        control_planes: small(control_planes),
-        workers: small(workers),
-        network: NetworkSpec {
-            subnet,
-            isolated: raw.isolated.unwrap_or(false),
-            pod_cidr,
-            service_cidr,
-            cni: raw.cni.unwrap_or_default(),
-        },
-        vms: VmSpec {
-            controller_mem_mib: u32::try_from(controller_mem).unwrap_or(u32::MAX),
-            worker_mem_mib: u32::try_from(worker_mem).unwrap_or(u32::MAX),
-            cpus: raw.cpus.map(|_| small(cpus)),
-            etcd_disk_gib: u16::try_from(etcd_disk).unwrap_or(u16::MAX),
-            root_disk_gib: u16::try_from(root_disk).unwrap_or(u16::MAX),
-            volume_disk_gib: u16::try_from(volume_disk).unwrap_or(u16::MAX),
-        },
+        // The range checks above ensure that every number fits its type.
+        etcd: u8::try_from(etcd).unwrap_or(u8::MAX),
+        control_planes: u8::try_from(control_planes).unwrap_or(u8::MAX),
+        workers: u8::try_from(workers).unwrap_or(u8::MAX),
+        network,
+        vms,
         accel: raw.accel.unwrap_or(AccelChoice::Auto),
         time_dilation: raw.time_dilation.and_then(|factor| factor.try_into().ok()),
         kernel: raw.kernel.clone().map(|path| KernelSpec { path, initrd: raw.initrd.clone(), args: raw.kernel_args.clone() }),
         settings,
-        // The caller chooses those of a new cluster, because it knows which versions can be built.
+        // The caller chooses the versions of a new cluster, because it knows which versions can be built.
         versions: existing.map(|existing| existing.versions.clone()).unwrap_or_default(),
         membership: Membership::default(),
         // The caller places new nodes, because it can ask the hosts.
@@ -129,13 +69,99 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
     if problems.is_empty() { Ok(spec) } else { Err(problems) }
 }
 
+/// Checks the number of etcd members. An even number is valid only if the cluster already has that many.
+fn etcd_members(raw: &RawSpec, existing: Option<&ClusterSpec>, problems: &mut Vec<Problem>) -> u64 {
+    let etcd = raw.etcd.unwrap_or(3);
+    let is_unchanged = existing.is_some_and(|existing| u64::from(existing.etcd) == etcd);
+    if (etcd.is_multiple_of(2) && !is_unchanged) || etcd == 0 || etcd > u64::from(MAX_ETCD) {
+        problems.push(Problem { field: "etcd", message: format!("{etcd} is not a valid member count; accepted: {ETCD_SIZES}") });
+    }
+    etcd
+}
+
+/// Checks the number of control planes. By default, every controller runs one.
+fn control_planes(raw: &RawSpec, etcd: u64, problems: &mut Vec<Problem>) -> u64 {
+    // The limit is clamped so that an invalid --etcd does not cause a second problem here.
+    let possible = etcd.clamp(1, u64::from(MAX_ETCD));
+    let control_planes = raw.control_planes.unwrap_or(possible);
+    if control_planes == 0 || control_planes > possible {
+        let message = format!("{control_planes} is out of range; accepted: 1 to {possible} (at most one per etcd member)");
+        problems.push(Problem { field: "control-planes", message });
+    }
+    control_planes
+}
+
+/// Returns the value of a setting or its default, and adds a problem if it is out of range.
+fn within(setting: &NumericSetting, value: Option<u64>, problems: &mut Vec<Problem>) -> u64 {
+    let value = value.unwrap_or(setting.default);
+    if value < setting.low || value > setting.high {
+        let message = format!("{value}{} is out of range; accepted: {}", setting.unit, setting.accepted());
+        problems.push(Problem { field: setting.field, message });
+    }
+    value
+}
+
+/// Checks the size of the VMs. A number that does not fit its type is also out of range, so the result is not used then.
+fn vms(raw: &RawSpec, problems: &mut Vec<Problem>) -> VmSpec {
+    VmSpec {
+        controller_mem_mib: within(&CONTROLLER_MEMORY, raw.controller_mem, problems).try_into().unwrap_or(u32::MAX),
+        worker_mem_mib: within(&WORKER_MEMORY, raw.worker_mem, problems).try_into().unwrap_or(u32::MAX),
+        cpus: raw.cpus.map(|cpus| within(&CPUS, Some(cpus), problems).try_into().unwrap_or(u8::MAX)),
+        etcd_disk_gib: within(&ETCD_DISK, raw.etcd_disk, problems).try_into().unwrap_or(u16::MAX),
+        root_disk_gib: within(&ROOT_DISK, raw.root_disk, problems).try_into().unwrap_or(u16::MAX),
+        volume_disk_gib: within(&VOLUME_DISK, raw.volume_disk, problems).try_into().unwrap_or(u16::MAX),
+    }
+}
+
+fn check_time_dilation(raw: &RawSpec, problems: &mut Vec<Problem>) {
+    let factor = within(&TIME_DILATION, raw.time_dilation, problems);
+    if factor > 1 && raw.accel == Some(AccelChoice::Kvm) {
+        let message = "must be 1 with --accel kvm; only emulated VMs (--accel tcg) can have slower clocks".to_owned();
+        problems.push(Problem { field: "time-dilation", message });
+    }
+}
+
+/// Checks the three address ranges, and that they do not overlap. Returns `None` if the range for pods or services is unusable.
+fn network(raw: &RawSpec, existing: Option<&ClusterSpec>, problems: &mut Vec<Problem>) -> Option<NetworkSpec> {
+    let subnet = raw.subnet.as_deref().and_then(|text| cidr("subnet", text, 24, 24, problems));
+    let pod_cidr = cidr("pod-cidr", raw.pod_cidr.as_deref().unwrap_or("10.244.0.0/16"), 16, 16, problems);
+    let service_cidr = cidr("service-cidr", raw.service_cidr.as_deref().unwrap_or("10.96.0.0/16"), 12, 24, problems);
+    let current = existing.map(|existing| &existing.network);
+    let ranges = [
+        AddressRange::new("subnet", subnet, raw.subnet.as_deref(), current.and_then(|current| current.subnet)),
+        AddressRange::new("pod-cidr", pod_cidr, raw.pod_cidr.as_deref(), current.map(|current| current.pod_cidr)),
+        AddressRange::new("service-cidr", service_cidr, raw.service_cidr.as_deref(), current.map(|current| current.service_cidr)),
+    ];
+    let ranges: Vec<AddressRange> = ranges.into_iter().flatten().collect();
+    for (index, later) in ranges.iter().enumerate() {
+        problems.extend(ranges[..index].iter().filter_map(|earlier| overlap(earlier, later)));
+    }
+    let isolated = raw.isolated.unwrap_or(false);
+    Some(NetworkSpec { subnet, isolated, pod_cidr: pod_cidr?, service_cidr: service_cidr?, cni: raw.cni.unwrap_or_default() })
+}
+
+/// Checks the options that belong to `--kernel`.
+fn check_kernel(raw: &RawSpec, problems: &mut Vec<Problem>) {
+    if raw.kernel.is_none() && raw.initrd.is_some() {
+        problems.push(Problem { field: "initrd", message: "needs --kernel (the image's kernel has its own initrd)".to_owned() });
+    }
+    let Some(args) = &raw.kernel_args else { return };
+    if raw.kernel.is_none() {
+        let message = "needs --kernel (the image's kernel has its own command line)".to_owned();
+        problems.push(Problem { field: "kernel-args", message });
+    }
+    if args.len() > 1024 || args.chars().any(|c| c.is_control() || !c.is_ascii()) {
+        let message = "accepted: up to 1024 printable ASCII characters on one line".to_owned();
+        problems.push(Problem { field: "kernel-args", message });
+    }
+}
+
 /// The wanted specification, in which the existing nodes keep their names.
 fn resized(existing: &ClusterSpec, wanted: &ClusterSpec) -> Result<ClusterSpec, Vec<Problem>> {
-    let problem = |field, message| vec![Problem { field, message }];
-    let spec = existing.resized(wanted).map_err(|message| problem("etcd", message))?;
+    let spec = existing.resized(wanted).map_err(|message| vec![Problem { field: "etcd", message }])?;
     match spec.membership_problem() {
         Some(message) if spec.membership == existing.membership => {
-            Err(problem("cluster", format!("invalid node list: {message}")))
+            Err(vec![Problem { field: "cluster", message: format!("invalid node list: {message}") }])
         }
         _ => Ok(spec),
     }
@@ -153,20 +179,20 @@ fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Probl
     }
     for component in Component::ALL {
         let Some(table) = raw.component(component) else { continue };
-        match settings::args(component, table, problems) {
-            args if args.is_empty() => drop(settings.args.remove(&component)),
-            args => drop(settings.args.insert(component, args)),
+        let args = settings::args(component, table, problems);
+        if args.is_empty() {
+            settings.args.remove(&component);
+        } else {
+            settings.args.insert(component, args);
         }
-        let has_changed = |name| existing.is_some_and(|existing| existing.arg(component, name) != settings.arg(component, name));
-        for (name, why) in component.fixed_arguments().iter().filter(|(name, _)| has_changed(name)) {
-            let message = format!("--{name} cannot change in an existing cluster: {why}; create a new cluster with it");
-            problems.push(Problem { field: component.table(), message });
+        if let Some(existing) = existing {
+            check_fixed_arguments(component, existing, &settings, problems);
         }
     }
-    let issuer = |settings: &Settings| settings.arg(Component::Apiserver, "service-account-issuer").map(str::to_owned);
-    let current = issuer(&settings);
-    settings.former_issuers.extend(existing.and_then(issuer));
-    settings.former_issuers.retain(|former| Some(former) != current.as_ref());
+    // Running pods still have tokens of an issuer that is replaced now.
+    let current_issuer = token_issuer(&settings);
+    settings.former_issuers.extend(existing.and_then(token_issuer));
+    settings.former_issuers.retain(|former| Some(former) != current_issuer.as_ref());
     if settings.controller_kubelet && raw.controller_kubelet == Some(false) {
         let message = "cannot be switched off, because the controllers may have pods and volumes".to_owned();
         problems.push(Problem { field: "controller-kubelet", message });
@@ -183,43 +209,63 @@ fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Probl
     settings
 }
 
-/// Reports overlapping ranges. The problem names a range that the user set now, rather than a default or a setting of the
-/// existing cluster, and says where the other range comes from.
-fn overlaps(
-    raw: &RawSpec,
-    existing: Option<&ClusterSpec>,
-    [subnet, pod_cidr, service_cidr]: [Option<Ipv4Net>; 3],
-) -> Vec<Problem> {
-    let current = existing.map(|existing| &existing.network);
-    // `None`: the user set it now.
-    let origin = |setting: &Option<String>, unchanged: bool| match setting {
-        None => Some("the default"),
-        Some(_) if unchanged => Some("the cluster's"),
-        Some(_) => None,
-    };
-    let named = [
-        ("subnet", subnet, origin(&raw.subnet, current.is_some_and(|current| current.subnet == subnet))),
-        ("pod-cidr", pod_cidr, origin(&raw.pod_cidr, current.is_some_and(|current| Some(current.pod_cidr) == pod_cidr))),
-        (
-            "service-cidr",
-            service_cidr,
-            origin(&raw.service_cidr, current.is_some_and(|current| Some(current.service_cidr) == service_cidr)),
-        ),
-    ];
-    let mut problems = Vec::new();
-    for (i, later) in named.iter().enumerate() {
-        for earlier in &named[..i] {
-            let only_earlier_is_set = earlier.2.is_none() && later.2.is_some();
-            let (&(field, a, _), &(other, b, origin)) = if only_earlier_is_set { (earlier, later) } else { (later, earlier) };
-            if let (Some(a), Some(b)) = (a, b)
-                && (a.contains(&b) || b.contains(&a))
-            {
-                let b = origin.map_or_else(|| format!("--{other} {b}"), |origin| format!("{origin} --{other} {b}"));
-                problems.push(Problem { field, message: format!("{a} overlaps {b}; choose another range") });
-            }
+/// The issuer of service account tokens, if the user has set one.
+fn token_issuer(settings: &Settings) -> Option<String> {
+    settings.arg(Component::Apiserver, "service-account-issuer").map(str::to_owned)
+}
+
+/// Adds a problem for each changed argument that only a new cluster can get.
+fn check_fixed_arguments(component: Component, existing: &Settings, wanted: &Settings, problems: &mut Vec<Problem>) {
+    for (name, why) in component.fixed_arguments() {
+        if existing.arg(component, name) != wanted.arg(component, name) {
+            let message = format!("--{name} cannot change in an existing cluster: {why}; create a new cluster with it");
+            problems.push(Problem { field: component.table(), message });
         }
     }
-    problems
+}
+
+/// One of the cluster's address ranges, and where it comes from.
+struct AddressRange {
+    field: &'static str,
+    net: Ipv4Net,
+    origin: Origin,
+}
+
+#[derive(PartialEq)]
+enum Origin {
+    Default,
+    ExistingCluster,
+    /// The user has set or changed the range in this command.
+    User,
+}
+
+impl AddressRange {
+    /// Returns `None` if there is no `net`. `setting` is its text unless it is a default, and `current` the existing cluster's range.
+    fn new(field: &'static str, net: Option<Ipv4Net>, setting: Option<&str>, current: Option<Ipv4Net>) -> Option<AddressRange> {
+        let origin = match setting {
+            None => Origin::Default,
+            Some(_) if net == current => Origin::ExistingCluster,
+            Some(_) => Origin::User,
+        };
+        Some(AddressRange { field, net: net?, origin })
+    }
+}
+
+/// Reports that two ranges overlap, if they do. The problem names a range that the user set now, rather than a default or a
+/// setting of the existing cluster, and says where the other range comes from.
+fn overlap(earlier: &AddressRange, later: &AddressRange) -> Option<Problem> {
+    if !earlier.net.contains(&later.net) && !later.net.contains(&earlier.net) {
+        return None;
+    }
+    let only_earlier_is_set = earlier.origin == Origin::User && later.origin != Origin::User;
+    let (blamed, other) = if only_earlier_is_set { (earlier, later) } else { (later, earlier) };
+    let whose = match other.origin {
+        Origin::Default => "the default ",
+        Origin::ExistingCluster => "the cluster's ",
+        Origin::User => "",
+    };
+    let message = format!("{} overlaps {whose}--{} {}; choose another range", blamed.net, other.field, other.net);
+    Some(Problem { field: blamed.field, message })
 }
 
 /// Parses a private IPv4 network with a prefix length between `low` and `high`. If only its notation is wrong, reports that and
@@ -238,8 +284,7 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
     if !(low..=high).contains(&net.prefix_len()) {
         return reject(format!("{net} has the wrong prefix length"));
     }
-    let private = [(Ipv4Addr::new(10, 0, 0, 0), 8), (Ipv4Addr::new(172, 16, 0, 0), 12), (Ipv4Addr::new(192, 168, 0, 0), 16)];
-    if !private.iter().any(|(base, len)| Ipv4Net::new_assert(*base, *len).contains(&suggestion)) {
+    if !is_private(suggestion) {
         return reject(format!("{net} is not a private range"));
     }
     // Some programs read leading zeros as octal.
@@ -250,6 +295,12 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
         return reject(format!("{net} has host bits set (did you mean {suggestion}?)")).or(Some(suggestion));
     }
     Some(net)
+}
+
+/// Whether the whole network is inside one of the private ranges of RFC 1918.
+fn is_private(net: Ipv4Net) -> bool {
+    let private = [(Ipv4Addr::new(10, 0, 0, 0), 8), (Ipv4Addr::new(172, 16, 0, 0), 12), (Ipv4Addr::new(192, 168, 0, 0), 16)];
+    private.into_iter().any(|(base, prefix_len)| Ipv4Net::new_assert(base, prefix_len).contains(&net))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The versions that a cluster runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionSpec {
-    /// `None`: those of the node image.
+    /// The versions of all nodes, or `None` if they are the versions in the node image.
     pub cluster: Option<Releases>,
     /// During an upgrade: the nodes that run other versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -16,7 +16,7 @@ pub struct VersionSpec {
 }
 
 impl VersionSpec {
-    /// All nodes run `releases`. `image`: the versions in the node image.
+    /// Lets all nodes run `releases`. They are recorded only if they differ from `image`, the versions in the node image.
     pub fn uniform(releases: Releases, image: Releases) -> VersionSpec {
         VersionSpec { cluster: (releases != image).then_some(releases), nodes: BTreeMap::new() }
     }
@@ -26,7 +26,7 @@ impl VersionSpec {
         *self == VersionSpec::default()
     }
 
-    /// The node's own versions during an upgrade, or else the cluster's, or else `image`: those of the node image.
+    /// The node's own versions during an upgrade, or else the cluster's, or else the versions in the node `image`.
     pub fn of(&self, node: &NodeName, image: Releases) -> Releases {
         self.nodes.get(node).copied().or(self.cluster).unwrap_or(image)
     }
