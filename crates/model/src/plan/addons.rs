@@ -13,14 +13,14 @@ pub struct AddonPlan {
     pub name: String,
     /// YAML documents, in the order in which they are applied.
     pub manifest: String,
-    /// The add-on works once all of these are ready.
+    /// The add-on works once all of these workloads are ready.
     pub workloads: Vec<Workload>,
 }
 
 /// A workload that must be ready for the add-on to work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
-    /// Determines the resource type in [`Workload::path`].
+    /// The workload's kind, which determines the resource type in [`Workload::path`].
     pub kind: WorkloadKind,
     /// Its `metadata.namespace` in the manifest.
     pub namespace: String,
@@ -41,20 +41,22 @@ impl Workload {
 
 /// The add-ons of a cluster. Empty without a kubelet, which would run them.
 pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Versions) -> Vec<AddonPlan> {
-    let wanted = |addon: &&Addon| !addon.optional || spec.settings.has_addon(addon.name);
-    let plan = |addon: &Addon| AddonPlan {
-        name: addon.name.to_owned(),
-        manifest: fill(addon.manifest, spec, addresses, versions),
-        workloads: addon
-            .workloads
-            .iter()
-            .map(|&(kind, namespace, name)| Workload { kind, namespace: namespace.to_owned(), name: name.to_owned() })
-            .collect(),
-    };
     if spec.kubelet_nodes().is_empty() {
         return Vec::new();
     }
-    ADDONS.iter().filter(wanted).map(plan).collect()
+    let wanted = ADDONS.iter().filter(|addon| !addon.optional || spec.settings.has_addon(addon.name));
+    wanted
+        .map(|addon| AddonPlan {
+            name: addon.name.to_owned(),
+            manifest: fill(addon.manifest, spec, addresses, versions),
+            workloads: workloads(addon),
+        })
+        .collect()
+}
+
+fn workloads(addon: &Addon) -> Vec<Workload> {
+    let listed = addon.workloads.iter();
+    listed.map(|&(kind, namespace, name)| Workload { kind, namespace: namespace.to_owned(), name: name.to_owned() }).collect()
 }
 
 /// Replaces the variables of a manifest. `{{ image NAME }}` is a container image that the node image contains.
@@ -76,11 +78,13 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
     text
 }
 
-/// Add-ons respect the configured taints, unless that would leave them no Node.
+/// The tolerations of the add-ons' pods. They respect the configured taints, unless that would leave them no Node.
 fn tolerations(spec: &ClusterSpec) -> serde_json::Value {
     let taints: Vec<_> = spec.kubelet_nodes().iter().map(|node| spec.taints_of(node)).collect();
-    let has_free_node = taints.iter().any(Vec::is_empty);
-    let keys: BTreeSet<&String> = taints.iter().flatten().filter(|_| !has_free_node).map(|taint| &taint.key).collect();
+    if taints.iter().any(Vec::is_empty) {
+        return serde_json::json!([]);
+    }
+    let keys: BTreeSet<&String> = taints.iter().flatten().map(|taint| &taint.key).collect();
     keys.into_iter().map(|key| serde_json::json!({ "key": key, "operator": "Exists" })).collect()
 }
 

@@ -2,6 +2,7 @@
 
 use crate::spec::{Component, Settings};
 
+/// What separates the arguments in a unit's command.
 const CONTINUATION: &str = " \\\n  ";
 const ISSUER: &str = "--service-account-issuer";
 
@@ -9,14 +10,16 @@ const ISSUER: &str = "--service-account-issuer";
 const ADDITIVE: [&str; 5] =
     ["--enable-admission-plugins", "--feature-gates", "--node-labels", "--service-account-key-file", ISSUER];
 
-/// `unit` must have an `Exec=` with one argument on each further line, followed by an empty line.
+/// Returns `unit` with the user's arguments for `component` added to its command. The unit must have an `Exec=` with one argument
+/// on each further line, followed by an empty line.
 pub(super) fn merge(unit: &str, component: Component, settings: &Settings) -> String {
     let Some((head, rest)) = unit.split_once("\nExec=") else { return unit.to_owned() };
     let (command, tail) = rest.split_once("\n\n").unwrap_or((rest, ""));
     let mut ours = command.split(CONTINUATION);
     let program = ours.next().unwrap_or_default();
     let users = settings.args.get(&component).map_or(&[][..], Vec::as_slice);
-    let mut args: Vec<String> = ours.filter(|ours| !users.iter().any(|arg| replaces(arg, ours))).map(str::to_owned).collect();
+    let kept = ours.filter(|our_arg| !users.iter().any(|user_arg| replaces(user_arg, our_arg)));
+    let mut args: Vec<String> = kept.map(str::to_owned).collect();
     args.extend_from_slice(users);
     if component == Component::Apiserver {
         keep_tokens_valid(&mut args, settings);
@@ -29,6 +32,7 @@ fn name(arg: &str) -> &str {
     arg.split('=').next().unwrap_or(arg)
 }
 
+/// Whether the user's argument takes the place of ours.
 fn replaces(users: &str, ours: &str) -> bool {
     match (name(users), name(ours)) {
         // The API server refuses to start with both.
@@ -38,7 +42,8 @@ fn replaces(users: &str, ours: &str) -> bool {
     }
 }
 
-/// The first issuer signs new tokens, and all issuers are accepted. Unless audiences are set, a token's audience is its issuer.
+/// Lists the current and all former issuers of service account tokens, so that running pods keep their access. The first issuer
+/// signs new tokens, and all issuers are accepted. Unless audiences are set, a token's audience is its issuer.
 fn keep_tokens_valid(args: &mut Vec<String>, settings: &Settings) {
     let current = args.iter().rev().filter_map(|arg| arg.strip_prefix(ISSUER)?.strip_prefix('='));
     let mut issuers = Vec::new();

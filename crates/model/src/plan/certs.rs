@@ -22,9 +22,9 @@ pub enum Ca {
 }
 
 impl Ca {
-    /// Every cluster has all of these.
+    /// All authorities. Every cluster has each of them.
     pub const ALL: [Ca; 3] = [Ca::Etcd, Ca::Kubernetes, Ca::FrontProxy];
-    /// Common name, and file name without extension in the key store. Same as in the table.
+    /// The CA's common name, which is also its file name without extension in the key store. The table must have the same name.
     pub fn common_name(self) -> &'static str {
         match self {
             Ca::Etcd => "etcd-ca",
@@ -53,7 +53,7 @@ pub enum Usage {
 /// A planned leaf certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertPlan {
-    /// `<row>@<node>`, or `<row>` if it stays on the host. Unique. Also the file name without extension in the key store.
+    /// The unique id: `<row>@<node>`, or `<row>` if it stays on the host. It is also the file's stem in the key store.
     pub id: String,
     /// The authority that signs it.
     pub ca: Ca,
@@ -69,29 +69,30 @@ pub struct CertPlan {
     pub ips: Vec<Ipv4Addr>,
     /// The node that it is for. `None`: it stays on the host.
     pub node: Option<NodeName>,
-    /// Path on the node without extension. `None`: it exists only inside a kubeconfig.
+    /// The path on the node without extension. `None`: it exists only inside a kubeconfig.
     pub at: Option<String>,
 }
 
 /// A planned kubeconfig with an embedded client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KubeconfigPlan {
-    /// `<row>` or `<row>@<node>`.
+    /// The unique id: `<row>` or `<row>@<node>`.
     pub id: String,
-    /// `https://<address>:6443`
+    /// The API server's URL, `https://<address>:6443`.
     pub server: String,
-    /// Name of the cluster and of the context in the file.
+    /// The name of the cluster and of the context in the file.
     pub cluster: String,
-    /// Name of the user in the file: the certificate's common name.
+    /// The name of the user in the file: the certificate's common name.
     pub user: String,
-    /// Id of the embedded `CertPlan`.
+    /// The id of the embedded `CertPlan`.
     pub cert: String,
     /// The node that it is for. `None`: it is for the host.
     pub node: Option<NodeName>,
-    /// Path on the node. `None`: it stays on the host.
+    /// The path on the node. `None`: it stays on the host.
     pub at: Option<String>,
 }
 
+/// The content of `certs/certificates.toml`, which explains its keys.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
@@ -107,6 +108,7 @@ struct CaRow {
     cn: String,
 }
 
+/// Who gets a certificate: each node that runs a component, or the host.
 #[derive(Deserialize, Clone, Copy, PartialEq)]
 #[serde(rename_all = "kebab-case")]
 enum Scope {
@@ -117,6 +119,7 @@ enum Scope {
     Host,
 }
 
+/// The subject alternative names that a certificate needs.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum San {
@@ -147,7 +150,7 @@ struct KubeconfigRow {
     at: Option<String>,
 }
 
-/// Expands the table for a cluster.
+/// Expands the table for a cluster: each row yields one certificate or kubeconfig for each of its recipients.
 pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPlan>, Vec<KubeconfigPlan>) {
     let table = table();
     let mut certs = Vec::new();
@@ -158,18 +161,19 @@ pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPl
     }
     let mut kubeconfigs = Vec::new();
     for row in &table.kubeconfig {
-        let Some(of) = table.cert.iter().find(|cert| cert.id == row.cert) else { continue };
-        for node in recipients(of.per, spec) {
+        let Some(cert_row) = table.cert.iter().find(|cert| cert.id == row.cert) else { continue };
+        for node in recipients(cert_row.per, spec) {
+            // A controller talks to its own API server.
             let server = match node.as_ref().map(NodeName::role) {
                 Some(Role::Controller) => Ipv4Addr::LOCALHOST,
                 Some(Role::Worker) | None => addresses.vip(),
             };
             kubeconfigs.push(KubeconfigPlan {
-                id: at_node(&row.id, node.as_ref()),
+                id: id_for(&row.id, node.as_ref()),
                 server: format!("https://{server}:6443"),
                 cluster: spec.name.to_string(),
-                user: named(&of.cn, node.as_ref()),
-                cert: at_node(&row.cert, node.as_ref()),
+                user: common_name_for(&cert_row.cn, node.as_ref()),
+                cert: id_for(&row.cert, node.as_ref()),
                 node,
                 at: row.at.clone(),
             });
@@ -186,29 +190,45 @@ fn table() -> &'static Table {
     &PARSED
 }
 
-/// Names of the certificates stored on workers or on controllers, as a file or inside a kubeconfig.
-pub fn certs_stored_on(workers: bool) -> Vec<String> {
-    let Table { cert, kubeconfig, .. } = table();
-    let in_config = |row: &CertRow| kubeconfig.iter().any(|config| config.cert == row.id && config.at.is_some());
-    let stored = |row: &CertRow| {
-        row.per != Scope::Host
-            && matches!(row.per, Scope::Kubelet | Scope::KubeProxy) == workers
-            && (row.at.is_some() || in_config(row))
-    };
-    cert.iter().filter(|row| stored(row)).map(|row| row.id.clone()).collect()
+/// The names of the certificates stored on nodes with this role, as a file or inside a kubeconfig.
+pub fn certs_stored_on(role: Role) -> Vec<String> {
+    let table = table();
+    let stored = table.cert.iter().filter(|row| row.per.role() == Some(role) && table.is_stored_on_node(row));
+    stored.map(|row| row.id.clone()).collect()
 }
 
-fn recipients(per: Scope, spec: &ClusterSpec) -> Vec<Option<NodeName>> {
-    let some = |nodes: Vec<NodeName>| nodes.into_iter().map(Some).collect();
-    match per {
-        Scope::Etcd => some(spec.controllers()),
-        Scope::ControlPlane => some(spec.control_plane_nodes()),
-        Scope::Kubelet => some(spec.kubelet_nodes()),
-        Scope::KubeProxy => some([spec.control_plane_nodes(), spec.nodes_of(Role::Worker)].concat()),
-        Scope::Host => vec![None],
+impl Table {
+    /// Whether the certificate has a path on its node, or is embedded in a kubeconfig that has one.
+    fn is_stored_on_node(&self, row: &CertRow) -> bool {
+        row.at.is_some() || self.kubeconfig.iter().any(|config| config.cert == row.id && config.at.is_some())
     }
 }
 
+impl Scope {
+    /// The role that these certificates are counted for. Those of kubelets and kube-proxy count for workers.
+    fn role(self) -> Option<Role> {
+        match self {
+            Scope::Etcd | Scope::ControlPlane => Some(Role::Controller),
+            Scope::Kubelet | Scope::KubeProxy => Some(Role::Worker),
+            Scope::Host => None,
+        }
+    }
+}
+
+/// The nodes that get a certificate of this scope. `None` stands for the host.
+fn recipients(per: Scope, spec: &ClusterSpec) -> Vec<Option<NodeName>> {
+    let nodes = match per {
+        Scope::Etcd => spec.controllers(),
+        Scope::ControlPlane => spec.control_plane_nodes(),
+        Scope::Kubelet => spec.kubelet_nodes(),
+        Scope::KubeProxy => [spec.control_plane_nodes(), spec.nodes_of(Role::Worker)].concat(),
+        Scope::Host => return vec![None],
+    };
+    nodes.into_iter().map(Some).collect()
+}
+
+/// Plans the certificate of a row for one recipient. A server is valid for its node's name and address, and for localhost. An API
+/// server is also valid for the `kubernetes` service, the virtual IP and the names that the user added.
 fn cert(row: &CertRow, node: Option<NodeName>, spec: &ClusterSpec, addresses: &AddressPlan) -> CertPlan {
     let mut dns_names = Vec::new();
     let mut ips = Vec::new();
@@ -225,9 +245,9 @@ fn cert(row: &CertRow, node: Option<NodeName>, spec: &ClusterSpec, addresses: &A
         ips.extend(other_ips.into_iter().filter(|ip| !ips.contains(ip)).collect::<Vec<_>>());
     }
     CertPlan {
-        id: at_node(&row.id, node.as_ref()),
+        id: id_for(&row.id, node.as_ref()),
         ca: row.ca,
-        common_name: named(&row.cn, node.as_ref()),
+        common_name: common_name_for(&row.cn, node.as_ref()),
         organizations: row.o.clone(),
         usages: row.usage.clone(),
         dns_names,
@@ -237,11 +257,11 @@ fn cert(row: &CertRow, node: Option<NodeName>, spec: &ClusterSpec, addresses: &A
     }
 }
 
-fn at_node(id: &str, node: Option<&NodeName>) -> String {
+fn id_for(id: &str, node: Option<&NodeName>) -> String {
     node.map_or_else(|| id.to_owned(), |node| format!("{id}@{node}"))
 }
 
-fn named(cn: &str, node: Option<&NodeName>) -> String {
+fn common_name_for(cn: &str, node: Option<&NodeName>) -> String {
     node.map_or_else(|| cn.to_owned(), |node| cn.replace("{node}", &node.to_string()))
 }
 

@@ -24,7 +24,7 @@ pub enum Content {
         /// The whole file.
         text: String,
     },
-    /// Filled in when the node is created.
+    /// Content from the key store, which is filled in when the node is created.
     Pki {
         /// What to read from the key store.
         item: PkiItem,

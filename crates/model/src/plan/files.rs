@@ -2,7 +2,7 @@
 //! Secrets appear only by name.
 
 use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers, arguments};
-use crate::spec::{ClusterSpec, Component, HostName, NodeName, PlacedHost, Role, VmSpec};
+use crate::spec::{ClusterSpec, Component, HostName, NetworkSpec, NodeName, PlacedHost, Role, VmSpec};
 use crate::version::Releases;
 use askama::Template;
 use ipnet::Ipv4Net;
@@ -42,10 +42,18 @@ impl Facts<'_> {
 
     /// The kubelet's argument with the topology labels, as a further line of its command.
     fn topology(&self, node: &NodeName) -> String {
-        let line = |(name, host): (&HostName, &PlacedHost)| {
-            format!(" \\\n  --node-labels=topology.kubernetes.io/zone={},topology.ktcw-vm/host={name}", host.zone)
-        };
-        self.host(node).map(line).unwrap_or_default()
+        let Some((name, host)) = self.host(node) else { return String::new() };
+        format!(" \\\n  --node-labels=topology.kubernetes.io/zone={},topology.ktcw-vm/host={name}", host.zone)
+    }
+
+    /// The address and the name of each controller.
+    fn controllers(&self) -> Vec<(Ipv4Addr, NodeName)> {
+        self.spec.controllers().into_iter().map(|name| (self.addresses.node(&name), name)).collect()
+    }
+
+    /// Whether the node runs the control plane. A node that is being removed does not count.
+    pub(super) fn is_control_plane(&self, node: &NodeName) -> bool {
+        self.spec.control_plane_nodes().contains(node)
     }
 }
 
@@ -164,48 +172,47 @@ pub const QUADLETS: &str = "/etc/containers/systemd";
 pub const ENCRYPTION_CONFIG: &str = "/etc/kubernetes/encryption.yaml";
 
 /// All files of a node, in the order in which cloud-init writes them.
-pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Vec<FilePlan> {
-    let ip = facts.addresses.node(node);
-    let controllers = || facts.spec.controllers().into_iter();
-    let mut files = vec![
-        text(
-            "/etc/hosts",
-            0o644,
-            Hosts {
-                name: node,
-                ip,
-                vip: facts.addresses.vip(),
-                controllers: controllers().map(|name| (facts.addresses.node(&name), name)).collect(),
-            },
-        ),
+pub(super) fn of_node(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let spec = facts.spec;
+    let mut files = system_files(facts, node);
+    if spec.runs(node, Component::Etcd) {
+        files.extend(etcd_files(facts, node));
+        if facts.is_control_plane(node) {
+            files.extend(control_plane_files(facts, node));
+        }
+    }
+    if spec.runs(node, Component::Kubelet) {
+        files.extend(kubelet_files(facts, node));
+        if spec.network.cni.is_built_in() {
+            files.extend(pod_network_files(facts, node));
+        }
+    }
+    if spec.runs(node, Component::KubeProxy) {
+        let ip = facts.addresses.node(node);
+        let proxy = KubeProxy { name: node, ip, pod_cidr: spec.network.pod_cidr, versions: facts.versions(node) };
+        files.push(facts.unit(Component::KubeProxy, proxy));
+    }
+    files.extend(key_files(facts, node));
+    for file in spec.settings.files.iter().filter(|file| spec.runs(node, file.component())) {
+        files.push(from_key_store(&file.path, PkiItem::UserFile { sha256: file.sha256.clone() }));
+    }
+    files
+}
+
+/// The files that every node has.
+fn system_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let hosts =
+        Hosts { name: node, ip: facts.addresses.node(node), vip: facts.addresses.vip(), controllers: facts.controllers() };
+    let modules = list("The modules in [debian] of the config file.", &facts.spec.settings.debian.modules);
+    vec![
+        text("/etc/hosts", 0o644, hosts),
         plain("/etc/resolv.conf", format!("nameserver {}\n", facts.gateway(node))),
         plain("/etc/pam.d/sshd", include_str!("../../../../cloud-init/pam-sshd")),
         FilePlan { mode: 0o755, ..plain("/usr/local/sbin/ktcw-disk", include_str!("../../../../cloud-init/disk.sh")) },
         plain("/etc/systemd/system/ktcw-disk@.service", include_str!("../../../../cloud-init/disk.service")),
         plain("/etc/iscsi/initiatorname.iscsi", format!("InitiatorName=iqn.1993-08.org.debian:{}:{node}\n", facts.spec.name)),
-        plain(
-            "/etc/modules-load.d/ktcw.conf",
-            list("The modules in [debian] of the config file.", &facts.spec.settings.debian.modules),
-        ),
-    ];
-    let runs = |component| facts.spec.runs(node, component);
-    if runs(Component::Etcd) {
-        controller(facts, node, ip, control_plane, &mut files);
-    }
-    if runs(Component::Kubelet) {
-        kubelet(facts, node, ip, &mut files);
-    }
-    if runs(Component::KubeProxy) {
-        let proxy = KubeProxy { name: node, ip, pod_cidr: facts.spec.network.pod_cidr, versions: facts.versions(node) };
-        files.push(facts.unit(Component::KubeProxy, proxy));
-    }
-    keys(facts, node, control_plane, &mut files);
-    let own = facts.spec.settings.files.iter().filter(|file| runs(file.component()));
-    files.extend(own.map(|file| {
-        let item = PkiItem::UserFile { sha256: file.sha256.clone() };
-        FilePlan { path: file.path.clone(), mode: 0o600, content: Content::Pki { item } }
-    }));
-    files
+        plain("/etc/modules-load.d/ktcw.conf", modules),
+    ]
 }
 
 /// A file with a comment, and one item on each further line.
@@ -215,94 +222,81 @@ fn list<'a>(comment: &str, items: impl IntoIterator<Item = &'a String>) -> Strin
 
 /// etcd's default of 2 GiB, or 80 % of a disk too small for that, so that etcd raises its NOSPACE alarm before the disk is full.
 pub(super) fn etcd_quota_bytes(vms: &VmSpec) -> u64 {
-    (u64::from(vms.etcd_disk_gib) << 30).min((5 << 30) / 2) / 5 * 4
+    // 80 % of this size is the default quota.
+    const SUFFICIENT_DISK: u64 = (5 << 30) / 2;
+    let disk = u64::from(vms.etcd_disk_gib) << 30;
+    disk.min(SUFFICIENT_DISK) / 5 * 4
 }
 
-fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool, files: &mut Vec<FilePlan>) {
+/// The files of an etcd member, which every controller is.
+fn etcd_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
     let spec = facts.spec;
-    let members = || spec.controllers().into_iter().map(|name| (facts.addresses.node(&name), name));
+    let members = facts.controllers();
     let etcd = Etcd {
         name: node,
-        ip,
+        ip: facts.addresses.node(node),
         cluster: spec.name.as_str(),
         // etcd reads this and `initial_cluster` only while it has no data.
         state: if joined_later(spec, node) { "existing" } else { "new" },
-        initial_cluster: join(members().map(|(ip, name)| format!("{name}=https://{ip}:2380"))),
+        initial_cluster: join(members.iter().map(|(ip, name)| format!("{name}=https://{ip}:2380"))),
         quota_bytes: etcd_quota_bytes(&spec.vms),
         timers: facts.timers,
         versions: facts.versions(node),
     };
-    let endpoints = join(members().map(|(ip, _)| format!("https://{ip}:2379")));
-    files.extend([
-        text("/etc/environment", 0o644, Environment { endpoints, control_plane }),
+    let endpoints = join(members.iter().map(|(ip, _)| format!("https://{ip}:2379")));
+    let user_arguments = spec.settings.args.get(&Component::Etcd).into_iter().flatten();
+    vec![
+        text("/etc/environment", 0o644, Environment { endpoints, control_plane: facts.is_control_plane(node) }),
         plain("/etc/systemd/system/var-lib-etcd.mount", include_str!("../../../../cloud-init/var-lib-etcd.mount")),
         facts.unit(Component::Etcd, etcd),
         // etcd restarts when this file changes. Its unit also changes with the list of members, which needs no restart.
-        plain(
-            "/etc/etcd/arguments",
-            list(
-                "A copy of the arguments in [etcd] of the config file.",
-                spec.settings.args.get(&Component::Etcd).into_iter().flatten(),
-            ),
-        ),
-    ]);
-    if !control_plane {
-        return;
-    }
-    let others: Vec<_> = spec.control_plane_nodes().into_iter().filter(|other| other != node).collect();
-    let network = &spec.network;
-    files.extend([
-        facts.unit(
-            Component::Apiserver,
-            Apiserver { ip, service_cidr: network.service_cidr, timers: facts.timers, versions: facts.versions(node) },
-        ),
-        facts.unit(
-            Component::ControllerManager,
-            ControllerManager {
-                pod_cidr: network.pod_cidr,
-                service_cidr: network.service_cidr,
+        plain("/etc/etcd/arguments", list("A copy of the arguments in [etcd] of the config file.", user_arguments)),
+    ]
+}
 
-                timers: facts.timers,
-                versions: facts.versions(node),
-            },
-        ),
-        facts.unit(Component::Scheduler, Scheduler { timers: facts.timers, versions: facts.versions(node) }),
-        text(
-            "/etc/keepalived/keepalived.conf",
-            0o644,
-            Keepalived {
-                name: node,
-                ip,
-                vip: facts.addresses.vip(),
-                peers: others.iter().map(|other| facts.addresses.node(other)).collect(),
-                timers: facts.timers,
-            },
-        ),
-        text("/etc/keepalived/watch-apiserver.sh", 0o755, WatchApiserver { timers: facts.timers }),
+/// The units of the control plane, and the configuration of keepalived, which holds the virtual IP.
+fn control_plane_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let NetworkSpec { pod_cidr, service_cidr, .. } = facts.spec.network;
+    let ip = facts.addresses.node(node);
+    let timers = facts.timers;
+    let versions = facts.versions(node);
+    let others = facts.spec.control_plane_nodes().into_iter().filter(|other| other != node);
+    let peers = others.map(|other| facts.addresses.node(&other)).collect();
+    vec![
+        facts.unit(Component::Apiserver, Apiserver { ip, service_cidr, timers, versions }),
+        facts.unit(Component::ControllerManager, ControllerManager { pod_cidr, service_cidr, timers, versions }),
+        facts.unit(Component::Scheduler, Scheduler { timers, versions }),
+        text("/etc/keepalived/keepalived.conf", 0o644, Keepalived { name: node, ip, vip: facts.addresses.vip(), peers, timers }),
+        text("/etc/keepalived/watch-apiserver.sh", 0o755, WatchApiserver { timers }),
         plain("/etc/systemd/system/ktcw-apiserver-ready.service", include_str!("../../../../cloud-init/apiserver-ready.service")),
         plain("/etc/systemd/system/keepalived.service.d/ktcw.conf", include_str!("../../../../cloud-init/keepalived-wants.conf")),
-    ]);
+    ]
 }
 
 fn joined_later(spec: &ClusterSpec, node: &NodeName) -> bool {
     spec.membership.joined.contains(node) || spec.membership.joining.as_ref() == Some(node)
 }
 
-fn kubelet(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan>) {
-    let spec = facts.spec;
-    let config = KubeletConfig { dns_service: facts.addresses.dns_service(), taints: serde_json::json!(spec.taints_of(node)) };
-    files.extend([
-        facts
-            .unit(Component::Kubelet, Kubelet { name: node, ip, topology: facts.topology(node), versions: facts.versions(node) }),
+/// The files of the kubelet and of containerd.
+fn kubelet_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let ip = facts.addresses.node(node);
+    let kubelet = Kubelet { name: node, ip, topology: facts.topology(node), versions: facts.versions(node) };
+    let taints = serde_json::json!(facts.spec.taints_of(node));
+    let config = KubeletConfig { dns_service: facts.addresses.dns_service(), taints };
+    vec![
+        facts.unit(Component::Kubelet, kubelet),
         text("/etc/kubernetes/kubelet.yaml", 0o644, config),
         plain("/etc/systemd/system/var-lib-volumes.mount", include_str!("../../../../cloud-init/var-lib-volumes.mount")),
         plain("/etc/systemd/system/ktcw-drill-settings.service", include_str!("../../../../cloud-init/drill-settings.service")),
         plain("/etc/containerd/node.toml", include_str!("../../../../cloud-init/containerd.toml")),
         plain("/etc/systemd/system/containerd.service.d/ktcw.conf", include_str!("../../../../cloud-init/containerd.conf")),
-    ]);
-    if !spec.network.cni.is_built_in() {
-        return;
-    }
+    ]
+}
+
+/// The files of the built-in pod network.
+fn pod_network_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let spec = facts.spec;
+    let mut files = Vec::new();
     let mtu = spec.placement.as_ref().map(|placement| placement.mtu);
     let egress = PodEgress { pod_cidr: spec.network.pod_cidr };
     if spec.settings.has_addon("network-policies") {
@@ -313,38 +307,44 @@ fn kubelet(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePla
         text("/etc/ktcw/pod-egress.nft", 0o644, egress),
         plain("/etc/systemd/system/ktcw-pod-egress.service", include_str!("../../../../cloud-init/pod-egress.service")),
     ]);
+    files
 }
 
-/// Certificates, keys and kubeconfigs of a node.
-fn keys(facts: &Facts, node: &NodeName, control_plane: bool, files: &mut Vec<FilePlan>) {
-    let mut put = |path: String, item: PkiItem| {
-        let mode = if item.is_secret() { 0o600 } else { 0o644 };
-        files.push(FilePlan { path, mode, content: Content::Pki { item } });
-    };
-    match node.role() {
-        Role::Controller => put("/etc/etcd/pki/ca.pem".to_owned(), PkiItem::CaCert { ca: Ca::Etcd }),
-        Role::Worker => {}
+/// The certificates, keys and kubeconfigs of a node.
+fn key_files(facts: &Facts, node: &NodeName) -> Vec<FilePlan> {
+    let mut files = Vec::new();
+    if node.role() == Role::Controller {
+        files.push(from_key_store("/etc/etcd/pki/ca.pem", PkiItem::CaCert { ca: Ca::Etcd }));
     }
     // Every node gets this CA, because `verify` connects from every node to every API server.
-    put("/etc/kubernetes/pki/ca.pem".to_owned(), PkiItem::CaCert { ca: Ca::Kubernetes });
-    if control_plane {
-        put("/etc/kubernetes/pki/etcd-ca.pem".to_owned(), PkiItem::CaCert { ca: Ca::Etcd });
-        put("/etc/kubernetes/pki/front-proxy-ca.pem".to_owned(), PkiItem::CaCert { ca: Ca::FrontProxy });
-        put("/etc/kubernetes/pki/service-account.pub".to_owned(), PkiItem::ServiceAccountPublicKey);
-        put("/etc/kubernetes/pki/service-account-key.pem".to_owned(), PkiItem::ServiceAccountKey);
-        put(ENCRYPTION_CONFIG.to_owned(), PkiItem::EncryptionConfig);
+    files.push(from_key_store("/etc/kubernetes/pki/ca.pem", PkiItem::CaCert { ca: Ca::Kubernetes }));
+    if facts.is_control_plane(node) {
+        files.extend([
+            from_key_store("/etc/kubernetes/pki/etcd-ca.pem", PkiItem::CaCert { ca: Ca::Etcd }),
+            from_key_store("/etc/kubernetes/pki/front-proxy-ca.pem", PkiItem::CaCert { ca: Ca::FrontProxy }),
+            from_key_store("/etc/kubernetes/pki/service-account.pub", PkiItem::ServiceAccountPublicKey),
+            from_key_store("/etc/kubernetes/pki/service-account-key.pem", PkiItem::ServiceAccountKey),
+            from_key_store(ENCRYPTION_CONFIG, PkiItem::EncryptionConfig),
+        ]);
     }
     for cert in facts.certs.iter().filter(|cert| cert.node.as_ref() == Some(node)) {
-        if let Some(at) = &cert.at {
-            put(format!("{at}.pem"), PkiItem::Cert { id: cert.id.clone() });
-            put(format!("{at}-key.pem"), PkiItem::Key { id: cert.id.clone() });
+        if let Some(stem) = &cert.at {
+            files.push(from_key_store(&format!("{stem}.pem"), PkiItem::Cert { id: cert.id.clone() }));
+            files.push(from_key_store(&format!("{stem}-key.pem"), PkiItem::Key { id: cert.id.clone() }));
         }
     }
-    for kubeconfig in facts.kubeconfigs.iter().filter(|k| k.node.as_ref() == Some(node)) {
-        if let Some(at) = &kubeconfig.at {
-            put(at.clone(), PkiItem::Kubeconfig { id: kubeconfig.id.clone() });
+    for kubeconfig in facts.kubeconfigs.iter().filter(|kubeconfig| kubeconfig.node.as_ref() == Some(node)) {
+        if let Some(path) = &kubeconfig.at {
+            files.push(from_key_store(path, PkiItem::Kubeconfig { id: kubeconfig.id.clone() }));
         }
     }
+    files
+}
+
+/// A file whose content is in the key store. Only root can read it if it is secret.
+fn from_key_store(path: &str, item: PkiItem) -> FilePlan {
+    let mode = if item.is_secret() { 0o600 } else { 0o644 };
+    FilePlan { path: path.to_owned(), mode, content: Content::Pki { item } }
 }
 
 fn join(parts: impl Iterator<Item = String>) -> String {

@@ -26,7 +26,7 @@ pub use units::{ELECTIONS, lease_holder};
 
 use crate::dilation::Dilation;
 use crate::spec::versions::VersionSpec;
-use crate::spec::{ClusterName, ClusterSpec, Component, EMULATED_WORKER_CPUS, HostName, Leaving, NodeName, Role};
+use crate::spec::{ClusterName, ClusterSpec, Component, EMULATED_WORKER_CPUS, HostName, Leaving, NodeName, Role, VmSpec};
 use crate::version::Releases;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub struct Resolved {
     pub dilation: Dilation,
     /// The image on which the root disks of all nodes are based.
     pub image: ImageRef,
-    /// Set by `--kernel`.
+    /// The kernel that the user chose with `--kernel`, if any.
     pub kernel: Option<KernelRef>,
     /// The cluster that this one was forked from. Inside its VMs, names and addresses are still those of that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,7 +79,7 @@ pub enum CpuModel {
 }
 
 impl CpuModel {
-    /// Name for messages.
+    /// The model's name, for messages.
     pub fn as_str(self) -> &'static str {
         match self {
             CpuModel::HostPassthrough => "host-passthrough",
@@ -116,13 +116,13 @@ impl ImageRef {
 /// Software versions in the image. Container tags are derived from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// For example `v1.36.3`.
+    /// The version of Kubernetes, for example `v1.36.3`.
     pub kubernetes: String,
-    /// For example `v3.6.16`.
+    /// The version of etcd, for example `v3.6.16`.
     pub etcd: String,
-    /// For example `v2.4.2`.
+    /// The version of containerd, for example `v2.4.2`.
     pub containerd: String,
-    /// For example `v1.14.7`.
+    /// The version of CoreDNS, for example `v1.14.7`.
     pub coredns: String,
     /// Versions of the add-ons' programs, which are also the tags of their container images.
     pub addons: BTreeMap<String, String>,
@@ -139,7 +139,7 @@ pub struct KernelRef {
     pub sha256: String,
     /// SHA-256 of the initial ramdisk, hex. `None`: the kernel boots without one.
     pub initrd_sha256: Option<String>,
-    /// Appended to the kernel command line.
+    /// Arguments that are appended to the kernel command line.
     pub args: Option<String>,
 }
 
@@ -167,7 +167,7 @@ pub struct Plan {
     pub certs: Vec<CertPlan>,
     /// Every kubeconfig for the nodes and the host, in the order of the same table.
     pub kubeconfigs: Vec<KubeconfigPlan>,
-    /// Installed once the API server is ready.
+    /// The add-ons, which are installed once the API server is ready.
     pub addons: Vec<AddonPlan>,
 }
 
@@ -208,7 +208,7 @@ impl Timers {
         Duration::from_millis(self.etcd_election_ms.into())
     }
 
-    /// `up`: time from power-on until SSH answers.
+    /// How long `up` waits from power-on until SSH answers.
     pub fn boot_deadline(&self) -> Duration {
         seconds(self.boot_deadline_s)
     }
@@ -239,7 +239,7 @@ fn seconds(seconds: u32) -> Duration {
 pub struct NetworkPlan {
     /// libvirt network name: `ktcw-<cluster>`.
     pub name: String,
-    /// Derived from the cluster's name by [`identity::uuid`].
+    /// The network's UUID, derived from the cluster's name by [`identity::uuid`].
     pub uuid: Uuid,
     /// Linux bridge name, at most 15 characters.
     pub bridge: String,
@@ -261,7 +261,7 @@ pub struct NetworkPlan {
     pub kubernetes_service: Ipv4Addr,
     /// ClusterIP of CoreDNS: the start of `service_cidr` plus 10.
     pub dns_service: Ipv4Addr,
-    /// Set if other hosts run the VMs.
+    /// The network between the hosts, if other hosts run the VMs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlayPlan>,
 }
@@ -269,7 +269,7 @@ pub struct NetworkPlan {
 /// One node: its addresses, its VM, and the files and units inside it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePlan {
-    /// Also its host name, and the name of its Node if it has a kubelet.
+    /// The node's name. It is also its host name, and the name of its Node if it has a kubelet.
     pub name: NodeName,
     /// The same as `name.role()`.
     pub role: Role,
@@ -301,9 +301,9 @@ impl NodePlan {
 /// A libvirt domain: everything in its XML except the ownership metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DomainPlan {
-    /// `<cluster>-<node>`
+    /// The domain's name, `<cluster>-<node>`.
     pub name: String,
-    /// Derived from the names of the cluster and the node by [`identity::uuid`].
+    /// The domain's UUID, derived from the names of the cluster and the node by [`identity::uuid`].
     pub uuid: Uuid,
     /// The guest's memory, without what QEMU itself needs.
     pub memory_mib: u32,
@@ -318,13 +318,13 @@ pub struct DomainPlan {
     pub translations_mib: Option<u32>,
     /// The kernel command line.
     pub cmdline: String,
-    /// In this order: root, seed, etcd (only on a controller), volumes.
+    /// The disks, in this order: root, seed, etcd (only on a controller), volumes.
     pub disks: Vec<DiskPlan>,
     /// The address of its network interface, from [`identity::mac`].
     pub mac: String,
     /// The name of the libvirt network that it is connected to.
     pub network: String,
-    /// `None`: this computer.
+    /// The host that runs the VM, or `None` for this computer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostName>,
 }
@@ -384,7 +384,7 @@ impl DiskKind {
 }
 
 impl Plan {
-    /// For work on all nodes that still exist. The result must not be stored.
+    /// The plan without the nodes of lost hosts, for work on all nodes that still exist. The result must not be stored.
     pub fn without_lost_nodes(&self) -> Plan {
         Plan { nodes: self.nodes.iter().filter(|node| !self.spec.is_lost(&node.name)).cloned().collect(), ..self.clone() }
     }
@@ -405,7 +405,7 @@ impl Plan {
         }
         plan(&ClusterSpec { versions, ..self.spec.clone() }, &self.resolved)
     }
-    /// `None` if the cluster has no such node, or if the node is being removed.
+    /// The plan of a node. Returns `None` if the cluster has no such node, or if the node is being removed.
     pub fn node(&self, name: &NodeName) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| &node.name == name)
     }
@@ -428,8 +428,8 @@ impl Plan {
     /// Storage quota of each etcd member, MiB.
     pub fn etcd_quota_mib(&self) -> u32 {
         let chosen = self.spec.settings.arg(Component::Etcd, "quota-backend-bytes").and_then(|bytes| bytes.parse().ok());
-        u32::try_from(chosen.filter(|bytes| *bytes > 0).unwrap_or(files::etcd_quota_bytes(&self.spec.vms)) >> 20)
-            .unwrap_or(u32::MAX)
+        let bytes = chosen.filter(|bytes| *bytes > 0).unwrap_or(files::etcd_quota_bytes(&self.spec.vms));
+        u32::try_from(bytes >> 20).unwrap_or(u32::MAX)
     }
     /// Pod network and next hop for every possible node. None on a node where the user's network plugin sets the routes.
     pub fn pod_routes(&self, node: &NodePlan) -> Vec<(ipnet::Ipv4Net, Ipv4Addr)> {
@@ -496,32 +496,13 @@ fn network(spec: &ClusterSpec, resolved: &Resolved, addresses: &AddressPlan) -> 
     }
 }
 
-/// `cluster` is the name used in libvirt. A fork's VMs use the name in `facts.spec` internally.
+/// Plans one node: its VM, and the files and units inside it. `cluster` is the name used in libvirt. A fork's VMs use the name in
+/// `facts.spec` internally.
 fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: NodeName) -> NodePlan {
     let spec = facts.spec;
     let role = name.role();
-    let control_plane = spec.control_plane_nodes().contains(&name);
-    let mut disks = vec![
-        DiskPlan {
-            target: "vda".to_owned(),
-            volume: format!("{name}-root.qcow2"),
-            kind: DiskKind::Root { size_gib: spec.vms.root_disk_gib },
-        },
-        DiskPlan { target: "vdb".to_owned(), volume: format!("{name}-seed.iso"), kind: DiskKind::Seed },
-    ];
-    if role == Role::Controller {
-        disks.push(DiskPlan {
-            target: "vdc".to_owned(),
-            volume: format!("{name}-etcd.qcow2"),
-            kind: DiskKind::Etcd { size_gib: spec.vms.etcd_disk_gib },
-        });
-    }
-    // Controllers get one too, because `--controller-kubelet` does not restart their VMs. Until then it stays blank.
-    disks.push(DiskPlan {
-        target: if role == Role::Controller { "vdd" } else { "vdc" }.to_owned(),
-        volume: format!("{name}-volumes.qcow2"),
-        kind: DiskKind::Volumes { size_gib: spec.vms.volume_disk_gib },
-    });
+    let control_plane = facts.is_control_plane(&name);
+    let default_cpus = if role == Role::Worker && resolved.accel == Accel::Tcg { EMULATED_WORKER_CPUS } else { 1 };
     let uuid = identity::uuid(cluster, &name.to_string());
     let mac = identity::mac(&spec.name, &name);
     NodePlan {
@@ -534,25 +515,35 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             name: format!("{cluster}-{name}"),
             uuid,
             memory_mib: spec.vms.memory_mib(role),
-            cpus: spec.vms.cpus.unwrap_or(if role == Role::Worker && resolved.accel == Accel::Tcg {
-                EMULATED_WORKER_CPUS
-            } else {
-                1
-            }),
+            cpus: spec.vms.cpus.unwrap_or(default_cpus),
             accel: resolved.accel.clone(),
             dilation: resolved.dilation,
             translations_mib: translations_mib(&resolved.accel, control_plane),
             cmdline: cmdline(resolved),
-            disks,
+            disks: disks(&spec.vms, &name),
             mac: mac.clone(),
             network: format!("ktcw-{cluster}"),
             host: spec.placement.as_ref().and_then(|placement| placement.nodes.get(&name)).cloned(),
         },
-        files: files::of_node(facts, &name, control_plane),
+        files: files::of_node(facts, &name),
         units: units::of_node(spec, &name),
         mac,
         name,
     }
+}
+
+/// The disks of a node, in the order of their device names.
+fn disks(vms: &VmSpec, node: &NodeName) -> Vec<DiskPlan> {
+    let mut volumes = vec![("root.qcow2", DiskKind::Root { size_gib: vms.root_disk_gib }), ("seed.iso", DiskKind::Seed)];
+    if node.role() == Role::Controller {
+        volumes.push(("etcd.qcow2", DiskKind::Etcd { size_gib: vms.etcd_disk_gib }));
+    }
+    // Controllers get one too, because `--controller-kubelet` does not restart their VMs. Until then it stays blank.
+    volumes.push(("volumes.qcow2", DiskKind::Volumes { size_gib: vms.volume_disk_gib }));
+    let attached = ["vda", "vdb", "vdc", "vdd"].into_iter().zip(volumes);
+    attached
+        .map(|(target, (suffix, kind))| DiskPlan { target: target.to_owned(), volume: format!("{node}-{suffix}"), kind })
+        .collect()
 }
 
 /// The VM and disks of a node being removed.

@@ -33,7 +33,8 @@ impl OverlayPlan {
 
 /// The MTU of VMs, if packets of `path_mtu` bytes get through between their hosts.
 pub fn overlay_mtu(path_mtu: u16, encrypt: bool) -> u16 {
-    path_mtu.saturating_sub(VXLAN_OVERHEAD + if encrypt { WIREGUARD_OVERHEAD } else { 0 }).min(ETHERNET_MTU)
+    let overhead = if encrypt { VXLAN_OVERHEAD + WIREGUARD_OVERHEAD } else { VXLAN_OVERHEAD };
+    path_mtu.saturating_sub(overhead).min(ETHERNET_MTU)
 }
 
 impl NetworkPlan {
@@ -54,7 +55,8 @@ impl Plan {
     pub fn with_hosts_of(&self, spec: &ClusterSpec) -> Plan {
         let mut plan = self.clone();
         if let (Some(own), Some(new)) = (&mut plan.spec.placement, &spec.placement) {
-            (own.hosts, own.size_to_keep) = (new.hosts.clone(), new.size_to_keep);
+            own.hosts = new.hosts.clone();
+            own.size_to_keep = new.size_to_keep;
             plan.network.overlay = Some(OverlayPlan::new(own, &AddressPlan::new(self.network.subnet, &spec.network)));
         }
         plan

@@ -33,7 +33,7 @@ pub fn resolved(accel: Accel) -> Resolved {
     Resolved { subnet, accel, dilation: Dilation::NONE, image: image(), kernel: None, fork_of: None }
 }
 
-/// With the add-ons that the recorded clusters in `tests/fixtures` have: all but `ingress`.
+/// Returns `spec` with the add-ons that the recorded clusters in `tests/fixtures` have: all but `ingress`.
 pub fn with_four_addons(mut spec: ClusterSpec) -> ClusterSpec {
     spec.settings.addons = crate::spec::Settings::default().addons;
     spec

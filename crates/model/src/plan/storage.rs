@@ -13,11 +13,18 @@ pub const POOL_PREFIX: &str = "ktcw-";
 /// pool.
 pub const IMAGE_POOL: &str = "ktcw.images";
 
+/// The number of hex digits of a digest that go into the name of a volume.
+const SHORT_DIGEST_LENGTH: usize = 16;
+
+fn short(digest: &str) -> String {
+    digest.chars().take(SHORT_DIGEST_LENGTH).collect()
+}
+
 /// Whether a volume in the image pool has a name that this program uses. Other volumes belong to someone else.
 pub fn is_image(volume: &str) -> bool {
     let stem = volume.strip_suffix(".qcow2").unwrap_or(volume);
     stem.split_once('-').is_some_and(|(kind, digest)| {
-        let hex = digest.len() == 16 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let hex = digest.len() == SHORT_DIGEST_LENGTH && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
         hex && ["base", "kernel", "initrd"].contains(&kind)
     })
 }
@@ -33,11 +40,11 @@ pub fn is_disk(volume: &str) -> bool {
 pub struct StoragePlan {
     /// Pool for this cluster's volumes: `ktcw-<cluster>`.
     pub pool: String,
-    /// Derived from the cluster's name.
+    /// The UUID of that pool, derived from the cluster's name.
     pub pool_uuid: Uuid,
     /// Pool shared by all clusters: `ktcw.images`.
     pub image_pool: String,
-    /// The same for all clusters.
+    /// The UUID of the shared pool, which is the same for all clusters.
     pub image_pool_uuid: Uuid,
     /// `base-<digest>.qcow2` in the image pool: the backing file of the root disks.
     pub base_volume: String,
@@ -77,7 +84,6 @@ impl StoragePlan {
 /// The pools and volumes of a cluster.
 pub(super) fn of_cluster(spec: &ClusterSpec, resolved: &Resolved) -> StoragePlan {
     let image = &resolved.image;
-    let short = |digest: &str| digest.chars().take(16).collect::<String>();
     let (kernel, initrd) = match &resolved.kernel {
         Some(kernel) => (&kernel.sha256, kernel.initrd_sha256.as_ref()),
         None => (&image.kernel_sha256, Some(&image.initrd_sha256)),

@@ -13,45 +13,57 @@ pub fn lease_holder(identity: &str) -> &str {
 
 /// Units of a node in start order.
 pub(crate) fn of_node(spec: &ClusterSpec, node: &NodeName) -> Vec<String> {
-    let runs = |component| spec.runs(node, component);
-    let groups: [(bool, &[&str]); 6] = [
-        (runs(Component::Etcd), &["etcd"]),
-        (
-            runs(Component::Apiserver),
-            &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "keepalived", "ktcw-apiserver-ready"],
-        ),
-        (runs(Component::Kubelet), &["containerd"]),
-        (runs(Component::Kubelet) && spec.network.cni.is_built_in(), &["ktcw-pod-egress"]),
-        (runs(Component::Kubelet), &["kubelet"]),
-        (runs(Component::KubeProxy), &["kube-proxy"]),
-    ];
-    groups
-        .iter()
-        .filter(|(is_wanted, _)| *is_wanted)
-        .flat_map(|(_, names)| *names)
-        .map(|name| format!("{name}.service"))
-        .collect()
+    let mut names = Vec::new();
+    if spec.runs(node, Component::Etcd) {
+        names.push("etcd");
+    }
+    if spec.runs(node, Component::Apiserver) {
+        names.extend(["kube-apiserver", "kube-controller-manager", "kube-scheduler", "keepalived", "ktcw-apiserver-ready"]);
+    }
+    if spec.runs(node, Component::Kubelet) {
+        names.push("containerd");
+        if spec.network.cni.is_built_in() {
+            names.push("ktcw-pod-egress");
+        }
+        names.push("kubelet");
+    }
+    if spec.runs(node, Component::KubeProxy) {
+        names.push("kube-proxy");
+    }
+    names.iter().map(|name| format!("{name}.service")).collect()
 }
 
-/// The timers that result from the user's arguments. Of the two components with leases, the slower one counts.
+/// The timers that result from the user's arguments.
 pub(crate) fn effective_timers(settings: &Settings) -> Timers {
-    let etcd = |name, default| settings.arg(Component::Etcd, name).and_then(|value| value.parse().ok()).unwrap_or(default);
-    let lease = |name, default: u32| {
-        let seconds = |component| settings.arg(component, name)?.parse::<jiff::SignedDuration>().ok()?.as_secs().try_into().ok();
-        seconds(Component::ControllerManager).unwrap_or(default).max(seconds(Component::Scheduler).unwrap_or(default)).max(1)
-    };
     let default = timers();
     Timers {
-        etcd_heartbeat_ms: etcd("heartbeat-interval", default.etcd_heartbeat_ms),
-        etcd_election_ms: etcd("election-timeout", default.etcd_election_ms),
-        lease_duration_s: lease("leader-elect-lease-duration", default.lease_duration_s),
-        renew_deadline_s: lease("leader-elect-renew-deadline", default.renew_deadline_s),
-        retry_period_s: lease("leader-elect-retry-period", default.retry_period_s),
+        etcd_heartbeat_ms: etcd_number(settings, "heartbeat-interval", default.etcd_heartbeat_ms),
+        etcd_election_ms: etcd_number(settings, "election-timeout", default.etcd_election_ms),
+        lease_duration_s: lease_seconds(settings, "leader-elect-lease-duration", default.lease_duration_s),
+        renew_deadline_s: lease_seconds(settings, "leader-elect-renew-deadline", default.renew_deadline_s),
+        retry_period_s: lease_seconds(settings, "leader-elect-retry-period", default.retry_period_s),
         ..default
     }
 }
 
-/// Mostly the defaults of etcd and Kubernetes.
+/// The user's value for a numeric argument of etcd, or else `default`.
+fn etcd_number(settings: &Settings, name: &str, default: u32) -> u32 {
+    settings.arg(Component::Etcd, name).and_then(|value| value.parse().ok()).unwrap_or(default)
+}
+
+/// The value of a leader election argument, at least one second. Of the two components with leases, the slower one counts.
+fn lease_seconds(settings: &Settings, name: &str, default: u32) -> u32 {
+    let controller_manager = settings.arg(Component::ControllerManager, name).and_then(whole_seconds).unwrap_or(default);
+    let scheduler = settings.arg(Component::Scheduler, name).and_then(whole_seconds).unwrap_or(default);
+    controller_manager.max(scheduler).max(1)
+}
+
+/// Parses a duration such as `1m30s`.
+fn whole_seconds(text: &str) -> Option<u32> {
+    text.parse::<jiff::SignedDuration>().ok()?.as_secs().try_into().ok()
+}
+
+/// The timers of a cluster without user arguments. Most are the defaults of etcd and Kubernetes.
 pub(crate) fn timers() -> Timers {
     Timers {
         etcd_heartbeat_ms: 100,

@@ -19,9 +19,9 @@ use std::net::Ipv4Addr;
 pub struct SeedKeys {
     /// Public key of the client, one line in OpenSSH format.
     pub authorized: String,
-    /// In OpenSSH format.
+    /// The node's private host key, in OpenSSH format.
     pub host_private: Secret,
-    /// One line in OpenSSH format.
+    /// The node's public host key, one line in OpenSSH format.
     pub host_public: String,
 }
 
@@ -32,7 +32,7 @@ pub struct Seed {
     pub instance_id: String,
     /// YAML with the instance id, the host name and the VM's UUID.
     pub meta_data: String,
-    /// Contains the node's private keys.
+    /// The cloud-config document, which contains the node's private keys.
     pub user_data: Secret,
     /// YAML in netplan's format, with the node's address, routes and DNS server.
     pub network_config: String,
@@ -75,14 +75,18 @@ pub fn seed(
     secrets: &dyn Fn(&PkiItem) -> Option<Secret>,
     ssh: &SeedKeys,
 ) -> Result<Seed, SeedError> {
-    let file = |plan: &FilePlan| match &plan.content {
-        Content::Text { text } => Ok(WriteFile::text(plan, text)),
-        Content::Pki { item } => match secrets(item) {
-            Some(text) => Ok(WriteFile::compressed(plan, &text)),
-            None => Err(SeedError::Missing { node: node.name.clone(), path: plan.path.clone(), item: item.clone() }),
-        },
-    };
-    let files = node.files.iter().map(file).collect::<Result<_, _>>()?;
+    let mut files = Vec::new();
+    for file in &node.files {
+        files.push(match &file.content {
+            Content::Text { text } => WriteFile::text(file, text),
+            Content::Pki { item } => {
+                let Some(text) = secrets(item) else {
+                    return Err(SeedError::Missing { node: node.name.clone(), path: file.path.clone(), item: item.clone() });
+                };
+                WriteFile::compressed(file, &text)
+            }
+        });
+    }
     documents(node, network, routes, files, ssh)
 }
 
@@ -91,18 +95,19 @@ pub fn seed(
 /// # Errors
 /// Only [`SeedError::Yaml`], if a document cannot be serialized. A preview needs no key store.
 pub fn preview(node: &NodePlan, network: &NetworkPlan, routes: &[(Ipv4Net, Ipv4Addr)]) -> Result<Seed, SeedError> {
-    let file = |plan: &FilePlan| match &plan.content {
-        Content::Text { text } => WriteFile::text(plan, text),
-        Content::Pki { item } => WriteFile::text(plan, &format!("<{item}>\n")),
-    };
+    let files = node.files.iter().map(|file| match &file.content {
+        Content::Text { text } => WriteFile::text(file, text),
+        Content::Pki { item } => WriteFile::text(file, &format!("<{item}>\n")),
+    });
     let ssh = SeedKeys {
         authorized: "<public key of the client>".to_owned(),
         host_private: Secret::new("<private host key>"),
         host_public: "<public host key>".to_owned(),
     };
-    documents(node, network, routes, node.files.iter().map(file).collect(), &ssh)
+    documents(node, network, routes, files.collect(), &ssh)
 }
 
+/// Serializes the three documents. The instance id is a digest of the other two, so cloud-init runs again whenever they change.
 fn documents(
     node: &NodePlan,
     network: &NetworkPlan,

@@ -4,6 +4,7 @@ use super::{Lab, LabFault, Needs, RunOn, Solved};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
+use ktcw_model::spec::Role;
 use ktcw_model::suggest::nearest;
 use std::ops::RangeInclusive;
 
@@ -206,7 +207,7 @@ fn fault_problems(lab: &Lab, step: &LabFault) -> Vec<String> {
 
 /// Returns a problem if the targets do not have the certificate with this name.
 fn certificate_problem(lab: &Lab, name: &str) -> Option<String> {
-    let known = certs_stored_on(lab.hit.is_worker());
+    let known = certs_stored_on(if lab.hit.is_worker() { Role::Worker } else { Role::Controller });
     let exists = known.iter().any(|known| known == name);
     let target = lab.hit.as_str();
     (!exists).then(|| {
