@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 
 /// What an add-on consists of.
 pub struct Addon {
-    /// For `--addons`, and in the ids of its checks.
+    /// The add-on's name, for `--addons` and in the ids of its checks.
     pub name: &'static str,
     /// Whether the user can leave it out.
     pub(crate) optional: bool,
     /// Whether it is installed unless the user decides otherwise. It must need less than 40 MiB on each worker at rest.
     pub(crate) default: bool,
-    /// A template. `{{ … }}` stands for a value of `fill`.
+    /// The template of its manifest. `plan/addons.rs` fills in each `{{ … }}`.
     pub(crate) manifest: &'static str,
-    /// What must be ready: kind, namespace and name.
+    /// The kind, namespace and name of each workload that must be ready.
     pub(crate) workloads: &'static [(WorkloadKind, &'static str, &'static str)],
 }
 
@@ -22,7 +22,7 @@ macro_rules! manifest {
     };
 }
 
-/// They are installed at the same time, so one must not need the objects of another.
+/// All add-ons. They are installed at the same time, so one must not need the objects of another.
 pub(crate) const ADDONS: &[Addon] = &[
     // DNS inside the cluster (CoreDNS)
     Addon {

@@ -4,9 +4,6 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Read};
 
 /// The digest of everything that `reader` returns.
-///
-/// # Errors
-/// Any error of the reader. It does not name the file.
 pub fn sha256(mut reader: impl Read) -> io::Result<String> {
     let mut hash = Sha256::new();
     // Large, because disk images of several gigabytes are read.
@@ -24,7 +21,7 @@ pub fn sha256_hex(bytes: impl AsRef<[u8]>) -> String {
     hex(&Sha256::digest(bytes))
 }
 
-/// Two digits per byte.
+/// Formats bytes as lower-case hex, with two digits per byte.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

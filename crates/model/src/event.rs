@@ -83,7 +83,7 @@ pub enum Event {
         stage: Stage,
         /// Real time since the stage started.
         elapsed: Duration,
-        /// `false` if it changed nothing.
+        /// Whether it changed anything.
         changed: bool,
     },
     /// A step has begun. Several steps can run at the same time.
@@ -97,7 +97,7 @@ pub enum Event {
         /// What the step does, in words for the user.
         what: String,
     },
-    /// New status of a step that is waiting.
+    /// A step that is waiting has a new status.
     StepStatus {
         /// The stage that the step belongs to.
         stage: Stage,
@@ -118,7 +118,7 @@ pub enum Event {
         node: Option<NodeName>,
         /// Real time since the step started.
         elapsed: Duration,
-        /// `false` if it changed nothing.
+        /// Whether it changed anything.
         changed: bool,
     },
     /// A step has ended with an error.
@@ -134,7 +134,7 @@ pub enum Event {
         /// The message for the user.
         error: String,
     },
-    /// Result of a check by `verify`.
+    /// The result of a check by `verify`.
     Checked {
         /// The check's stable name, such as `etcd.members`.
         check: String,
@@ -156,7 +156,7 @@ pub enum Event {
     },
     /// How much more real time the operation is expected to take.
     Estimate {
-        /// Counts from the moment of this event.
+        /// The remaining time, counted from the moment of this event.
         remaining: Duration,
     },
     /// A message for the user that belongs to no step.
@@ -166,7 +166,7 @@ pub enum Event {
     },
 }
 
-/// Result of a check. Without an answer it is `Unknown`, never `Pass`.
+/// The result of a check. Without an answer it is `Unknown`, never `Pass`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -188,7 +188,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Sender of events. Cheap to clone. A closed receiver is not an error.
+/// The sender of events. It is cheap to clone, and a closed receiver is not an error.
 #[derive(Clone)]
 pub struct Events(tokio::sync::mpsc::UnboundedSender<Event>);
 

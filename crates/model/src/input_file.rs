@@ -25,7 +25,9 @@ pub fn open(path: &Path) -> io::Result<File> {
 /// `FileTooLarge` if the file is longer than `limit` bytes, `InvalidData` if the bytes read are not UTF-8, and the errors of [`open`].
 pub fn read_text(path: &Path, limit: u64) -> io::Result<String> {
     let mut text = String::new();
-    if open(path)?.take(limit + 1).read_to_string(&mut text)? as u64 > limit {
+    // One byte more than the limit shows that the file is too long.
+    let length = open(path)?.take(limit + 1).read_to_string(&mut text)?;
+    if length as u64 > limit {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("longer than {} KiB", limit >> 10)));
     }
     Ok(text)

@@ -29,8 +29,9 @@ pub fn bounded(text: &str) -> String {
         return clean;
     }
     let half = (MAX_ERROR_LEN - GAP.len()) / 2;
-    let (head, tail) = (clean.floor_char_boundary(half), clean.ceil_char_boundary(clean.len() - half));
-    [&clean[..head], GAP, &clean[tail..]].concat()
+    let head_end = clean.floor_char_boundary(half);
+    let tail_start = clean.ceil_char_boundary(clean.len() - half);
+    [&clean[..head_end], GAP, &clean[tail_start..]].concat()
 }
 
 /// Replaces each control character except tabs with U+FFFD, so that a log line cannot control the terminal.

@@ -173,12 +173,23 @@ impl StepId {
         if let Some(step) = ClusterStep::ALL.iter().find(|step| step.word() == text) {
             return StepId::Cluster(*step);
         }
-        let argument = |word: &str| text.strip_prefix(word)?.strip_prefix(' ');
-        let node = |step: &NodeStep| Some(step.of(&NodeName::parse(argument(step.word())?).ok()?));
-        let named = |step: &NamedStep| Some(step.of(argument(step.word())?));
-        let found = NodeStep::ALL.iter().find_map(node).or_else(|| NamedStep::ALL.iter().find_map(named));
-        found.unwrap_or_else(|| StepId::Unknown(text.to_owned()))
+        for step in NodeStep::ALL {
+            if let Some(Ok(node)) = argument(text, step.word()).map(NodeName::parse) {
+                return step.of(&node);
+            }
+        }
+        for step in NamedStep::ALL {
+            if let Some(name) = argument(text, step.word()) {
+                return step.of(name);
+            }
+        }
+        StepId::Unknown(text.to_owned())
     }
+}
+
+/// The rest of `text`, if it starts with `word` and a space.
+fn argument<'a>(text: &'a str, word: &str) -> Option<&'a str> {
+    text.strip_prefix(word)?.strip_prefix(' ')
 }
 
 impl Serialize for StepId {

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct StepTiming {
     /// The stage that the step belongs to.
     pub stage: Stage,
-    /// `None`: the step concerns the whole cluster.
+    /// The node that the step works on, or `None` if it concerns the whole cluster.
     pub node: Option<NodeName>,
     /// The step's name, such as `start controller-0`.
     pub step: String,
@@ -19,12 +19,22 @@ pub struct StepTiming {
     pub took: Duration,
 }
 
-/// Duration of a stage, from its first start to its last end. `began` counts from the start of the command.
+/// The duration of a stage, from its first start to its last end. `began` counts from the start of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub struct StageTiming {
     pub(crate) stage: Stage,
     pub(crate) began: Duration,
     pub(crate) took: Duration,
+}
+
+impl StageTiming {
+    /// The time from the first start to the last end of those `parts` that belong to `stage`, if there are any.
+    fn covering(stage: Stage, parts: &[StageTiming]) -> Option<StageTiming> {
+        let own = parts.iter().filter(|part| part.stage == stage);
+        let began = own.clone().map(|part| part.began).min()?;
+        let end = own.map(|part| part.began + part.took).max()?;
+        Some(StageTiming { stage, began, took: end - began })
+    }
 }
 
 /// The steps and stages of one command that have ended so far, with their durations in real time.
@@ -62,15 +72,8 @@ impl Timings {
     pub fn stages(&self) -> Vec<StageTiming> {
         let steps = self.steps.iter().map(|timing| StageTiming { stage: timing.stage, began: timing.began, took: timing.took });
         let all: Vec<StageTiming> = self.spans.iter().copied().chain(steps).collect();
-        let mut stages: Vec<StageTiming> = Stage::ALL
-            .iter()
-            .filter_map(|stage| {
-                let own = || all.iter().filter(|span| span.stage == *stage);
-                let began = own().map(|span| span.began).min()?;
-                let end = own().map(|span| span.began + span.took).max()?;
-                Some(StageTiming { stage: *stage, began, took: end - began })
-            })
-            .collect();
+        let mut stages: Vec<StageTiming> =
+            Stage::ALL.into_iter().filter_map(|stage| StageTiming::covering(stage, &all)).collect();
         stages.sort_by_key(|span| span.began);
         stages
     }

@@ -173,7 +173,8 @@ pub enum Skew {
     Skips(Minor),
 }
 
-/// Servers of one cluster may differ by one minor version. Sources: Kubernetes' version skew policy, and etcd's upgrade guide.
+/// Checks that a running cluster can be upgraded in one step. Its servers may differ by only one minor version. Sources:
+/// Kubernetes' version skew policy, and etcd's upgrade guide.
 ///
 /// # Errors
 /// [`Skew::Downgrade`] if `to` is older than `from`, and [`Skew::Skips`] if it is newer than the next minor version.

@@ -6,12 +6,12 @@ use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
 
-/// Result of a probe.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness<T> {
     /// The condition holds, and the wait returns this value.
     Ready(T),
-    /// Not ready, with the current status.
+    /// The condition does not hold yet. The text describes the current status.
     NotYet(String),
 }
 
@@ -58,10 +58,10 @@ where
     loop {
         match cluster_time::timeout_at(end, probe()).await.map(Into::into) {
             Ok(Readiness::Ready(value)) => return Ok(value),
-            Ok(Readiness::NotYet(now)) => {
-                if now != last {
-                    status(&now);
-                    last = now;
+            Ok(Readiness::NotYet(current)) => {
+                if current != last {
+                    status(&current);
+                    last = current;
                 }
             }
             Err(_) => last = format!("{last} (the last check did not finish)"),

@@ -46,7 +46,7 @@ pub enum HostError {
     NotOurs {
         /// The type of the resource, such as `network` or `volume`.
         kind: &'static str,
-        /// Its name in libvirt.
+        /// The resource's name in libvirt.
         name: String,
         /// Describes its actual owner.
         whose: String,
@@ -59,12 +59,12 @@ pub enum HostError {
         /// The name that was looked up.
         name: String,
     },
-    /// It belongs to the cluster but does not match the plan. It is not recreated because that would lose data.
+    /// A resource belongs to the cluster but does not match the plan. It is not recreated because that would lose data.
     #[error("{kind} {name} exists but differs from the plan: {what}")]
     Differs {
         /// The type of the resource, such as `network` or `volume`.
         kind: &'static str,
-        /// Its name in libvirt.
+        /// The resource's name in libvirt.
         name: String,
         /// Describes the difference.
         what: String,
@@ -76,7 +76,7 @@ pub enum HostError {
         action: &'static str,
         /// The type of the resource, such as `network` or `volume`.
         kind: &'static str,
-        /// Its name in libvirt.
+        /// The resource's name in libvirt.
         name: String,
         /// Usually libvirt's own message, from which the hint is chosen.
         reason: String,
@@ -112,7 +112,7 @@ pub enum HostError {
     /// A host of a fleet does not answer. Its VMs may still be running.
     #[error("host {host} is unreachable: {detail}")]
     HostUnreachable {
-        /// Its name, as given to `host add`.
+        /// The host's name, as given to `host add`.
         host: HostName,
         /// The kind of failure, from which the hint is chosen.
         cause: Cause,
@@ -122,7 +122,7 @@ pub enum HostError {
     /// A call failed on one host of a fleet. See [`HostError::on_host`].
     #[error("host {host}: {error}")]
     OnHost {
-        /// Its name, as given to `host add`.
+        /// The host's name, as given to `host add`.
         host: HostName,
         /// The error of the call on that host.
         error: Box<HostError>,
@@ -132,7 +132,7 @@ pub enum HostError {
     Script {
         /// Names the computer on which the script ran.
         place: String,
-        /// Completes "could not", such as `reach the hosts`.
+        /// The words that complete "could not", such as `reach the hosts`.
         action: &'static str,
         /// The script's error output, or a description of the failure.
         reason: String,
@@ -168,7 +168,7 @@ impl HostError {
         }
     }
 
-    /// `Some` if a host of a fleet does not answer.
+    /// The outage, if this error means that a host of a fleet does not answer.
     pub fn outage(&self) -> Option<Outage> {
         match self {
             HostError::HostUnreachable { cause, detail, .. } => Some(Outage { cause: *cause, detail: detail.clone() }),
@@ -287,9 +287,9 @@ impl Outage {
 pub enum Cause {
     /// The connection could not be opened, timed out or was closed. The host may be off.
     NoAnswer,
-    /// It is on, but its SSH server is not running.
+    /// The host is on, but its SSH server is not running.
     Refused,
-    /// Its key is not the pinned one.
+    /// The host's SSH key is not the pinned one.
     HostKey,
     /// Its SSH server rejects the user's credentials.
     Login,
@@ -303,12 +303,12 @@ impl Cause {
     /// The error for a failed connection. libvirt's message includes the error output of `ssh`.
     pub fn classify(host: &HostName, message: &str) -> HostError {
         let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
-        let of_ssh = |from: &str| message.find(from).and_then(|at| message[at..].lines().next());
+        let ssh_error = message.find("ssh: ").and_then(|start| message[start..].lines().next());
         let (cause, detail) = if mentions(&["Host key verification failed", "no matching host key type"]) {
             (Cause::HostKey, "its SSH host key has changed")
         } else if mentions(&["Permission denied ("]) {
             (Cause::Login, "it refuses the SSH login")
-        } else if let Some(line) = of_ssh("ssh: ").filter(|_| !mentions(&["virt-ssh-helper"])) {
+        } else if let Some(line) = ssh_error.filter(|_| !mentions(&["virt-ssh-helper"])) {
             let cause = if line.contains("Connection refused") { Cause::Refused } else { Cause::NoAnswer };
             (cause, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
         } else if message.trim().is_empty()

@@ -33,7 +33,7 @@ pub enum DomainState {
 /// A domain as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedDomain {
-    /// `<cluster>-<node>` for the VM of a node.
+    /// The domain's name, which is `<cluster>-<node>` for the VM of a node.
     pub name: String,
     /// Its unique identifier in libvirt.
     pub uuid: Uuid,
@@ -43,7 +43,7 @@ pub struct ObservedDomain {
     pub memory_mib: u64,
     /// Number of virtual CPUs. For a running VM, the number that it has now.
     pub cpus: u32,
-    /// `None`: not created by ktcw-vm.
+    /// The cluster that owns it, or `None` if ktcw-vm did not create it.
     pub owner: Option<Owner>,
     /// The node's name in the ownership mark.
     pub node: Option<NodeName>,
@@ -52,7 +52,7 @@ pub struct ObservedDomain {
 /// A virtual network as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedNetwork {
-    /// `ktcw-<cluster>` for a cluster's network.
+    /// The network's name, which is `ktcw-<cluster>` for a cluster's network.
     pub name: String,
     /// Its unique identifier in libvirt.
     pub uuid: Uuid,
@@ -62,31 +62,31 @@ pub struct ObservedNetwork {
     pub bridge: Option<String>,
     /// Its own subnets and the destinations of its static routes.
     pub subnets: Vec<ipnet::Ipv4Net>,
-    /// `None`: not created by ktcw-vm.
+    /// The cluster that owns it, or `None` if ktcw-vm did not create it.
     pub owner: Option<Owner>,
 }
 
 /// A storage pool as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedPool {
-    /// `ktcw-<cluster>` for a cluster's own pool.
+    /// The pool's name, which is `ktcw-<cluster>` for a cluster's own pool.
     pub name: String,
     /// Its unique identifier in libvirt.
     pub uuid: Uuid,
     /// Whether it is started, and not only defined.
     pub active: bool,
-    /// Listed only for active pools of ktcw-vm (of any cluster, and the image pool).
+    /// The pool's volumes. They are listed only for active pools of ktcw-vm (of any cluster, and the image pool).
     pub volumes: Vec<ObservedVolume>,
     /// Free bytes on its file system at the pool's last refresh. `None`: the pool is not active.
     pub available: Option<u64>,
-    /// `None`: it has no cluster's ownership mark.
+    /// The cluster that owns it, or `None` if it has no cluster's ownership mark.
     pub owner: Option<Owner>,
 }
 
 /// A volume of a storage pool as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservedVolume {
-    /// Unique within its pool, such as `worker-0-root.qcow2`.
+    /// The volume's name, which is unique within its pool, such as `worker-0-root.qcow2`.
     pub name: String,
     /// Size for the guest, in bytes.
     pub capacity: u64,
@@ -164,14 +164,15 @@ pub enum VolumeFormat {
 pub struct Owner {
     /// The cluster's name, which alone does not prove ownership.
     pub cluster: ClusterName,
-    /// Random, generated when the cluster is created. Distinguishes clusters of the same name.
+    /// A random id, generated when the cluster is created. It distinguishes clusters of the same name.
     pub instance: Uuid,
     /// The cluster's state directory. Used in error messages only.
     pub state_dir: String,
 }
 
 impl Owner {
-    /// Same cluster name and instance. The state directory is ignored, because it may have been moved.
+    /// Whether both marks have the same cluster name and instance. The state directory is ignored, because it may have been
+    /// moved.
     pub fn owns(&self, other: &Owner) -> bool {
         self.cluster == other.cluster && self.instance == other.instance
     }
