@@ -13,7 +13,7 @@ pub fn directory(cache: &Path, addon: &'static str) -> PathBuf {
     cache::stage_dir(cache, &stage_name(addon), &key(addon))
 }
 
-/// The same, if it is built.
+/// The [`directory`] of an add-on, if it is built.
 pub fn find(cache: &Path, addon: &'static str) -> Option<PathBuf> {
     cache::find_stage(cache, &stage_name(addon), &key(addon))
 }

@@ -70,15 +70,12 @@ pub enum ArchiveError {
     Platform {
         /// The image's name, from the archive or the caller.
         name: String,
-        /// Such as `linux/arm64`, or `other platforms` for a multi-platform image.
+        /// The image's platform, such as `linux/arm64`, or `other platforms` for a multi-platform image.
         platform: String,
     },
 }
 
 /// The content of a stream that may be compressed with gzip or zstd.
-///
-/// # Errors
-/// The start of the stream cannot be read.
 pub fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut magic = Vec::new();
     from.by_ref().take(4).read_to_end(&mut magic)?;
@@ -92,13 +89,10 @@ pub fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + '
 }
 
 /// Reads a whole uncompressed archive once. `name` is an additional name for its only image.
-///
-/// # Errors
-/// The archive cannot be used: see [`ArchiveError`].
 pub fn read(path: &Path, name: Option<&str>) -> Result<Vec<ArchivedImage>, ArchiveError> {
     let shown = path.display().to_string();
-    let failed = |source| ArchiveError::Io { path: shown.clone(), source };
-    let entries = Entries::read(BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?));
+    let file = File::open(path).map_err(|source| ArchiveError::Io { path: shown.clone(), source })?;
+    let entries = Entries::read(BufReader::with_capacity(1 << 20, file));
     entries.and_then(|entries| entries.images(name)).map_err(|problem| match problem {
         Problem::Foreign(reason) => ArchiveError::Foreign { path: shown, reason: printable(&reason) },
         Problem::Damaged(reason) => ArchiveError::Damaged { path: shown, reason: printable(&reason) },
@@ -132,9 +126,9 @@ fn repository(name: &str) -> &str {
 /// `docker.io/library/hello:latest`.
 pub fn full_name(reference: &str) -> String {
     let reference = reference.strip_prefix("docker.io/").or(reference.strip_prefix("index.docker.io/")).unwrap_or(reference);
-    let is_registry = |part: &str| part.contains(['.', ':']) || part == "localhost";
     let full = match reference.split_once('/') {
-        Some((first, _)) if is_registry(first) => reference.to_owned(),
+        // The first part is a registry.
+        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => reference.to_owned(),
         Some(_) => format!("docker.io/{reference}"),
         None => format!("docker.io/library/{reference}"),
     };
@@ -157,6 +151,7 @@ pub fn spellings(full: &str) -> Vec<String> {
     names.into_iter().chain(untagged).filter(|name| full_name(name) == full_name(full)).collect()
 }
 
+/// An [`ArchiveError`] without the archive's path.
 #[derive(Debug, PartialEq)]
 enum Problem {
     Foreign(String),
@@ -166,48 +161,47 @@ enum Problem {
     Platform { name: String, platform: String },
 }
 
-/// The files of an archive. `None`: not a JSON document.
+/// The files of an archive by path, each with its content if that is a JSON document.
+///
+/// The documents stay untyped: they come from many programs, and a field of an unexpected type counts as missing.
 #[derive(Default)]
 struct Entries(BTreeMap<String, Option<Value>>);
 
 impl Entries {
+    /// Reads a tar stream to its end, and checks that each OCI blob has the digest that it is named after.
     fn read(from: impl Read) -> Result<Entries, Problem> {
         let mut found = Entries::default();
         let mut archive = tar::Archive::new(from);
         let entries = archive.entries().map_err(|error| Problem::Foreign(error.to_string()))?;
         for entry in entries {
-            // An error in the first entry means that the file is no archive at all. The library's errors quote raw bytes.
-            let damaged = |_: io::Error| match found.0.is_empty() {
-                true => Problem::Foreign("expected a tar file, plain or compressed with gzip or zstd".to_owned()),
-                false => Problem::Damaged("it is truncated or has an invalid tar header".to_owned()),
-            };
-            let mut entry = entry.map_err(damaged)?;
+            let mut entry = entry.map_err(|_| found.read_problem())?;
             // Docker before version 25 writes a repeated layer as a link to the first one.
             let kind = entry.header().entry_type();
             if !kind.is_file() && !kind.is_symlink() {
                 continue;
             }
-            let name = entry.path().map_err(damaged)?.to_string_lossy().trim_start_matches("./").to_owned();
-            let mut hash = Sha256::new();
-            let mut document = None;
-            if entry.size() <= MAX_DOCUMENT {
-                let mut bytes = Vec::new();
-                entry.read_to_end(&mut bytes).map_err(damaged)?;
-                hash.update(&bytes);
-                document = bytes.first().is_some_and(|first| b"{[".contains(first)).then(|| serde_json::from_slice(&bytes).ok());
-            } else {
-                io::copy(&mut entry, &mut hash).map_err(damaged)?;
-            }
-            if let Some(digest) = name.strip_prefix("blobs/sha256/")
-                && digest != hex(&hash.finalize())
-            {
+            let name = entry.path().map_err(|_| found.read_problem())?.to_string_lossy().trim_start_matches("./").to_owned();
+            let (digest, document) = digest_and_document(&mut entry).map_err(|_| found.read_problem())?;
+            if name.strip_prefix("blobs/sha256/").is_some_and(|expected| expected != digest) {
                 return Err(Problem::Damaged(format!("{name} has another digest")));
             }
-            found.0.insert(name, document.flatten());
+            found.0.insert(name, document);
         }
         Ok(found)
     }
 
+    /// What a read error after these entries means. If it is in the first entry, the file is no archive at all. The library's own
+    /// errors are not shown, because they quote raw bytes.
+    fn read_problem(&self) -> Problem {
+        if self.0.is_empty() {
+            Problem::Foreign("expected a tar file, plain or compressed with gzip or zstd".to_owned())
+        } else {
+            Problem::Damaged("it is truncated or has an invalid tar header".to_owned())
+        }
+    }
+
+    /// The images that the archive contains, sorted. If the user gives a `name`, the archive must have a single image, which is
+    /// listed under that name as well as its own.
     fn images(&self, name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
         // If an archive has both formats, containerd imports the OCI layout.
         let mut images = match (self.0.get("manifest.json"), self.0.get("index.json")) {
@@ -219,7 +213,9 @@ impl Entries {
             if !is_reference(&image.name) {
                 return Err(Problem::Damaged(format!("{} is not a valid image name", image.name)));
             }
-            image.reference.take_if(|_| name.is_some());
+            if name.is_some() {
+                image.reference = None;
+            }
         }
         if name.is_some() {
             // containerd also imports the names in the archive.
@@ -232,6 +228,7 @@ impl Entries {
         if images.is_empty() { Err(Problem::Foreign("it contains no image".to_owned())) } else { Ok(images) }
     }
 
+    /// The images that Docker's `manifest.json` lists. Checks their platform, and that their layers are present.
     fn of_docker(&self, list: &[Value], name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
         let mut images = Vec::new();
         if name.is_some() && list.len() > 1 {
@@ -250,43 +247,41 @@ impl Entries {
         Ok(images)
     }
 
+    /// The images that an OCI `index.json` lists.
     fn of_oci(&self, index: &Value, name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
         let mut images = Vec::new();
-        for image in index["manifests"].as_array().into_iter().flatten() {
+        for descriptor in index["manifests"].as_array().into_iter().flatten() {
             // Docker lists signatures and attestations next to their image.
-            if image["annotations"]["io.containerd.manifest.subject"].is_string() {
+            if descriptor["annotations"]["io.containerd.manifest.subject"].is_string() {
                 continue;
             }
-            let annotation = |key: &str| image["annotations"][key].as_str().filter(|name| !name.is_empty());
-            let reference = annotation("io.containerd.image.name")
-                // Some programs write only the tag.
-                .or_else(|| annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':'])));
-            if name.is_some() && image["digest"] != index["manifests"][0]["digest"] {
+            if name.is_some() && descriptor["digest"] != index["manifests"][0]["digest"] {
                 return Err(Problem::Several);
             }
-            let Some(reference) = name.or(reference) else { return Err(Problem::Unnamed) };
-            let mut digests = Vec::from_iter(image["digest"].as_str());
-            let manifest = self.blob(image)?;
-            let manifest = match manifest["manifests"].as_array() {
-                // An image for several platforms. The archive usually has the files of only one of them.
-                Some(platforms) => {
-                    let fits = |one: &&Value| one["platform"]["os"] == "linux" && one["platform"]["architecture"] == "amd64";
-                    let Some(ours) = platforms.iter().find(fits) else {
-                        let platform = "other platforms".to_owned();
-                        return Err(Problem::Platform { name: reference.to_owned(), platform });
-                    };
-                    digests.extend(ours["digest"].as_str());
-                    self.blob(ours)?
-                }
-                None => manifest,
-            };
-            check_platform(reference, self.blob(&manifest["config"])?)?;
-            for layer in manifest["layers"].as_array().into_iter().flatten() {
-                self.file(&blob_path(layer))?;
-            }
+            let reference = name.or(annotated_name(descriptor)).ok_or(Problem::Unnamed)?;
+            let digests = self.check_oci_image(descriptor, reference)?;
             images.extend(archived(reference, &digests));
         }
         Ok(images)
+    }
+
+    /// Checks that an image is complete for linux/amd64. Returns the digests by which pods can ask for it.
+    fn check_oci_image<'a>(&'a self, descriptor: &'a Value, reference: &str) -> Result<Vec<&'a str>, Problem> {
+        let mut digests = Vec::from_iter(descriptor["digest"].as_str());
+        let mut manifest = self.blob(descriptor)?;
+        // If the image is for several platforms, the archive usually has the files of only one of them.
+        if let Some(variants) = manifest["manifests"].as_array() {
+            let Some(ours) = variants.iter().find(|variant| is_linux_amd64(&variant["platform"])) else {
+                return Err(Problem::Platform { name: reference.to_owned(), platform: "other platforms".to_owned() });
+            };
+            digests.extend(ours["digest"].as_str());
+            manifest = self.blob(ours)?;
+        }
+        check_platform(reference, self.blob(&manifest["config"])?)?;
+        for layer in manifest["layers"].as_array().into_iter().flatten() {
+            self.file(&blob_path(layer))?;
+        }
+        Ok(digests)
     }
 
     fn file(&self, path: &str) -> Result<&Option<Value>, Problem> {
@@ -302,6 +297,35 @@ impl Entries {
     }
 }
 
+/// Reads a file of an archive. Returns its SHA-256, and its content if that is a JSON document of a plausible size.
+fn digest_and_document(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<(String, Option<Value>)> {
+    if entry.size() > MAX_DOCUMENT {
+        let mut hash = Sha256::new();
+        io::copy(entry, &mut hash)?;
+        return Ok((hex(&hash.finalize()), None));
+    }
+    let mut bytes = Vec::new();
+    entry.read_to_end(&mut bytes)?;
+    let document = match bytes.first() {
+        Some(b'{' | b'[') => serde_json::from_slice(&bytes).ok(),
+        _ => None,
+    };
+    Ok((hex(&Sha256::digest(&bytes)), document))
+}
+
+/// The name that the annotations of an OCI descriptor give to its image.
+fn annotated_name(descriptor: &Value) -> Option<&str> {
+    let annotations = &descriptor["annotations"];
+    let containerd_name = annotations["io.containerd.image.name"].as_str().filter(|name| !name.is_empty());
+    // Some programs write only the tag here.
+    let oci_name = annotations["org.opencontainers.image.ref.name"].as_str().filter(|name| name.contains(['/', ':']));
+    containerd_name.or(oci_name)
+}
+
+fn is_linux_amd64(platform: &Value) -> bool {
+    platform["os"] == "linux" && platform["architecture"] == "amd64"
+}
+
 fn blob_path(descriptor: &Value) -> String {
     format!("blobs/{}", descriptor["digest"].as_str().unwrap_or_default().replacen(':', "/", 1))
 }
@@ -311,11 +335,12 @@ fn archived(reference: &str, digests: &[&str]) -> Vec<ArchivedImage> {
     // podman calls its own builds localhost/hello:1, but pods ask for hello:1.
     let short = reference.strip_prefix("localhost/").filter(|rest| !rest.contains('/'));
     let tagged = reference.split_once('@').map(|(name, _)| name).filter(|name| repository(name) != *name);
-    let image = |name: String| {
-        let digests = digests.iter().map(|digest| format!("{}@{digest}", repository(&name))).filter(|other| *other != name);
-        ArchivedImage { reference: Some(reference.to_owned()), digests: digests.collect(), name }
-    };
-    [Some(reference), short, tagged].into_iter().flatten().map(full_name).map(image).collect()
+    let mut images = Vec::new();
+    for name in [Some(reference), short, tagged].into_iter().flatten().map(full_name) {
+        let by_digest = digests.iter().map(|digest| format!("{}@{digest}", repository(&name))).filter(|other| *other != name);
+        images.push(ArchivedImage { reference: Some(reference.to_owned()), digests: by_digest.collect(), name });
+    }
+    images
 }
 
 fn strings(list: &Value) -> Vec<&str> {

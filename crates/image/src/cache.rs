@@ -17,7 +17,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// How long a build waits for another one in the same cache.
 const LOCK_DEADLINE: Duration = Duration::from_secs(30 * 60);
@@ -86,9 +86,12 @@ pub fn find_key(cache: &Path, key: &str) -> Result<Option<Image>, ImageError> {
 /// Whether a file of the image was modified after the build, or its modification time cannot be read. Then [`verify_image`] is
 /// worth its time. Does not detect data corruption on the disk.
 pub fn modified_since_build(image: &Image) -> bool {
-    let modified = |name: &str| fs::metadata(image.dir.join(name)).and_then(|found| found.modified()).ok();
-    let built = modified(IMAGE_FILE);
-    built.is_none() || image.files.keys().any(|name| modified(name).is_none_or(|at| Some(at) > built))
+    let Some(built) = modification_time(&image.dir.join(IMAGE_FILE)) else { return true };
+    image.files.keys().any(|name| modification_time(&image.dir.join(name)).is_none_or(|modified| modified > built))
+}
+
+fn modification_time(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).ok()?.modified().ok()
 }
 
 /// Compares the checksum of every file with the one stored at build time.
@@ -137,15 +140,14 @@ pub fn list(cache: &Path) -> Result<Vec<CachedImage>, ImageError> {
         let current = key == current;
         found.push(CachedImage { key, disk_bytes: disk_bytes(&dir), dir, current, image });
     }
-    let built_at = |cached: &CachedImage| cached.image.as_ref().ok().map(|image| image.built_at);
-    found.sort_by_key(|cached| std::cmp::Reverse(built_at(cached)));
+    found.sort_by_key(|cached| std::cmp::Reverse(cached.image.as_ref().ok().map(|image| image.built_at)));
     Ok(found)
 }
 
 /// The directory in an image's directory where `up` keeps its memory images.
 pub const MEMORY_IMAGES: &str = "memory";
 
-/// Loads an image from its directory; `None` if the directory does not exist.
+/// Loads an image from its directory, and checks the sizes of its files. Returns `None` if the directory does not exist.
 pub(super) fn load(dir: &Path) -> Result<Option<Image>, ImageError> {
     let key = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let damaged = |what: String| ImageError::Damaged { key: key.clone(), dir: dir.to_owned(), what };
@@ -212,28 +214,7 @@ impl Cache {
             let path = root.join(below);
             fs::create_dir_all(&path).map_err(ImageError::io("creating", &path))?;
         }
-        let path = root.join("lock");
-        let mut file =
-            File::options().create(true).truncate(false).write(true).open(&path).map_err(ImageError::io("opening", &path))?;
-        let (started, mut is_first_attempt) = (host_time::now(), true);
-        let lock = loop {
-            match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-                Ok(lock) => break lock,
-                Err((_, error)) if error != nix::errno::Errno::EWOULDBLOCK => {
-                    return Err(ImageError::io("locking", &path)(error.into()));
-                }
-                Err((unlocked, _)) => file = unlocked,
-            }
-            if started.elapsed() >= deadline {
-                return Err(ImageError::Busy { path: root.to_owned(), minutes: deadline.as_secs() / 60 });
-            }
-            if std::mem::take(&mut is_first_attempt) {
-                on(ImageEvent::Waiting { cache: root.to_owned() });
-            }
-            #[expect(clippy::disallowed_methods, reason = "flock has no timeout; not called on the async runtime")]
-            std::thread::sleep(Duration::from_millis(500).min(deadline));
-        };
-        let cache = Self { root: root.to_owned(), _lock: lock };
+        let cache = Self { root: root.to_owned(), _lock: await_lock(root, deadline, on)? };
         for leftover in directories(&cache.root.join("tmp"))? {
             remove(&leftover)?;
         }
@@ -244,12 +225,12 @@ impl Cache {
         self.root.join("logs").join(format!("{name}.log"))
     }
 
-    /// Directory of the image with this key. It may not exist.
+    /// The directory of the image with this key. It may not exist.
     pub(crate) fn image_dir(&self, key: &str) -> PathBuf {
         self.root.join("images").join(key)
     }
 
-    /// Directory of the stage with this name and key. It may not exist.
+    /// The directory of the stage with this name and key. It may not exist.
     pub(crate) fn stage_dir(&self, name: &str, key: &str) -> PathBuf {
         stage_dir(&self.root, name, key)
     }
@@ -312,6 +293,31 @@ impl Cache {
         }
         fs::rename(dir, &aside).map_err(ImageError::io("moving aside", dir))?;
         remove(&aside)
+    }
+}
+
+/// Takes the lock of the cache `root`, polling for at most `deadline`. Reports once that it has to wait.
+fn await_lock(root: &Path, deadline: Duration, on: &mut dyn FnMut(ImageEvent)) -> Result<Flock<File>, ImageError> {
+    let path = root.join("lock");
+    let mut file =
+        File::options().create(true).truncate(false).write(true).open(&path).map_err(ImageError::io("opening", &path))?;
+    let started = host_time::now();
+    let mut has_reported = false;
+    loop {
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((unlocked, nix::errno::Errno::EWOULDBLOCK)) => file = unlocked,
+            Err((_, error)) => return Err(ImageError::io("locking", &path)(error.into())),
+        }
+        if started.elapsed() >= deadline {
+            return Err(ImageError::Busy { path: root.to_owned(), minutes: deadline.as_secs() / 60 });
+        }
+        if !has_reported {
+            on(ImageEvent::Waiting { cache: root.to_owned() });
+            has_reported = true;
+        }
+        #[expect(clippy::disallowed_methods, reason = "flock has no timeout; not called on the async runtime")]
+        std::thread::sleep(Duration::from_millis(500).min(deadline));
     }
 }
 
@@ -403,11 +409,11 @@ pub(super) fn directories(below: &Path) -> Result<Vec<PathBuf>, ImageError> {
     Ok(found)
 }
 
-#[cfg(test)]
-#[path = "cache_tests.rs"]
-mod tests;
-
 /// Whether this is a SHA-256 digest in hex.
 pub fn is_digest(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
+
+#[cfg(test)]
+#[path = "cache_tests.rs"]
+mod tests;

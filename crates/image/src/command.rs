@@ -15,8 +15,11 @@ use nix::poll::{PollFd, PollFlags, poll};
 
 use super::ImageError;
 
-/// Number of output lines in the error of a failed tool.
+/// The number of output lines in the error of a failed tool.
 const TAIL: usize = 15;
+
+/// A longer line of output is split, so that a tool cannot fill our memory.
+const MAX_LINE_BYTES: u64 = 64 * 1024;
 
 /// How often a silent tool is reported. Go compiles Kubernetes for many minutes without any output, which looks like a hung download.
 const SILENCE_MS: u16 = 60_000;
@@ -90,36 +93,7 @@ impl Tool {
         let mut child = command.spawn().map_err(|error| failed(format!("could not be started: {error}"), VecDeque::new()))?;
         drop(command); // closes our ends of the pipe, so that the output ends when the tool exits
 
-        let mut last = VecDeque::with_capacity(TAIL + 1);
-        let mut lines = BufReader::new(output);
-        let mut line = Vec::new();
-        let started = host_time::now();
-        loop {
-            if stays_silent(&lines, SILENCE_MS) {
-                on_progress(&format!("still working after {} min", (host_time::now() - started).as_secs() / 60));
-                continue;
-            }
-            line.clear();
-            // Limit the length of a line, so that a tool cannot fill our memory.
-            let read = (&mut lines).take(64 * 1024).read_until(b'\n', &mut line);
-            if read.map_err(ImageError::io("reading the output for", log))? == 0 {
-                break;
-            }
-            to_log.write_all(&line).map_err(ImageError::io("writing", log))?;
-            let text = String::from_utf8_lossy(&line);
-            // Progress bars overwrite their line with \r: use only the last state.
-            let text = text.trim_end().rsplit('\r').next().unwrap_or("");
-            if text.is_empty() {
-                continue;
-            }
-            if let Some(progress) = progress_line(text) {
-                on_progress(progress);
-            }
-            last.push_back(text.to_owned());
-            if last.len() > TAIL {
-                last.pop_front();
-            }
-        }
+        let last = follow_output(output, &mut to_log, log, on_progress)?;
         let status = child.wait().map_err(ImageError::io("waiting for", log))?;
         if status.success() { Ok(()) } else { Err(failed(describe(status), last)) }
     }
@@ -178,9 +152,6 @@ impl Namespaces {
     }
 
     /// Checks that the namespaces can be created and that mounting works in them.
-    ///
-    /// # Errors
-    /// [`ImageError::Namespaces`]
     pub(crate) fn check(self) -> Result<(), ImageError> {
         let tool = Tool::new("sh").args(["-c", "mount -t tmpfs tmpfs /mnt && chown 1:1 /mnt"]).in_namespaces(self);
         tool.output().map(drop).map_err(|reason| {
@@ -222,12 +193,55 @@ pub fn installed(program: &str) -> bool {
         .any(|directory| directory.join(program).is_file())
 }
 
+/// Copies a tool's output to `to_log`, the open file `log`, until it ends, and reports the progress. Returns its last [`TAIL`]
+/// lines that are not empty.
+fn follow_output(
+    output: PipeReader,
+    to_log: &mut File,
+    log: &Path,
+    on_progress: &mut dyn FnMut(&str),
+) -> Result<VecDeque<String>, ImageError> {
+    let mut last = VecDeque::with_capacity(TAIL + 1);
+    let mut lines = BufReader::new(output);
+    let mut line = Vec::new();
+    let started = host_time::now();
+    loop {
+        if stays_silent(&lines, SILENCE_MS) {
+            on_progress(&format!("still working after {} min", (host_time::now() - started).as_secs() / 60));
+            continue;
+        }
+        line.clear();
+        let read = (&mut lines).take(MAX_LINE_BYTES).read_until(b'\n', &mut line);
+        if read.map_err(ImageError::io("reading the output for", log))? == 0 {
+            return Ok(last);
+        }
+        to_log.write_all(&line).map_err(ImageError::io("writing", log))?;
+        let text = String::from_utf8_lossy(&line);
+        // Progress bars overwrite their line with \r: use only the last state.
+        let text = text.trim_end().rsplit('\r').next().unwrap_or("");
+        if text.is_empty() {
+            continue;
+        }
+        if let Some(progress) = progress_line(text) {
+            on_progress(progress);
+        }
+        last.push_back(text.to_owned());
+        if last.len() > TAIL {
+            last.pop_front();
+        }
+    }
+}
+
 /// The part of an output line to show as progress, if any: headings of our scripts, mmdebstrap's stages, and Go's downloads.
 fn progress_line(line: &str) -> Option<&str> {
-    // Skip mmdebstrap's lines with paths: they do not say what it is doing.
-    let stage = || line.strip_prefix("I: ").filter(|text| !text.contains('/'));
-    let heading = line.strip_prefix("==> ").or_else(stage);
-    heading.or_else(|| line.starts_with("go: downloading ").then(|| &line[4..]))
+    if let Some(heading) = line.strip_prefix("==> ") {
+        return Some(heading);
+    }
+    if let Some(stage) = line.strip_prefix("I: ") {
+        // Skip mmdebstrap's lines with paths: they do not say what it is doing.
+        return (!stage.contains('/')).then_some(stage);
+    }
+    line.strip_prefix("go: ").filter(|text| text.starts_with("downloading "))
 }
 
 /// Waits for output or for its end, and returns whether the time ran out first.

@@ -2,6 +2,7 @@
 
 use crate::requirements;
 use std::fmt::Write as _;
+use std::fs::read_to_string;
 
 /// Distributions with the same package manager and package names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,17 +17,15 @@ pub enum Family {
     Arch,
     /// openSUSE and SUSE Linux Enterprise.
     Suse,
-    /// Unknown. Hints name the programs instead of packages.
+    /// An unknown distribution. Hints name the programs instead of packages.
     Other,
 }
 
 /// The host's distribution, from its os-release file. For tests, `KTCW_OS_RELEASE` names another file.
 pub fn current() -> Family {
-    let configured = std::env::var_os("KTCW_OS_RELEASE").map(std::path::PathBuf::from);
-    let read = |path: &std::path::Path| std::fs::read_to_string(path).ok();
-    let text = match &configured {
-        Some(path) => read(path),
-        None => ["/etc/os-release", "/usr/lib/os-release"].into_iter().find_map(|path| read(path.as_ref())),
+    let text = match std::env::var_os("KTCW_OS_RELEASE") {
+        Some(path) => read_to_string(path),
+        None => read_to_string("/etc/os-release").or_else(|_| read_to_string("/usr/lib/os-release")),
     };
     Family::of(&text.unwrap_or_default())
 }
@@ -36,7 +35,7 @@ pub fn current() -> Family {
 pub enum Init {
     /// systemd is running, so `systemctl` can start services.
     Systemd,
-    /// None, as in most containers. `up` then starts libvirt itself.
+    /// There is none, as in most containers. `up` then starts libvirt itself.
     None,
 }
 
@@ -51,11 +50,7 @@ pub fn init_system() -> Init {
 impl Family {
     /// Parses an os-release file. Uses `ID`, or the first known distribution in `ID_LIKE`.
     pub fn of(os_release: &str) -> Family {
-        let value = |key: &str| {
-            let line = os_release.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='));
-            line.unwrap_or_default().trim_matches(['"', '\'']).to_ascii_lowercase()
-        };
-        let ids = format!("{} {}", value("ID"), value("ID_LIKE"));
+        let ids = format!("{} {}", os_release_value(os_release, "ID"), os_release_value(os_release, "ID_LIKE"));
         ids.split_whitespace().find_map(Family::from_id).unwrap_or(Family::Other)
     }
 
@@ -97,6 +92,7 @@ impl Family {
         text
     }
 
+    /// The position of this family among the package names in `setup/requirements.txt`.
     fn column(self) -> Option<usize> {
         match self {
             Family::Debian => Some(0),
@@ -117,6 +113,12 @@ impl Family {
             Family::Other => None,
         }
     }
+}
+
+/// The value of a key in an os-release file, without quotes and in lower case. It is empty if the key is missing.
+fn os_release_value(os_release: &str, key: &str) -> String {
+    let value = os_release.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='));
+    value.unwrap_or_default().trim_matches(['"', '\'']).to_ascii_lowercase()
 }
 
 #[cfg(test)]

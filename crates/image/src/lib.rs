@@ -52,7 +52,7 @@ pub use prune::{Pruned, prune};
 pub struct Image {
     /// SHA-256 of all inputs, in hex.
     pub key: String,
-    /// The same without the Go version, see [`find`].
+    /// Like `key`, but without the Go version among the inputs. See [`find`].
     pub sources_key: String,
     /// `images/KEY` in the cache. In a loaded image, `disk`, `kernel`, `initrd` and `bin` start with it.
     pub dir: PathBuf,
@@ -86,27 +86,27 @@ pub struct Image {
 pub struct FileRecord {
     /// Length of the content, which may differ from the disk usage.
     pub bytes: u64,
-    /// 64 lower-case hex digits.
+    /// The SHA-256 of the content, as 64 lower-case hex digits.
     pub sha256: String,
 }
 
-/// Versions of the software in an image. Those of upstream Go programs start with `v`.
+/// The versions of the software in an image. Those of upstream Go programs start with `v`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// Version of hyperkube, which contains the control plane, kubelet, kube-proxy and kubectl.
+    /// The version of hyperkube, which contains the control plane, kubelet, kube-proxy and kubectl.
     pub kubernetes: String,
-    /// Version of the Go module `go.etcd.io/etcd/server/v3`.
+    /// The version of the Go module `go.etcd.io/etcd/server/v3`.
     pub etcd: String,
-    /// Version of the container runtime for pods.
+    /// The version of the container runtime for pods.
     pub containerd: String,
-    /// Version of the cluster's DNS server.
+    /// The version of the cluster's DNS server.
     pub coredns: String,
-    /// Versions of those programs of add-ons that are in the image.
+    /// The versions of those programs of add-ons that are in the image.
     #[serde(default)]
     pub addons: BTreeMap<String, String>,
-    /// Version of our own program for pod sandboxes, such as `1.0`.
+    /// The version of our own program for pod sandboxes, such as `1.0`.
     pub pause: String,
-    /// Version of the Go toolchain that built them.
+    /// The version of the Go toolchain that built them.
     pub go: String,
     /// Debian point release, from the package `base-files`.
     pub debian: String,
@@ -145,7 +145,7 @@ pub struct BuildOptions {
     pub cache: PathBuf,
     /// URL of a Debian mirror, `http://…/debian`. Default: the one configured for apt on this host.
     pub mirror: Option<String>,
-    /// Rebuild everything, even if it is cached.
+    /// Whether to rebuild everything, even if it is cached.
     pub force: bool,
     /// Measures how many times faster this host is than two reference cores, above 0. Called only if there is something to build.
     pub speed: fn() -> f64,

@@ -6,9 +6,6 @@ use super::ImageError;
 use super::command::Tool;
 
 /// Checks that a mirror is a plain http or https URL.
-///
-/// # Errors
-/// [`ImageError::BadMirror`]
 pub(super) fn check(url: &str) -> Result<(), ImageError> {
     let known = ["http://", "https://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
     let plain = !url.contains(|c: char| c.is_whitespace() || c.is_control() || c == ']' || c == '[');
@@ -23,17 +20,19 @@ pub(super) fn find(chosen: Option<&str>) -> Result<String, ImageError> {
     if let Some(url) = chosen {
         return check(url).map(|()| url.to_owned());
     }
-    let targets = |options: &[&str]| {
-        let format = "$(REPO_URI) $(RELEASE) $(ORIGIN)";
-        let tool = Tool::new("apt-get").args(options).args(["indextargets", "--format", format, "Created-By: Packages"]);
-        tool.output().unwrap_or_default()
-    };
-    let mut output = targets(&[]);
+    let mut output = index_targets(&[]);
     if output.is_empty() {
         // apt has not downloaded any index yet, as in a new container. List the configured sources, without their origin.
-        output = targets(&["-o", "APT::Get::IndexTargets::ReleaseInfo=false"]);
+        output = index_targets(&["-o", "APT::Get::IndexTargets::ReleaseInfo=false"]);
     }
     debian_mirror(&output).ok_or(ImageError::NoMirror)
+}
+
+/// apt's package indexes, one `URI RELEASE ORIGIN` per line. The text is empty if apt cannot be run.
+fn index_targets(options: &[&str]) -> String {
+    let format = "$(REPO_URI) $(RELEASE) $(ORIGIN)";
+    let tool = Tool::new("apt-get").args(options).args(["indextargets", "--format", format, "Created-By: Packages"]);
+    tool.output().unwrap_or_default()
 }
 
 /// apt's proxies as environment variables, except variables that are already set. mmdebstrap needs them, because it does not read
@@ -46,27 +45,50 @@ pub(super) fn proxies() -> Vec<(&'static str, String)> {
 
 /// Follows apt's rules: https uses the http proxy unless it has its own, and a value that is not a URL (`DIRECT`) means no proxy.
 fn unset_proxies(config: &str, is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, String)> {
-    let of = |name: &str| config.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''));
-    let all = [("http_proxy", of("http")), ("https_proxy", of("https").or_else(|| of("http")))];
-    let unset = all.into_iter().filter(|(name, _)| !is_set(name));
-    unset.filter_map(|(name, proxy)| proxy.filter(|proxy| proxy.contains("://")).map(|proxy| (name, proxy.to_owned()))).collect()
+    let http = shell_variable(config, "http");
+    let https = shell_variable(config, "https").or(http);
+    let mut proxies = Vec::new();
+    for (name, proxy) in [("http_proxy", http), ("https_proxy", https)] {
+        if !is_set(name)
+            && let Some(url) = proxy.filter(|proxy| proxy.contains("://"))
+        {
+            proxies.push((name, url.to_owned()));
+        }
+    }
+    proxies
+}
+
+/// The value in the line `NAME='VALUE'`, as `apt-config shell` prints it.
+fn shell_variable<'a>(config: &'a str, name: &str) -> Option<&'a str> {
+    config.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''))
 }
 
 /// The URL of Debian's main archive, from apt's list with one `URI RELEASE ORIGIN` per line. Skips the security archive. Before
 /// `apt-get update`, the origin is an unexpanded placeholder; then a URL that ends in `/debian` is enough.
 fn debian_mirror(targets: &str) -> Option<String> {
-    let archives = || {
-        targets.lines().filter_map(|line| {
-            let mut words = line.split_whitespace();
-            let (uri, release) = (words.next()?, words.next()?);
-            let main = !release.contains('-') && !uri.trim_end_matches('/').ends_with("-security");
-            let origin = words.next().filter(|origin| !origin.starts_with("$("));
-            main.then(|| (uri.trim_end_matches('/').to_owned(), origin))
-        })
-    };
-    let by_origin = archives().find(|(_, origin)| *origin == Some("Debian"));
-    let by_path = || archives().find(|(uri, origin)| origin.is_none() && uri.ends_with("/debian"));
-    by_origin.or_else(by_path).map(|(uri, _)| uri)
+    let archives: Vec<MainArchive> = targets.lines().filter_map(MainArchive::parse).collect();
+    let by_origin = archives.iter().find(|archive| archive.origin == Some("Debian"));
+    let by_path = archives.iter().find(|archive| archive.origin.is_none() && archive.uri.ends_with("/debian"));
+    by_origin.or(by_path).map(|archive| archive.uri.to_owned())
+}
+
+/// A source of apt that holds a whole release, and not only its updates or backports.
+struct MainArchive<'a> {
+    uri: &'a str,
+    /// The distribution that publishes it, if apt knows it yet.
+    origin: Option<&'a str>,
+}
+
+impl<'a> MainArchive<'a> {
+    /// Parses a line `URI RELEASE ORIGIN`. Returns `None` for other kinds of archives.
+    fn parse(line: &'a str) -> Option<MainArchive<'a>> {
+        let mut words = line.split_whitespace();
+        let uri = words.next()?.trim_end_matches('/');
+        let release = words.next()?;
+        let origin = words.next().filter(|origin| !origin.starts_with("$("));
+        let is_main = !release.contains('-') && !uri.ends_with("-security");
+        is_main.then_some(MainArchive { uri, origin })
+    }
 }
 
 #[cfg(test)]

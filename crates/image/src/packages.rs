@@ -22,7 +22,6 @@ pub fn download(cache: &Path, image_key: &str, wanted: &Debian) -> Result<PathBu
     if let Some(directory) = cache::find_stage(cache, STAGE, &key) {
         return Ok(directory.join(ARCHIVE));
     }
-    let failed = |reason: &str| ImageError::Packages { reason: one_line(reason) };
     let image = cache::find_key(cache, image_key)?.ok_or_else(|| failed("the cluster's VM image is not on this computer"))?;
     let keyring = keyring().filter(|_| installed("apt-get"));
     let keyring = keyring.ok_or_else(|| failed("this computer needs the packages apt and debian-archive-keyring"))?;
@@ -46,4 +45,8 @@ pub fn download(cache: &Path, image_key: &str, wanted: &Debian) -> Result<PathBu
     });
     cache::remove(&work)?;
     Ok(made?.join(ARCHIVE))
+}
+
+fn failed(reason: &str) -> ImageError {
+    ImageError::Packages { reason: one_line(reason) }
 }

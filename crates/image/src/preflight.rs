@@ -26,7 +26,7 @@ impl fmt::Display for MissingTool {
 /// The name of the keyring that verifies Debian packages, among the requirements.
 const KEYRING: &str = "debian-archive-keyring";
 
-/// Its possible paths.
+/// The possible paths of that keyring.
 fn keyrings() -> Vec<String> {
     requirements::of("image").filter(|requirement| requirement.name == KEYRING).flat_map(|keyring| keyring.candidates()).collect()
 }
@@ -55,8 +55,11 @@ pub(super) fn keyring() -> Option<PathBuf> {
 }
 
 fn find_keyring(configured: Option<PathBuf>, exists: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    let known = || keyrings().into_iter().map(PathBuf::from).collect();
-    configured.map_or_else(known, |path| vec![path]).into_iter().find(|path| exists(path))
+    let candidates = match configured {
+        Some(path) => vec![path],
+        None => keyrings().into_iter().map(PathBuf::from).collect(),
+    };
+    candidates.into_iter().find(|path| exists(path))
 }
 
 /// Whether to check the tools for root. For tests, `KTCW_AS_ROOT` overrides the current user: 1 is root, 0 an unprivileged user.

@@ -30,16 +30,7 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     let cache = Cache::open(cache, &mut |_| {})?;
     let mut keep = in_use.to_vec();
     if keep_current {
-        let go = toolchain::version().ok();
-        let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
-        keep.push(current_key(&cache.root)?);
-        keep.extend(ON_DEMAND.map(addons::key));
-        // Without Go, these were imported and cannot be built again.
-        for product in Product::ALL.into_iter().filter(|_| go.is_none()) {
-            keep.extend(release::built(&cache.root, product).into_iter().flat_map(|version| release::key(product, version)));
-        }
-        keep.extend([keys.container_os, keys.guest_os]);
-        keep.extend(keys.modules.into_iter().map(|(_, key)| key));
+        keep.extend(current_keys(&cache.root)?);
     }
     let mut pruned = Pruned::default();
     for below in ["images", "stages"] {
@@ -61,4 +52,21 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     pruned.bytes += disk_bytes(&downloads);
     remove(&downloads)?;
     Ok(pruned)
+}
+
+/// The keys of the current image, and of the stages that the next build can reuse.
+fn current_keys(cache: &Path) -> Result<Vec<String>, ImageError> {
+    let go = toolchain::version().ok();
+    let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
+    let mut current = vec![current_key(cache)?];
+    current.extend(ON_DEMAND.map(addons::key));
+    // Without Go, the releases were imported and cannot be built again.
+    if go.is_none() {
+        for product in Product::ALL {
+            current.extend(release::built(cache, product).into_iter().flat_map(|version| release::key(product, version)));
+        }
+    }
+    current.extend([keys.container_os, keys.guest_os]);
+    current.extend(keys.modules.into_iter().map(|(_, key)| key));
+    Ok(current)
 }

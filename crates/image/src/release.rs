@@ -49,7 +49,7 @@ pub fn choose(product: Product, request: VersionRequest) -> Result<Version, Imag
     Ok(Version { patch: request.patch.unwrap_or(pin.patch), ..pin })
 }
 
-/// `1.37, 1.36`
+/// The pinned minor versions for a message, such as `1.37, 1.36`.
 pub(crate) fn minor_versions(product: Product) -> String {
     pinned(product).iter().map(|pin| pin.minor.to_string()).collect::<Vec<_>>().join(", ")
 }

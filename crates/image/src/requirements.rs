@@ -10,11 +10,13 @@ const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/lib/x86_64-linux-g
 /// A program or a file that a host needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Requirement {
-    /// For messages, and for [`Family::install`](crate::distro::Family::install).
+    /// The name for messages, and for [`Family::install`](crate::distro::Family::install).
     pub name: &'static str,
+    /// The groups that it belongs to, separated by commas.
     groups: &'static str,
-    /// For Debian, Fedora, RHEL, Arch Linux and openSUSE; `-` if none is known.
+    /// The package for each of Debian, Fedora, RHEL, Arch Linux and openSUSE; `-` if none is known.
     pub(crate) packages: [&'static str; 5],
+    /// How to find it: a kind, a colon, and the [candidates](Requirement::candidates).
     test: &'static str,
 }
 

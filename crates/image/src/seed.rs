@@ -32,7 +32,8 @@ pub enum SeedDiskError {
     },
 }
 
-/// Creates the image. The same seed always gives the same bytes.
+/// Creates the ISO image with the three documents of `seed`, readable only by root. The same seed always gives the same
+/// bytes.
 ///
 /// # Errors
 /// [`SeedDiskError::TooLarge`] if the seed exceeds 4 MiB, [`SeedDiskError::Write`] if it cannot be encoded as ISO 9660.
@@ -76,14 +77,17 @@ const RECORD_DATE: [u8; 7] = [100, 1, 1, 0, 0, 0, 0];
 /// Replaces the timestamps that `hadris-iso` writes into the volume descriptor and the directory records, so that images are
 /// reproducible. Returns `None` if the image does not have the expected layout.
 fn fix_dates(image: &mut [u8]) -> Option<()> {
+    // The offsets are from ECMA-119. Sector 16 is the primary volume descriptor, with the dates of creation and modification.
     let volume = image.get_mut(16 * SECTOR..17 * SECTOR)?;
     for date in [813, 830] {
         volume.get_mut(date..date + 17)?.copy_from_slice(VOLUME_DATE);
     }
+    // A directory record has its first sector at byte 2, its size at 10, its date at 18, and the length of its name at 32.
     let root = volume.get_mut(156..190)?;
     root.get_mut(18..25)?.copy_from_slice(&RECORD_DATE);
     let number = |at: usize| Some(u32::from_le_bytes(root.get(at..at + 4)?.try_into().ok()?) as usize);
-    let (start, length) = (number(2)? * SECTOR, number(10)?);
+    let start = number(2)? * SECTOR;
+    let length = number(10)?;
     let mut directory = image.get_mut(start..start + length)?;
     while let Some(&size) = directory.first().filter(|size| **size != 0) {
         let (record, rest) = directory.split_at_mut_checked(usize::from(size))?;

@@ -1,7 +1,7 @@
 //! The steps of a build as the user sees them, and the estimate of the remaining time. No I/O.
 
-use crate::SUITE;
 use crate::inputs::Inputs;
+use crate::{SUITE, Versions};
 use std::time::Duration;
 
 pub(crate) struct BuildStep {
@@ -18,21 +18,32 @@ impl BuildStep {
 
 /// The steps of the node image, in order. `is_cached` gets the name and key of a stage.
 pub(crate) fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<BuildStep> {
-    let (keys, versions, suite) = (inputs.keys(), inputs.versions(), SUITE);
-    let stage = |(name, key): (&str, String)| {
-        let (title, seconds) = match name {
-            "hyperkube" => (format!("Kubernetes {}", versions.kubernetes), 480),
-            "coredns" => (format!("CoreDNS {}", versions.coredns), 15),
-            "runtime" => (format!("containerd {}", versions.containerd), 40),
-            "etcd" => (format!("etcd {}", versions.etcd), 15),
-            "container-os" => (format!("container base (Debian {suite})"), 20),
-            "guest-os" => (format!("guest OS (Debian {suite})"), 5),
-            small => (small.to_owned(), 5),
-        };
-        BuildStep::new(title, if is_cached(name, &key) { 0 } else { seconds })
-    };
+    let keys = inputs.keys();
+    let versions = inputs.versions();
     let stages = keys.modules.into_iter().chain([("container-os", keys.container_os), ("guest-os", keys.guest_os)]);
-    stages.map(stage).chain([BuildStep::new("container images", 5), BuildStep::new("disk", 20)]).collect()
+    let mut steps = Vec::new();
+    for (name, key) in stages {
+        let mut step = of_stage(name, &versions);
+        if is_cached(name, &key) {
+            step.seconds = 0;
+        }
+        steps.push(step);
+    }
+    steps.extend([BuildStep::new("container images", 5), BuildStep::new("disk", 20)]);
+    steps
+}
+
+/// The step that builds a stage which is not in the cache.
+fn of_stage(name: &str, versions: &Versions) -> BuildStep {
+    match name {
+        "hyperkube" => BuildStep::new(format!("Kubernetes {}", versions.kubernetes), 480),
+        "coredns" => BuildStep::new(format!("CoreDNS {}", versions.coredns), 15),
+        "runtime" => BuildStep::new(format!("containerd {}", versions.containerd), 40),
+        "etcd" => BuildStep::new(format!("etcd {}", versions.etcd), 15),
+        "container-os" => BuildStep::new(format!("container base (Debian {SUITE})"), 20),
+        "guest-os" => BuildStep::new(format!("guest OS (Debian {SUITE})"), 5),
+        small => BuildStep::new(small, 5),
+    }
 }
 
 /// The expected time for the steps from index `next` on, at the speed of those before it, which took `elapsed`.

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Enough for any kernel and initrd. The host only allocates the pages that the VM uses.
+/// The test VM's memory, which is enough for any kernel and initrd. The host only allocates the pages that the VM uses.
 const MEMORY_MIB: u32 = 1024;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) struct BootAttempt<'a> {
     /// Additional kernel command line arguments.
     pub args: &'a str,
     pub deadline: Duration,
-    /// The host that has the emulator and the files. `None`: this computer.
+    /// The host that has the emulator and the files, or `None` for this computer.
     pub remote: Option<&'a Shell>,
 }
 
@@ -123,6 +123,8 @@ fn read_lines(from: impl Read + Send + 'static, to: Sender<Line>, wrap: fn(Strin
     });
 }
 
+/// Reads the output of the VM and of QEMU until a line decides the outcome, QEMU exits, or `deadline` has passed since `start`.
+/// In the last two cases, the last informative line becomes part of the reason.
 fn watch(lines: &Receiver<Line>, start: Instant, deadline: Duration) -> BootOutcome {
     let mut last_console = None;
     let mut last_emulator = None;
@@ -131,7 +133,8 @@ fn watch(lines: &Receiver<Line>, start: Instant, deadline: Duration) -> BootOutc
         match lines.recv_timeout(left) {
             Ok(Line::Console(line)) if line.contains(READY_LINE) => return BootOutcome::Reached { after: start.elapsed() },
             Ok(Line::Console(line)) if line.contains("Kernel panic") => return BootOutcome::Failed { why: shortened(&line) },
-            Ok(Line::Console(line)) => last_console = Some(line).filter(|line| !line.is_empty()).or(last_console),
+            Ok(Line::Console(line)) if line.is_empty() => {}
+            Ok(Line::Console(line)) => last_console = Some(line),
             Ok(Line::Emulator(line)) => {
                 if let Some(outcome) = parse_kvm_error(&line) {
                     return outcome;

@@ -16,7 +16,7 @@ const PROBE_VERSION: &str = "2";
 pub(crate) struct Key(Option<String>);
 
 impl Key {
-    /// Without a boot id nothing is cached, because a reboot could not be detected.
+    /// The key for this computer. Without a boot id nothing is cached, because a reboot could not be detected.
     pub(crate) fn new(facts: &HostFacts, boot: &Boot) -> Result<Key, HostError> {
         let Ok(boot_id) = std::fs::read_to_string("/proc/sys/kernel/random/boot_id") else { return Ok(Key(None)) };
         Key::with_boot_id(facts, &boot_id, boot)
@@ -58,7 +58,9 @@ impl Key {
     }
 
     pub(crate) fn forget(&self, cache_dir: &Path) {
-        self.path(cache_dir).into_iter().for_each(|path| drop(std::fs::remove_file(path)));
+        if let Some(path) = self.path(cache_dir) {
+            let _ = std::fs::remove_file(path);
+        }
     }
 
     fn path(&self, cache_dir: &Path) -> Option<PathBuf> {
@@ -69,7 +71,6 @@ impl Key {
 /// Size and modification time, as a fast replacement for a hash of the content: every `plan` and `up` needs it, and a kernel and
 /// its initrd have 20 MiB.
 fn identity(path: &Path) -> Result<String, HostError> {
-    let failed = |source| HostError::File { path: path.display().to_string(), source };
-    let file = std::fs::metadata(path).map_err(failed)?;
+    let file = std::fs::metadata(path).map_err(|source| HostError::File { path: path.display().to_string(), source })?;
     Ok(format!("{} {}.{}", file.size(), file.mtime(), file.mtime_nsec()))
 }

@@ -47,36 +47,41 @@ fn archive(program: &[u8]) -> Vec<u8> {
 
 /// An x86-64 ELF executable with one segment that contains [`code`].
 fn program() -> Vec<u8> {
-    const LOAD: u64 = 0x40_0000;
-    const HEADERS: u64 = 64 + 56;
+    const LOAD_ADDRESS: u64 = 0x40_0000;
+    const FILE_HEADER_SIZE: u16 = 64;
+    const SEGMENT_HEADER_SIZE: u16 = 56;
+    const HEADERS_SIZE: u64 = (FILE_HEADER_SIZE + SEGMENT_HEADER_SIZE) as u64;
     let code = code(&format!("{READY_LINE}\n"));
-    let size = HEADERS + code.len() as u64;
+    let size = HEADERS_SIZE + code.len() as u64;
     let mut elf = Vec::new();
-    // 64-bit, little-endian, System V ABI; type executable, machine x86-64; the entry point follows the headers.
-    elf.extend(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0");
-    for half in [2u16, 62] {
-        elf.extend(half.to_le_bytes());
-    }
-    elf.extend(1u32.to_le_bytes());
-    for word in [LOAD + HEADERS, 64, 0] {
-        elf.extend(word.to_le_bytes());
-    }
-    elf.extend(0u32.to_le_bytes());
-    for half in [64u16, 56, 1, 0, 0, 0] {
-        elf.extend(half.to_le_bytes());
-    }
-    // One loadable segment, readable and executable, that covers the entire file.
-    for half in [1u32, 5] {
-        elf.extend(half.to_le_bytes());
-    }
-    for word in [0, LOAD, LOAD, size, size, 0x1000] {
-        elf.extend(word.to_le_bytes());
-    }
+    // The file header, with the field names of elf(5).
+    elf.extend(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0"); // e_ident: 64-bit, little-endian, System V ABI
+    elf.extend(2u16.to_le_bytes()); // e_type: executable
+    elf.extend(62u16.to_le_bytes()); // e_machine: x86-64
+    elf.extend(1u32.to_le_bytes()); // e_version
+    elf.extend((LOAD_ADDRESS + HEADERS_SIZE).to_le_bytes()); // e_entry: the code follows the headers
+    elf.extend(u64::from(FILE_HEADER_SIZE).to_le_bytes()); // e_phoff
+    elf.extend(0u64.to_le_bytes()); // e_shoff: there are no sections
+    elf.extend(0u32.to_le_bytes()); // e_flags
+    elf.extend(FILE_HEADER_SIZE.to_le_bytes()); // e_ehsize
+    elf.extend(SEGMENT_HEADER_SIZE.to_le_bytes()); // e_phentsize
+    elf.extend(1u16.to_le_bytes()); // e_phnum
+    elf.extend([0; 6]); // e_shentsize, e_shnum and e_shstrndx
+
+    // The header of the only segment, which covers the entire file.
+    elf.extend(1u32.to_le_bytes()); // p_type: loadable
+    elf.extend(5u32.to_le_bytes()); // p_flags: readable and executable
+    elf.extend(0u64.to_le_bytes()); // p_offset
+    elf.extend(LOAD_ADDRESS.to_le_bytes()); // p_vaddr
+    elf.extend(LOAD_ADDRESS.to_le_bytes()); // p_paddr
+    elf.extend(size.to_le_bytes()); // p_filesz
+    elf.extend(size.to_le_bytes()); // p_memsz
+    elf.extend(0x1000u64.to_le_bytes()); // p_align
     elf.extend(code);
     elf
 }
 
-/// `write(1, text); reboot(POWER_OFF); for (;;) pause();`, followed by the text.
+/// The machine code of `write(1, text); reboot(POWER_OFF); for (;;) pause();`, followed by the text.
 fn code(text: &str) -> Vec<u8> {
     const SYSCALL: [u8; 2] = [0x0f, 0x05];
     const MOV_EAX: u8 = 0xb8;

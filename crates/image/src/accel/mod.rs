@@ -83,7 +83,8 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
     try_models(&attempt, &key, cache_dir, status)
 }
 
-/// Boots the test VM with one CPU model after the other, and caches the verdict.
+/// Boots the test VM with one CPU model after the other, and caches the verdict. A missing permission is not cached, because
+/// the user can get it without a reboot.
 fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
     let mut failures = Vec::new();
     let mut found = None;
@@ -125,10 +126,13 @@ fn summarize(failures: &[(&str, String)]) -> String {
 
 /// The verdict of an earlier [`probe`], if it is still valid. Boots nothing.
 pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
-    verdict_without_boot(facts).or_else(|| match facts.members.is_empty() {
-        true => cache::Key::new(facts, boot).ok()?.load(cache_dir),
-        false => remote::cached_verdict(facts, boot, cache_dir),
-    })
+    if let Some(verdict) = verdict_without_boot(facts) {
+        return Some(verdict);
+    }
+    if !facts.members.is_empty() {
+        return remote::cached_verdict(facts, boot, cache_dir);
+    }
+    cache::Key::new(facts, boot).ok()?.load(cache_dir)
 }
 
 /// The verdict if no test VM is needed; `None` if one has to be booted.
@@ -136,13 +140,15 @@ pub fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
     if !facts.members.is_empty() {
         return remote::verdict_without_boot(facts);
     }
-    let not = |why: &str| Some(Verdict::Unusable(why.to_owned()));
     if !facts.kvm_listed {
-        not("libvirt reports no KVM support for x86_64 (/dev/kvm is missing, or virtualization is disabled in the firmware)")
+        let why =
+            "libvirt reports no KVM support for x86_64 (/dev/kvm is missing, or virtualization is disabled in the firmware)";
+        Some(Verdict::Unusable(why.to_owned()))
     } else if !is_local(&facts.uri) {
         Some(Verdict::Unverified(format!("{} is a remote host, where no test VM can be booted", facts.uri)))
     } else if facts.emulator.is_empty() {
-        not("libvirt has no emulator for x86_64 q35 VMs")
+        let why = "libvirt has no emulator for x86_64 q35 VMs";
+        Some(Verdict::Unusable(why.to_owned()))
     } else {
         None
     }

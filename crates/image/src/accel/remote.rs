@@ -3,11 +3,15 @@
 use super::attempt::BootAttempt;
 use super::cache::Key;
 use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
+use ktcw_adapters::hosts::Shell;
 use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_adapters::ssh::quote;
 use ktcw_model::host::HostError;
 use ktcw_model::spec::HostName;
 use std::path::{Path, PathBuf};
+
+/// What an error message says that we could not do.
+const ACTION: &str = "test KVM";
 
 pub(crate) fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
     let (name, _) = facts.members.iter().find(|(_, member)| !member.libvirt.kvm_listed)?;
@@ -15,8 +19,11 @@ pub(crate) fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
 }
 
 pub(crate) fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
-    let cached = |(name, member)| Some((name, Key::of_member(member, boot).ok()?.load(cache_dir)?));
-    facts.members.iter().map(cached).collect::<Option<Vec<_>>>().map(weakest)
+    let mut verdicts = Vec::new();
+    for (name, member) in &facts.members {
+        verdicts.push((name, Key::of_member(member, boot).ok()?.load(cache_dir)?));
+    }
+    Some(weakest(verdicts))
 }
 
 pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
@@ -28,32 +35,45 @@ pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status
         .map(weakest)
 }
 
+/// Tests one host, unless its verdict is cached. The kernel and the initrd go into a temporary directory there, which is removed
+/// afterwards.
 fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<Verdict, HostError> {
     let key = Key::of_member(member, boot)?;
     if let Some(verdict) = key.load(cache_dir) {
         return Ok(verdict);
     }
     let scratch = tempfile::tempdir().map_err(|source| HostError::File { path: "temporary directory".to_owned(), source })?;
-    let (shell, action) = (&member.endpoint.shell, "test KVM");
-    let dir = PathBuf::from(shell.run(action, "mktemp --directory --tmpdir ktcw-kvm-test.XXXXXX")?.trim());
-    let upload = |file: &Path, name: &str| {
-        let bytes = std::fs::read(file).map_err(|source| HostError::File { path: file.display().to_string(), source })?;
-        let path = dir.join(name);
-        shell.transfer(action, &format!("cat >{}", quote(&path.to_string_lossy())), &bytes).map(|_| path)
-    };
-    let boot_there = || {
-        let (kernel, initrd) = (upload(boot.kernel, "kernel")?, upload(&init::write(scratch.path(), boot.initrd)?, "initrd")?);
-        let (emulator, remote) = (Path::new(&member.libvirt.emulator), Some(shell));
-        let attempt = BootAttempt { emulator, kernel: &kernel, initrd: &initrd, args: boot.args, deadline: DEADLINE, remote };
+    let shell = &member.endpoint.shell;
+    let dir = PathBuf::from(shell.run(ACTION, "mktemp --directory --tmpdir ktcw-kvm-test.XXXXXX")?.trim());
+    let verdict = upload_boot_files(shell, boot, scratch.path(), &dir).and_then(|()| {
+        let attempt = BootAttempt {
+            emulator: Path::new(&member.libvirt.emulator),
+            kernel: &dir.join("kernel"),
+            initrd: &dir.join("initrd"),
+            args: boot.args,
+            deadline: DEADLINE,
+            remote: Some(shell),
+        };
         try_models(&attempt, &key, cache_dir, &|_| ())
-    };
-    let verdict = boot_there();
-    let removed = shell.run(action, &format!("cd {} && rm -f kernel initrd && rmdir \"$PWD\"", quote(&dir.to_string_lossy())));
+    });
+    let removed = shell.run(ACTION, &format!("cd {} && rm -f kernel initrd && rmdir \"$PWD\"", quote(&dir.to_string_lossy())));
     if removed.is_err() {
         // The host may have gone down during the boot, and then the verdict says nothing about KVM.
         key.forget(cache_dir);
     }
     removed.and(verdict)
+}
+
+/// Creates the files `kernel` and `initrd` in the directory `remote` on the host. The initrd is prepared in `scratch`.
+fn upload_boot_files(shell: &Shell, boot: &Boot, scratch: &Path, remote: &Path) -> Result<(), HostError> {
+    upload(shell, boot.kernel, &remote.join("kernel"))?;
+    upload(shell, &init::write(scratch, boot.initrd)?, &remote.join("initrd"))
+}
+
+fn upload(shell: &Shell, local: &Path, remote: &Path) -> Result<(), HostError> {
+    let bytes = std::fs::read(local).map_err(|source| HostError::File { path: local.display().to_string(), source })?;
+    shell.transfer(ACTION, &format!("cat >{}", quote(&remote.to_string_lossy())), &bytes)?;
+    Ok(())
 }
 
 /// The first host without KVM, or else the CPU model that all hosts can use.

@@ -17,7 +17,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How curl's message starts if the server does not support ranges (`CURLE_RANGE_ERROR`).
 const CANNOT_RESUME: &str = "curl: (33)";
 
-/// The same for an answer such as 404 (`CURLE_HTTP_RETURNED_ERROR`).
+/// How curl's message starts for an answer such as 404 (`CURLE_HTTP_RETURNED_ERROR`).
 const HTTP_ERROR: &str = "curl: (22)";
 
 /// Downloads `url` into the cache `root`, and checks its digest. Returns the file, which is named after the digest, so a download
@@ -36,15 +36,15 @@ pub(crate) fn fetch(
     if check_digest(&file, &expected).is_ok() {
         return Ok(file);
     }
-    let received = || fs::metadata(&file).map_or(0, |metadata| metadata.len());
     // Some servers answer only GET.
     let total = curl(url, max_silence).arg("--head").output().ok().and_then(|headers| content_length(&headers));
-    cache::check_disk_space(root, total.unwrap_or(0).saturating_sub(received()) >> 20)?;
-    let of_total = total.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
-    let mut report = || on(ImageEvent::Detail { step: "download".into(), line: format!("{}{of_total} MiB", received() >> 20) });
-    let get = || curl(url, max_silence).arg("--output").arg(&file);
-    let result = match run_with_progress(get().args(["--continue-at", "-"]), &mut report) {
-        Err(message) if message.starts_with(CANNOT_RESUME) => run_with_progress(get(), &mut report),
+    cache::check_disk_space(root, total.unwrap_or(0).saturating_sub(received_bytes(&file)) >> 20)?;
+    let mut report = || on(progress(&file, total));
+    let resume = curl(url, max_silence).arg("--output").arg(&file).args(["--continue-at", "-"]);
+    let result = match run_with_progress(resume, &mut report) {
+        Err(message) if message.starts_with(CANNOT_RESUME) => {
+            run_with_progress(curl(url, max_silence).arg("--output").arg(&file), &mut report)
+        }
         result => result,
     };
     if let Err(message) = result {
@@ -60,6 +60,16 @@ pub(crate) fn fetch(
     Ok(file)
 }
 
+fn received_bytes(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |metadata| metadata.len())
+}
+
+/// Says how much of the download has arrived in `file`.
+fn progress(file: &Path, total_bytes: Option<u64>) -> ImageEvent {
+    let of_total = total_bytes.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
+    ImageEvent::Detail { step: "download".into(), line: format!("{}{of_total} MiB", received_bytes(file) >> 20) }
+}
+
 pub(crate) fn check_digest(file: &Path, expected: &str) -> Result<(), ImageError> {
     let actual = cache::digest(file)?;
     if actual == expected { Ok(()) } else { Err(BundleError::WrongDigest { expected: expected.into(), actual }.into()) }
@@ -72,6 +82,7 @@ fn curl(url: &str, max_silence: Duration) -> Tool {
         .args(["--connect-timeout", &seconds, "--speed-time", &seconds, "--speed-limit", "1", "--url", url])
 }
 
+/// Runs curl in another thread, and calls `report` regularly until it exits.
 fn run_with_progress(curl: Tool, report: &mut impl FnMut()) -> Result<String, String> {
     let (sender, receiver) = mpsc::channel();
     report();
@@ -88,14 +99,17 @@ fn run_with_progress(curl: Tool, report: &mut impl FnMut()) -> Result<String, St
 fn published_digest(url: &str, max_silence: Duration) -> Result<String, BundleError> {
     let (directory, name) = url.split(['?', '#']).next().and_then(|path| path.rsplit_once('/')).unwrap_or_default();
     let list = curl(&format!("{directory}/SHA256SUMS"), max_silence).args(["--max-filesize", "1M", "--max-time", "60"]).output();
-    let list =
-        list.map_err(
-            |error| if error.starts_with(HTTP_ERROR) { BundleError::NoDigest(error) } else { BundleError::Download(error) },
-        )?;
-    let mut lines = list.lines().filter_map(|line| line.split_once(' '));
-    let line =
-        lines.find(|(digest, file)| is_digest(digest) && file.trim_start_matches([' ', '*']).trim_start_matches("./") == name);
-    line.map(|(digest, _)| digest.to_lowercase()).ok_or_else(|| BundleError::NoDigest(format!("it does not list {name:?}")))
+    let list = match list {
+        Ok(list) => list,
+        Err(message) if message.starts_with(HTTP_ERROR) => return Err(BundleError::NoDigest(message)),
+        Err(message) => return Err(BundleError::Download(message)),
+    };
+    for (digest, file) in list.lines().filter_map(|line| line.split_once(' ')) {
+        if is_digest(digest) && file.trim_start_matches([' ', '*']).trim_start_matches("./") == name {
+            return Ok(digest.to_lowercase());
+        }
+    }
+    Err(BundleError::NoDigest(format!("it does not list {name:?}")))
 }
 
 /// The length in the last response. Those before it are redirects.

@@ -23,22 +23,26 @@ pub fn export(
 ) -> Result<FileRecord, ImageError> {
     let _lock = Cache::open(root, on)?;
     cache::verify_image(image)?;
-    let relative = |dir: &Path, name: &str| dir.strip_prefix(root).unwrap_or(dir).join(name).to_string_lossy().into_owned();
-    // Not the whole directory: its memory images depend on this host's QEMU.
+    // We do not export the whole directory, because its memory images depend on this host's QEMU.
     let mut files: BTreeMap<_, _> =
-        image.files.iter().map(|(name, record)| (relative(&image.dir, name), record.clone())).collect();
-    files.insert(relative(&image.dir, IMAGE_FILE), cache::record(&image.dir.join(IMAGE_FILE))?);
+        image.files.iter().map(|(name, record)| (path_in_cache(root, &image.dir, name), record.clone())).collect();
+    files.insert(path_in_cache(root, &image.dir, IMAGE_FILE), cache::record(&image.dir.join(IMAGE_FILE))?);
     for stage in stages {
         if !cache::is_intact_stage(stage) {
             let what = "a file has the wrong checksum; delete that directory".into();
             return Err(ImageError::Damaged { key: image.key.clone(), dir: stage.clone(), what });
         }
-        files.extend(cache::records(stage)?.into_iter().map(|(name, record)| (relative(stage, &name), record)));
+        files.extend(cache::records(stage)?.into_iter().map(|(name, record)| (path_in_cache(root, stage, &name), record)));
     }
     let manifest = Manifest::new(files);
     on(ImageEvent::Detail { step: "export".into(), line: format!("compressing {} MiB", manifest.bytes() >> 20) });
     write_atomically(root, &manifest, output).map_err(ImageError::io("writing", output))?;
     cache::record(output)
+}
+
+/// The path of the file `name` in `dir`, relative to the cache `root`.
+fn path_in_cache(root: &Path, dir: &Path, name: &str) -> String {
+    dir.strip_prefix(root).unwrap_or(dir).join(name).to_string_lossy().into_owned()
 }
 
 fn write_atomically(root: &Path, manifest: &Manifest, output: &Path) -> io::Result<()> {

@@ -38,6 +38,7 @@ fn damaged(reason: impl ToString) -> ImageError {
     BundleError::Damaged(reason.to_string()).into()
 }
 
+/// Extracts a bundle into `work`. Its entries must be exactly the files that its manifest lists, with their sizes and checksums.
 fn unpack(file: &Path, work: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<(), ImageError> {
     let decoder = GzDecoder::new(File::open(file).map_err(ImageError::io("opening", file))?);
     if decoder.header().is_none() {
@@ -45,10 +46,7 @@ fn unpack(file: &Path, work: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<()
     }
     let mut archive = tar::Archive::new(decoder);
     let mut entries = archive.entries().map_err(damaged)?;
-    let first = entries.next().and_then(Result::ok).filter(|entry| *entry.path_bytes() == *MANIFEST.as_bytes());
-    let mut text = Vec::new();
-    first.ok_or(BundleError::NotABundle)?.take(MAX_MANIFEST_BYTES).read_to_end(&mut text).map_err(damaged)?;
-    let manifest: Manifest = serde_json::from_slice(&text).map_err(|_| BundleError::NotABundle)?;
+    let manifest = read_manifest(entries.next().and_then(Result::ok))?;
     manifest.check()?;
     cache::check_disk_space(work, manifest.bytes() >> 20)?;
     on(ImageEvent::Detail { step: "import".into(), line: format!("unpacking and checking {} MiB", manifest.bytes() >> 20) });
@@ -59,7 +57,8 @@ fn unpack(file: &Path, work: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<()
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let record = missing.remove(&name).filter(|record| entry.header().entry_type().is_file() && entry.size() == record.bytes);
         let record = record.ok_or_else(|| BundleError::UnexpectedEntry(name.clone()))?;
-        let mode = if entry.header().mode().map_err(damaged)? & 0o100 == 0 { 0o644 } else { 0o755 };
+        let is_executable = entry.header().mode().map_err(damaged)? & 0o100 != 0;
+        let mode = if is_executable { 0o755 } else { 0o644 };
         write_file(&mut entry, &work.join(&name), mode)?;
         if cache::record(&work.join(&name))? != record {
             return Err(damaged(format!("{name} has the wrong checksum")));
@@ -70,25 +69,33 @@ fn unpack(file: &Path, work: &Path, on: &mut dyn FnMut(ImageEvent)) -> Result<()
     missing.keys().next().map_or(Ok(()), |name| Err(damaged(format!("{name} is missing"))))
 }
 
-/// Unlike `io::copy`, tells a damaged bundle from a full disk.
+/// Parses the first entry of a bundle, which must be its manifest.
+fn read_manifest(first: Option<tar::Entry<'_, impl Read>>) -> Result<Manifest, ImageError> {
+    let entry = first.filter(|entry| *entry.path_bytes() == *MANIFEST.as_bytes()).ok_or(BundleError::NotABundle)?;
+    let mut text = Vec::new();
+    entry.take(MAX_MANIFEST_BYTES).read_to_end(&mut text).map_err(damaged)?;
+    Ok(serde_json::from_slice(&text).map_err(|_| BundleError::NotABundle)?)
+}
+
+/// Writes a new file. Unlike `io::copy`, this tells a damaged bundle from a full disk.
 fn write_file(content: &mut impl Read, path: &Path, mode: u32) -> Result<(), ImageError> {
-    let failed = || ImageError::io("writing", path);
-    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed())?;
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(path).map_err(failed())?;
+    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(ImageError::io("writing", path))?;
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path).map_err(ImageError::io("writing", path))?;
     let mut buffer = vec![0; 1 << 20];
     loop {
         match content.read(&mut buffer).map_err(damaged)? {
             0 => return Ok(()),
-            count => file.write_all(&buffer[..count]).map_err(failed())?,
+            count => file.write_all(&buffer[..count]).map_err(ImageError::io("writing", path))?,
         }
     }
 }
 
-/// Moves the image last, so that it is never found without its add-ons.
+/// Moves the unpacked directories into the cache, unless it has intact ones. The image goes last, so that it is never found
+/// without its add-ons.
 fn install(cache: &Cache, root: &Path, work: &Path) -> Result<Image, ImageError> {
     let image = unpacked_image(work)?;
     recipes::link_aliases(&image.bin)?;
-    // It must be the newest file, see `modified_since_build`.
+    // Rewrite the description, because it must be the newest file, see `modified_since_build`.
     let description = image.dir.join(IMAGE_FILE);
     fs::read(&description).and_then(|text| fs::write(&description, text)).map_err(ImageError::io("writing", &description))?;
     for stage in cache::directories(&work.join("stages"))? {
@@ -109,15 +116,16 @@ fn install(cache: &Cache, root: &Path, work: &Path) -> Result<Image, ImageError>
 /// The only image below `work`. Its description must refer to its own files.
 fn unpacked_image(work: &Path) -> Result<Image, ImageError> {
     let [dir] = &cache::directories(&work.join("images"))?[..] else { return Err(damaged("it must contain exactly one image")) };
-    let is_consistent = |image: &Image| {
-        let paths = [(&image.disk, "base.qcow2"), (&image.kernel, "vmlinuz"), (&image.initrd, "initrd.img"), (&image.bin, "bin")];
-        image.sources_key == sources_key()
-            && paths.iter().all(|(path, name)| **path == dir.join(name) && path.exists())
-            && image.files.keys().all(|name| super::is_cache_path(&format!("images/{}/{name}", image.key)))
-    };
-    cache::load(dir)
-        .ok()
-        .flatten()
-        .filter(is_consistent)
-        .ok_or_else(|| damaged(format!("{IMAGE_FILE} does not describe its files")))
+    match cache::load(dir) {
+        Ok(Some(image)) if is_consistent(&image, dir) => Ok(image),
+        _ => Err(damaged(format!("{IMAGE_FILE} does not describe its files"))),
+    }
+}
+
+/// Whether an image is built from our sources, and all its paths lead to the expected places in `dir`.
+fn is_consistent(image: &Image, dir: &Path) -> bool {
+    let paths = [(&image.disk, "base.qcow2"), (&image.kernel, "vmlinuz"), (&image.initrd, "initrd.img"), (&image.bin, "bin")];
+    image.sources_key == sources_key()
+        && paths.iter().all(|(path, name)| **path == dir.join(name) && path.exists())
+        && image.files.keys().all(|name| super::is_cache_path(&format!("images/{}/{name}", image.key)))
 }

@@ -28,7 +28,7 @@ struct Manifest {
     architecture: String,
     /// See [`crate::Image::sources_key`]. It differs between commits of the same version.
     sources_key: String,
-    /// By path in the cache: `images/KEY/…` or `stages/NAME-KEY/…`.
+    /// The size and checksum of each file, by its path in the cache: `images/KEY/…` or `stages/NAME-KEY/…`.
     files: BTreeMap<String, FileRecord>,
 }
 
@@ -113,15 +113,16 @@ fn sources_key() -> String {
 
 /// Whether a path names a file of an image, an add-on or a release.
 fn is_cache_path(path: &str) -> bool {
-    let is_plain = |name: &&str| {
-        name.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    };
     let names: Vec<&str> = path.split('/').collect();
     let is_known = match names[..] {
         ["images", key, _] | ["images", key, "bin", _] => is_digest(key),
         ["stages", stage, _] => stage.starts_with("addon-") || stage.starts_with("release-"),
         _ => false,
     };
-    is_known && names.iter().all(is_plain)
+    is_known && names.into_iter().all(is_plain_name)
+}
+
+/// Whether a part of a path has no unusual characters, and is neither hidden nor `..`.
+fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
