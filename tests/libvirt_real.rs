@@ -17,7 +17,7 @@ use echo_guest::initrd;
 use host_plan::{network, storage};
 use ktcw_adapters::libvirt::client::LibvirtHost;
 use ktcw_adapters::libvirt::{Console, Domains, Host, Networks, Volumes};
-use ktcw_image::accel::{self, Verdict};
+use ktcw_image::accel::{self, KvmVerdict};
 use ktcw_model::host::{DomainState, Done, HostError, Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
@@ -92,8 +92,8 @@ fn kernel(private: &Private, host: &LibvirtHost) -> (PathBuf, Accel) {
         let boot = accel::Boot { kernel: &kernel, initrd: None, args: "" };
         let verdict = accel::probe(&facts, &boot, private.dir.path(), &|text| println!("probe: {text}")).expect("probe");
         println!("probe: {verdict:?} after {:.1} s", start.elapsed().as_secs_f32());
-        if let Verdict::Boots(cpu) = verdict {
-            assert_eq!(accel::cached_verdict(&facts, &boot, private.dir.path()), Some(Verdict::Boots(cpu)));
+        if let KvmVerdict::Boots(cpu) = verdict {
+            assert_eq!(accel::cached_verdict(&facts, &boot, private.dir.path()), Some(KvmVerdict::Boots(cpu)));
             return (kernel, Accel::Kvm { cpu });
         }
     }

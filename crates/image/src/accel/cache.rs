@@ -1,6 +1,6 @@
 //! Caches verdicts: one file for each combination of host boot, QEMU and kernel. Unreadable files are ignored.
 
-use super::{Boot, Verdict};
+use super::{Boot, KvmVerdict};
 use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_model::digest::hex;
 use ktcw_model::host::HostError;
@@ -33,19 +33,19 @@ impl Key {
         Ok(Key(Some(hex(&Sha256::digest(parts.join("\n"))))))
     }
 
-    pub(crate) fn load(&self, cache_dir: &Path) -> Option<Verdict> {
+    pub(crate) fn load(&self, cache_dir: &Path) -> Option<KvmVerdict> {
         let path = self.path(cache_dir)?;
         let verdict = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
         Some(match verdict {
-            Verdict::Unusable(why) => {
-                Verdict::Unusable(format!("{why} (cached result; delete {} to test again)", path.display()))
+            KvmVerdict::Unusable(why) => {
+                KvmVerdict::Unusable(format!("{why} (cached result; delete {} to test again)", path.display()))
             }
             verdict => verdict,
         })
     }
 
     /// Writes the verdict atomically.
-    pub(crate) fn store(&self, cache_dir: &Path, verdict: &Verdict) -> Result<(), HostError> {
+    pub(crate) fn store(&self, cache_dir: &Path, verdict: &KvmVerdict) -> Result<(), HostError> {
         let Some(path) = self.path(cache_dir) else { return Ok(()) };
         let dir = path.parent().unwrap_or(cache_dir);
         let failed = |source| HostError::File { path: path.display().to_string(), source };

@@ -27,7 +27,7 @@ const DEADLINE: Duration = Duration::from_secs(45);
 /// Whether VMs can use KVM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verdict", content = "detail", rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum KvmVerdict {
     /// The test VM booted with this CPU model.
     Boots(CpuModel),
     /// The test VM did not boot, or the host has no KVM.
@@ -58,8 +58,8 @@ pub struct Boot<'a> {
 ///
 /// # Errors
 /// [`HostError::File`] if the kernel or initrd is missing, or a temporary file or the verdict cannot be written. With several hosts,
-/// also the error of a command over SSH. A VM that does not boot is not an error, but [`Verdict::Unusable`].
-pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+/// also the error of a command over SSH. A VM that does not boot is not an error, but [`KvmVerdict::Unusable`].
+pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<KvmVerdict, HostError> {
     if let Some(verdict) = verdict_without_boot(facts) {
         return Ok(verdict);
     }
@@ -85,7 +85,7 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
 
 /// Boots the test VM with one CPU model after the other, and caches the verdict. A missing permission is not cached, because
 /// the user can get it without a reboot.
-fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<KvmVerdict, HostError> {
     let mut failures = Vec::new();
     let mut found = None;
     for cpu in MODELS {
@@ -93,10 +93,10 @@ fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status:
         status(&format!("booting a test VM with KVM and CPU {name}"));
         match attempt.run(cpu) {
             BootOutcome::Reached { .. } => {
-                found = Some(Verdict::Boots(cpu));
+                found = Some(KvmVerdict::Boots(cpu));
                 break;
             }
-            BootOutcome::Forbidden { why } => return Ok(Verdict::Forbidden(why)),
+            BootOutcome::Forbidden { why } => return Ok(KvmVerdict::Forbidden(why)),
             BootOutcome::NoKvm { why } => {
                 failures.push(("any", why));
                 break;
@@ -107,7 +107,7 @@ fn try_models(attempt: &BootAttempt, key: &cache::Key, cache_dir: &Path, status:
             }
         }
     }
-    let verdict = found.unwrap_or_else(|| Verdict::Unusable(summarize(&failures)));
+    let verdict = found.unwrap_or_else(|| KvmVerdict::Unusable(summarize(&failures)));
     key.store(cache_dir, &verdict)?;
     Ok(verdict)
 }
@@ -125,7 +125,7 @@ fn summarize(failures: &[(&str, String)]) -> String {
 }
 
 /// The verdict of an earlier [`probe`], if it is still valid. Boots nothing.
-pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
+pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<KvmVerdict> {
     if let Some(verdict) = verdict_without_boot(facts) {
         return Some(verdict);
     }
@@ -136,19 +136,19 @@ pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Optio
 }
 
 /// The verdict if no test VM is needed; `None` if one has to be booted.
-pub fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
+pub fn verdict_without_boot(facts: &HostFacts) -> Option<KvmVerdict> {
     if !facts.members.is_empty() {
         return remote::verdict_without_boot(facts);
     }
     if !facts.kvm_listed {
         let why =
             "libvirt reports no KVM support for x86_64 (/dev/kvm is missing, or virtualization is disabled in the firmware)";
-        Some(Verdict::Unusable(why.to_owned()))
+        Some(KvmVerdict::Unusable(why.to_owned()))
     } else if !is_local(&facts.uri) {
-        Some(Verdict::Unverified(format!("{} is a remote host, where no test VM can be booted", facts.uri)))
+        Some(KvmVerdict::Unverified(format!("{} is a remote host, where no test VM can be booted", facts.uri)))
     } else if facts.emulator.is_empty() {
         let why = "libvirt has no emulator for x86_64 q35 VMs";
-        Some(Verdict::Unusable(why.to_owned()))
+        Some(KvmVerdict::Unusable(why.to_owned()))
     } else {
         None
     }

@@ -2,7 +2,7 @@
 
 use super::attempt::BootAttempt;
 use super::cache::Key;
-use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
+use super::{Boot, DEADLINE, KvmVerdict, MODELS, init, try_models};
 use ktcw_adapters::hosts::Shell;
 use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
 use ktcw_adapters::ssh::quote;
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 /// What an error message says that we could not do.
 const ACTION: &str = "test KVM";
 
-pub(crate) fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
+pub(crate) fn verdict_without_boot(facts: &HostFacts) -> Option<KvmVerdict> {
     let (name, _) = facts.members.iter().find(|(_, member)| !member.libvirt.kvm_listed)?;
-    Some(Verdict::Unusable(format!("libvirt on {name} reports no KVM support; is virtualization disabled in its firmware?")))
+    Some(KvmVerdict::Unusable(format!("libvirt on {name} reports no KVM support; is virtualization disabled in its firmware?")))
 }
 
-pub(crate) fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
+pub(crate) fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<KvmVerdict> {
     let mut verdicts = Vec::new();
     for (name, member) in &facts.members {
         verdicts.push((name, Key::of_member(member, boot).ok()?.load(cache_dir)?));
@@ -26,7 +26,12 @@ pub(crate) fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -
     Some(weakest(verdicts))
 }
 
-pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+pub(crate) fn probe_all(
+    facts: &HostFacts,
+    boot: &Boot,
+    cache_dir: &Path,
+    status: &dyn Fn(&str),
+) -> Result<KvmVerdict, HostError> {
     if let Some(verdict) = cached_verdict(facts, boot, cache_dir) {
         return Ok(verdict);
     }
@@ -37,7 +42,7 @@ pub(crate) fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status
 
 /// Tests one host, unless its verdict is cached. The kernel and the initrd go into a temporary directory there, which is removed
 /// afterwards.
-fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<Verdict, HostError> {
+fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<KvmVerdict, HostError> {
     let key = Key::of_member(member, boot)?;
     if let Some(verdict) = key.load(cache_dir) {
         return Ok(verdict);
@@ -77,17 +82,17 @@ fn upload(shell: &Shell, local: &Path, remote: &Path) -> Result<(), HostError> {
 }
 
 /// The first host without KVM, or else the CPU model that all hosts can use.
-fn weakest(verdicts: Vec<(&HostName, Verdict)>) -> Verdict {
+fn weakest(verdicts: Vec<(&HostName, KvmVerdict)>) -> KvmVerdict {
     let mut position = 0;
     for (host, verdict) in verdicts {
         match verdict {
-            Verdict::Boots(cpu) => position = position.max(MODELS.iter().position(|model| *model == cpu).unwrap_or(0)),
-            Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why) => {
-                return Verdict::Unusable(format!("{host}: {why}"));
+            KvmVerdict::Boots(cpu) => position = position.max(MODELS.iter().position(|model| *model == cpu).unwrap_or(0)),
+            KvmVerdict::Unusable(why) | KvmVerdict::Unverified(why) | KvmVerdict::Forbidden(why) => {
+                return KvmVerdict::Unusable(format!("{host}: {why}"));
             }
         }
     }
-    Verdict::Boots(MODELS[position])
+    KvmVerdict::Boots(MODELS[position])
 }
 
 #[cfg(test)]
@@ -98,8 +103,8 @@ mod tests {
     #[test]
     fn the_weakest_host_decides() {
         let (a, b) = (host("a"), host("b"));
-        let best = || (&a, Verdict::Boots(CpuModel::HostPassthrough));
-        assert_eq!(weakest(vec![(&b, Verdict::Boots(CpuModel::Nehalem)), best()]), Verdict::Boots(CpuModel::Nehalem));
-        assert_eq!(weakest(vec![best(), (&b, Verdict::Unusable("no".to_owned()))]), Verdict::Unusable("b: no".to_owned()));
+        let best = || (&a, KvmVerdict::Boots(CpuModel::HostPassthrough));
+        assert_eq!(weakest(vec![(&b, KvmVerdict::Boots(CpuModel::Nehalem)), best()]), KvmVerdict::Boots(CpuModel::Nehalem));
+        assert_eq!(weakest(vec![best(), (&b, KvmVerdict::Unusable("no".to_owned()))]), KvmVerdict::Unusable("b: no".to_owned()));
     }
 }

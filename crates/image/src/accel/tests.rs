@@ -46,10 +46,10 @@ fn no_vm_is_booted_without_kvm_or_on_a_remote_host() {
     let dir = tempfile::tempdir().expect("dir");
     let emulator = emulator(dir.path(), "exit 1");
     let ask = |facts: &HostFacts| probe(facts, &boot(Path::new("/k")), dir.path(), &|_| ()).expect("a verdict");
-    assert!(matches!(ask(&facts("qemu:///system", false, &emulator)), Verdict::Unusable(_)));
-    assert!(matches!(ask(&facts("test:///default", true, Path::new(""))), Verdict::Unusable(_)));
+    assert!(matches!(ask(&facts("qemu:///system", false, &emulator)), KvmVerdict::Unusable(_)));
+    assert!(matches!(ask(&facts("test:///default", true, Path::new(""))), KvmVerdict::Unusable(_)));
     let remote = ask(&facts("qemu+ssh://lab/system", true, &emulator));
-    assert!(matches!(&remote, Verdict::Unverified(why) if why.contains("qemu+ssh://lab/system")), "{remote:?}");
+    assert!(matches!(&remote, KvmVerdict::Unverified(why) if why.contains("qemu+ssh://lab/system")), "{remote:?}");
     assert_eq!(runs(dir.path()), 0);
     assert_eq!(verdict_without_boot(&facts("qemu:///system", true, &emulator)), None, "a local host with KVM needs a test VM");
 }
@@ -66,7 +66,7 @@ fn the_first_cpu_model_that_boots_is_chosen_and_cached() {
     let ask = |kernel: &Path| {
         probe(&facts, &boot(kernel), dir.path(), &|text| messages.borrow_mut().push(text.to_owned())).expect("tried")
     };
-    let boots = Verdict::Boots(CpuModel::HostPassthroughNoArchCapabilities);
+    let boots = KvmVerdict::Boots(CpuModel::HostPassthroughNoArchCapabilities);
     assert_eq!(cached_verdict(&facts, &boot(&kernel), dir.path()), None);
     assert_eq!((ask(&kernel), runs(dir.path())), (boots.clone(), 2));
     assert_eq!((ask(&kernel), runs(dir.path())), (boots.clone(), 2), "the second verdict comes from the cache");
@@ -90,12 +90,12 @@ fn a_cached_failure_says_how_to_test_again() {
     let ask = || probe(&facts, &boot(&kernel), dir.path(), &|_| ()).expect("tried");
     let first = ask();
     assert!(
-        matches!(&first, Verdict::Unusable(why) if why.matches("KVM internal error").count() == 1 && why.contains("Nehalem")),
+        matches!(&first, KvmVerdict::Unusable(why) if why.matches("KVM internal error").count() == 1 && why.contains("Nehalem")),
         "{first:?}"
     );
     let again = ask();
     let cached = dir.path().join("accel").display().to_string();
-    assert!(matches!(&again, Verdict::Unusable(why) if why.contains(&cached)), "{again:?}");
+    assert!(matches!(&again, KvmVerdict::Unusable(why) if why.contains(&cached)), "{again:?}");
     assert_eq!(runs(dir.path()), 3);
 }
 
@@ -109,7 +109,7 @@ fn missing_permission_for_kvm_is_reported_and_not_cached() {
     let facts = facts("qemu:///system", true, &emulator(dir.path(), denied));
     for runs_so_far in [1, 2] {
         let verdict = probe(&facts, &boot(&kernel), dir.path(), &|_| ()).expect("tried");
-        assert!(matches!(&verdict, Verdict::Forbidden(_)), "{verdict:?}");
+        assert!(matches!(&verdict, KvmVerdict::Forbidden(_)), "{verdict:?}");
         assert_eq!(runs(dir.path()), runs_so_far, "no other CPU model is tried");
         assert_eq!(cached_verdict(&facts, &boot(&kernel), dir.path()), None);
     }

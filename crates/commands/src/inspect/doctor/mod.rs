@@ -13,7 +13,7 @@ use ktcw_engine::preflight::{self, Subject, resolve};
 use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{SnapshotRecord, State};
-use ktcw_image::accel::{self, Verdict};
+use ktcw_image::accel::{self, KvmVerdict};
 use ktcw_image::distro::{self, Family, Init};
 use ktcw_image::requirements::{self, Requirement};
 use ktcw_model::event::Events;
@@ -185,7 +185,7 @@ impl Doctor<'_> {
     }
 
     /// Returns `None` if only a test boot could tell whether KVM works, and there is no image for it.
-    fn test_kvm(&self, facts: &HostFacts) -> Result<Option<Verdict>, OpError> {
+    fn test_kvm(&self, facts: &HostFacts) -> Result<Option<KvmVerdict>, OpError> {
         if self.image.is_none() {
             return Ok(accel::verdict_without_boot(facts));
         }
@@ -263,19 +263,19 @@ fn processor() -> Option<Finding> {
 }
 
 /// The acceleration that `up` would choose, and the finding about KVM.
-fn judge_kvm(choice: AccelChoice, verdict: &Verdict, listed: bool) -> (Accel, Finding) {
+fn judge_kvm(choice: AccelChoice, verdict: &KvmVerdict, listed: bool) -> (Accel, Finding) {
     let toward_kvm = resolve::kvm_hint(verdict, listed);
     match (resolve::choose_accel(choice, verdict, listed), verdict) {
         (Err(refusal), _) => {
             let finding = Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint);
             (ASSUMED_KVM, finding)
         }
-        (Ok(accel), Verdict::Boots(cpu)) => (accel, booted(*cpu)),
-        (Ok(Accel::Tcg), Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
+        (Ok(accel), KvmVerdict::Boots(cpu)) => (accel, booted(*cpu)),
+        (Ok(Accel::Tcg), KvmVerdict::Unusable(why) | KvmVerdict::Unverified(why) | KvmVerdict::Forbidden(why)) => {
             let solution = format!("{toward_kvm}; until then guests use emulation (TCG), with slower clocks");
             (Accel::Tcg, Finding::note("kvm", format!("not usable: {why}"), solution))
         }
-        (Ok(accel), Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
+        (Ok(accel), KvmVerdict::Unusable(why) | KvmVerdict::Unverified(why) | KvmVerdict::Forbidden(why)) => {
             (accel, Finding::note("kvm", format!("could not verify KVM; continuing because of --accel kvm: {why}"), toward_kvm))
         }
     }
@@ -347,13 +347,13 @@ mod tests {
     #[test]
     fn the_hint_about_kvm_fits_the_reason_why_it_is_unusable() {
         let why = "no permission to open /dev/kvm (Permission denied); add your user to the group kvm";
-        let forbidden = Verdict::Forbidden(why.to_owned());
+        let forbidden = KvmVerdict::Forbidden(why.to_owned());
         let (accel, finding) = judge_kvm(AccelChoice::Auto, &forbidden, true);
         assert_eq!((accel, finding.ok, finding.optional), (Accel::Tcg, false, true));
         assert!(finding.message.contains(why), "{finding:?}");
         let (_, unverified) = judge_kvm(AccelChoice::Kvm, &forbidden, true);
         assert!(!unverified.ok, "{unverified:?}");
-        let unlisted = Verdict::Unusable("libvirt reports no KVM support for x86_64".to_owned());
+        let unlisted = KvmVerdict::Unusable("libvirt reports no KVM support for x86_64".to_owned());
         let (_, emulated) = judge_kvm(AccelChoice::Auto, &unlisted, false);
         assert!(emulated.optional, "{emulated:?}");
         let (_, refused) = judge_kvm(AccelChoice::Kvm, &unlisted, false);

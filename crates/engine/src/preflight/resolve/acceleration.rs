@@ -5,7 +5,7 @@ use crate::error::OpError;
 use crate::preflight::{Refusal, Subject};
 use ktcw_adapters::libvirt::HostFacts;
 use ktcw_image::Image;
-use ktcw_image::accel::{self, Verdict};
+use ktcw_image::accel::{self, KvmVerdict};
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{Accel, CpuModel};
 use ktcw_model::spec::{AccelChoice, ClusterSpec};
@@ -42,7 +42,7 @@ pub(crate) fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events
 /// # Errors
 /// The test could not be made, for example because the kernel is unreadable (`Kind::Failed`) or a host does not answer
 /// (`Reason::Unreachable`). A guest that does not boot is a verdict, not an error.
-pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<Verdict, OpError> {
+pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Events) -> Result<KvmVerdict, OpError> {
     let status = |text: &str| {
         events.send(Event::StepStatus { stage: Stage::Preflight, step: "kvm".to_owned(), node: None, status: text.to_owned() });
     };
@@ -53,43 +53,45 @@ pub fn probe_kvm(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &
 ///
 /// # Errors
 /// A refusal if the user demands KVM and the probe has found it unusable. `AccelChoice::Auto` falls back to TCG instead.
-pub fn choose_accel(choice: AccelChoice, verdict: &Verdict, listed: bool) -> Result<Accel, Refusal> {
+pub fn choose_accel(choice: AccelChoice, verdict: &KvmVerdict, listed: bool) -> Result<Accel, Refusal> {
     match (choice, verdict) {
         (AccelChoice::Tcg, _) => Ok(Accel::Tcg),
-        (_, Verdict::Boots(cpu)) => Ok(Accel::Kvm { cpu: *cpu }),
-        (AccelChoice::Kvm, Verdict::Unusable(why)) => Err(Refusal {
+        (_, KvmVerdict::Boots(cpu)) => Ok(Accel::Kvm { cpu: *cpu }),
+        (AccelChoice::Kvm, KvmVerdict::Unusable(why)) => Err(Refusal {
             about: Subject::Kvm,
             message: format!("guests do not boot under KVM on this host: {why}"),
             hint: format!("use --accel tcg (slow), or {}", kvm_hint(verdict, listed)),
         }),
-        (AccelChoice::Kvm, Verdict::Unverified(_) | Verdict::Forbidden(_)) => Ok(Accel::Kvm { cpu: CpuModel::HostPassthrough }),
+        (AccelChoice::Kvm, KvmVerdict::Unverified(_) | KvmVerdict::Forbidden(_)) => {
+            Ok(Accel::Kvm { cpu: CpuModel::HostPassthrough })
+        }
         (AccelChoice::Auto, _) => Ok(Accel::Tcg),
     }
 }
 
 /// How to make KVM available.
-pub fn kvm_hint(verdict: &Verdict, listed: bool) -> &'static str {
+pub fn kvm_hint(verdict: &KvmVerdict, listed: bool) -> &'static str {
     match verdict {
-        Verdict::Forbidden(_) => "run `sudo usermod -aG kvm $USER` and log in again",
-        Verdict::Unverified(_) => "run ktcw-vm on that host",
-        Verdict::Unusable(_) if !listed => "enable virtualization in the firmware",
-        Verdict::Unusable(_) | Verdict::Boots(_) => "try another --kernel",
+        KvmVerdict::Forbidden(_) => "run `sudo usermod -aG kvm $USER` and log in again",
+        KvmVerdict::Unverified(_) => "run ktcw-vm on that host",
+        KvmVerdict::Unusable(_) if !listed => "enable virtualization in the firmware",
+        KvmVerdict::Unusable(_) | KvmVerdict::Boots(_) => "try another --kernel",
     }
 }
 
 /// Note for the user if guests will not run as requested, or if that is uncertain.
-pub(super) fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
+pub(super) fn accel_note(choice: AccelChoice, verdict: &KvmVerdict) -> Option<String> {
     let slow = "KVM is not usable, so the VMs are emulated (TCG)";
     match (choice, verdict) {
-        (AccelChoice::Tcg, _) | (_, Verdict::Boots(_)) | (AccelChoice::Kvm, Verdict::Unusable(_)) => None,
-        (AccelChoice::Kvm, Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
+        (AccelChoice::Tcg, _) | (_, KvmVerdict::Boots(_)) | (AccelChoice::Kvm, KvmVerdict::Unusable(_)) => None,
+        (AccelChoice::Kvm, KvmVerdict::Unverified(why) | KvmVerdict::Forbidden(why)) => {
             Some(format!("could not verify KVM; continuing because of --accel kvm: {why}"))
         }
-        (AccelChoice::Auto, Verdict::Forbidden(why)) => {
+        (AccelChoice::Auto, KvmVerdict::Forbidden(why)) => {
             let hint = kvm_hint(verdict, true);
             Some(format!("{slow}: {why}; to use KVM, {hint} before you create a cluster: existing clusters keep TCG"))
         }
-        (AccelChoice::Auto, Verdict::Unusable(why) | Verdict::Unverified(why)) => Some(format!("{slow}: {why}")),
+        (AccelChoice::Auto, KvmVerdict::Unusable(why) | KvmVerdict::Unverified(why)) => Some(format!("{slow}: {why}")),
     }
 }
 

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
     use ktcw_adapters::libvirt::fake::FakeHost;
     use ktcw_adapters::libvirt::{Host, Volumes};
-    use ktcw_image::accel::Verdict;
+    use ktcw_image::accel::KvmVerdict;
     use ktcw_model::host::Owner;
     use ktcw_model::spec::{RawSpec, validate};
 
@@ -230,17 +230,17 @@ mod tests {
 
     #[test]
     fn the_hint_depends_on_the_reason_why_kvm_is_unavailable() {
-        let forbidden = Verdict::Forbidden("no permission to open /dev/kvm; add your user to the group kvm".to_owned());
+        let forbidden = KvmVerdict::Forbidden("no permission to open /dev/kvm; add your user to the group kvm".to_owned());
         assert_eq!(choose_accel(AccelChoice::Auto, &forbidden, true), Ok(Accel::Tcg));
         let note = accel_note(AccelChoice::Auto, &forbidden).expect("a note");
         let trusted = Accel::Kvm { cpu: CpuModel::HostPassthrough };
         assert_eq!(choose_accel(AccelChoice::Kvm, &forbidden, true), Ok(trusted));
         let unverified = accel_note(AccelChoice::Kvm, &forbidden).expect("a note");
-        let boots = Verdict::Boots(CpuModel::Nehalem);
+        let boots = KvmVerdict::Boots(CpuModel::Nehalem);
         assert_eq!(choose_accel(AccelChoice::Auto, &boots, true), Ok(Accel::Kvm { cpu: CpuModel::Nehalem }));
         assert_eq!(accel_note(AccelChoice::Auto, &boots), None);
         // If KVM exists but the guest does not boot, the kernel is the likely cause, not the firmware.
-        let hangs = Verdict::Unusable("not booted after 45 s".to_owned());
+        let hangs = KvmVerdict::Unusable("not booted after 45 s".to_owned());
         let refusal = choose_accel(AccelChoice::Kvm, &hangs, true).expect_err("asked for");
         insta::assert_snapshot!([note, unverified, refusal.to_string()].join("\n"));
     }
