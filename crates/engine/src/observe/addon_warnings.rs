@@ -8,7 +8,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use ktcw_adapters::kube::{Api, ApiError, Watchable};
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
-use serde_json::Value;
 
 /// Something that the user should know, and the command that changes it.
 pub struct Warning {
@@ -138,15 +137,10 @@ impl NeedsAddon for Ingress {
     }
 }
 
-/// Returns the items of a JSON array. Any other value, such as that of a missing field, has none.
-pub fn elements(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn warns<K: NeedsAddon>(items: Value) -> bool {
         warn_about_first(&serde_json::from_value::<Vec<K>>(items).expect("valid objects"), "lab").is_some()

@@ -5,7 +5,6 @@ use ktcw_adapters::kube::retry_read;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::addon_warnings::elements;
 use ktcw_model::sanitize::one_line;
 use serde::Serialize;
 use serde_json::Value;
@@ -94,4 +93,9 @@ fn is_accepted_by_traefik(http_route: &Value) -> bool {
     let of_traefik = parents.filter(|parent| parent["controllerName"] == "traefik.io/gateway-controller");
     let mut conditions = of_traefik.flat_map(|parent| elements(&parent["conditions"]));
     conditions.any(|condition| condition["type"] == "Accepted" && condition["status"] == "True")
+}
+
+/// Returns the items of a JSON array. Any other value, such as that of a missing field, has none.
+fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
 }
