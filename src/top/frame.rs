@@ -1,6 +1,7 @@
 //! Draws the state of a cluster into a buffer. It fits a terminal of 80 × 24; a larger one shows more events.
 
-use ktcw_commands::inspect::top::state::{Node, NodeHealth, Reading, State};
+use ktcw_commands::inspect::top::state::{Node, NodeHealth, Reading, State, VmReading};
+use ktcw_model::host::DomainState;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -130,11 +131,14 @@ fn row(state: &State, node: &Node) -> Row<'static> {
     let lag = state.lag(node);
     let (api, api_style) = api(node);
     let (units, units_style) = units(node);
-    // libvirt adds the reason in brackets.
-    let vm = node.vm.split(" (").next().unwrap_or_default().to_owned();
+    let vm = match node.vm {
+        // The column has no room for the reason of the pause.
+        VmReading::State(DomainState::PausedIoError) => VmReading::State(DomainState::Paused),
+        vm => vm,
+    };
     Row::new(vec![
         Cell::from(node.name.clone()),
-        cell(vm, if node.runs() { Style::new() } else { bad() }),
+        cell(vm.to_string(), if node.runs() { Style::new() } else { bad() }),
         cell(role, role_style),
         Cell::from(number(etcd.map(|etcd| etcd.term))),
         Cell::from(number(etcd.map(|etcd| etcd.index))),
@@ -158,7 +162,7 @@ fn cell(text: impl Into<String>, style: Style) -> Cell<'static> {
 /// The cell of the column API: how the node's API server answers or, on a node without one, whether the Node is Ready.
 fn api(node: &Node) -> (String, Style) {
     match (&node.api, &node.ready) {
-        _ if !node.runs() && node.vm != "?" => (String::new(), Style::new()),
+        _ if !node.runs() && node.vm != VmReading::NoAnswer => (String::new(), Style::new()),
         (Reading::Value(Ok(ms)), _) => (format!("{ms} ms"), good()),
         (Reading::Value(Err(_)), _) => ("refuses".to_owned(), bad()),
         (Reading::NoAnswer, _) => ("silent".to_owned(), bad()),

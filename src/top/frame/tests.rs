@@ -16,7 +16,7 @@ fn node(index: usize) -> Node {
         name: format!("controller-{index}"),
         member: true,
         control_plane: true,
-        vm: "running".to_owned(),
+        vm: VmReading::State(DomainState::Running),
         units: Reading::Value(units.into_iter().collect()),
         holds_vip: index == 0,
         memory: None,
@@ -82,7 +82,7 @@ fn a_healthy_cluster_fits_a_small_terminal() {
 #[test]
 fn faults_are_shown_at_the_affected_node() {
     let mut broken = state();
-    broken.nodes[0].vm = "paused".to_owned();
+    broken.nodes[0].vm = VmReading::State(DomainState::Paused);
     broken.nodes[0].clear_readings();
     broken.nodes[1].etcd = Reading::NoAnswer;
     broken.nodes[1].api = Reading::NoAnswer;
@@ -157,7 +157,7 @@ fn nodes_that_do_not_fit_are_counted() {
 fn unhealthy_nodes_are_shown_first() {
     let mut broken = largest();
     broken.nodes[40].ready = Reading::Value(false);
-    broken.nodes[50].vm = "paused".to_owned();
+    broken.nodes[50].vm = VmReading::State(DomainState::Paused);
     broken.nodes[50].clear_readings();
     broken.nodes[6].api = Reading::NoAnswer;
     broken.nodes[56].units = Reading::NotPolled;
@@ -170,7 +170,7 @@ fn unhealthy_nodes_are_shown_first() {
     let some_unhealthy = below_the_table(&shown(&broken, 80, 24));
     for node in &mut broken.nodes {
         node.clear_readings();
-        node.vm.clear();
+        node.vm = VmReading::NotPolled;
     }
     let before_the_first_answer = below_the_table(&shown(&broken, 80, 24));
     insta::assert_snapshot!([all_healthy, some_unhealthy, before_the_first_answer].join("\n\n"));
@@ -210,8 +210,8 @@ fn a_node_is_healthy_if_all_its_answers_are() {
         (&controller, |node| node.etcd = Reading::NoAnswer, NodeHealth::Unhealthy),
         (&controller, |node| node.etcd = Reading::NotPolled, NodeHealth::Unknown),
         (&controller, |node| node.api = Reading::Value(Err("etcd failed".to_owned())), NodeHealth::Unhealthy),
-        (&controller, |node| node.vm = "?".to_owned(), NodeHealth::Unknown),
-        (&controller, |node| node.vm = "off".to_owned(), NodeHealth::Unhealthy),
+        (&controller, |node| node.vm = VmReading::NoAnswer, NodeHealth::Unknown),
+        (&controller, |node| node.vm = VmReading::State(DomainState::ShutOff), NodeHealth::Unhealthy),
         (&worker, |node| node.units = Reading::NoAnswer, NodeHealth::Unhealthy),
         (&worker, |node| node.ready = Reading::Value(false), NodeHealth::Unhealthy),
         // The API server did not answer, which is not the fault of this node.
@@ -242,7 +242,7 @@ fn a_change_is_reported_once_and_only_if_the_old_state_is_known() {
     // The first answers are not changes.
     let mut unknown = before.clone();
     unknown.nodes.iter_mut().for_each(|node| {
-        node.vm.clear();
+        node.vm = VmReading::NotPolled;
         node.clear_readings();
     });
     unknown.leases.clear();
@@ -277,7 +277,7 @@ fn old_events_are_dropped() {
     let mut last = state();
     for i in 0..300 {
         let mut next = State { at: at(i), ..last.clone() };
-        next.nodes[0].vm = if i % 2 == 0 { "paused" } else { "running" }.to_owned();
+        next.nodes[0].vm = VmReading::State(if i % 2 == 0 { DomainState::Paused } else { DomainState::Running });
         last = next.after(&last);
     }
     assert_eq!(last.events.len(), 100);

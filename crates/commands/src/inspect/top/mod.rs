@@ -7,13 +7,12 @@ use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::{Observer, TIMEOUT};
-use ktcw_engine::power::state::word;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_model::cluster_time;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Role;
-pub use state::{Etcd, Node, Reading, State};
+pub use state::{Etcd, Node, Reading, State, VmReading};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -141,7 +140,10 @@ impl Poller {
         let power = asked.ok().and_then(Result::ok).map(|(power, _)| power);
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
-            shown.vm = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
+            shown.vm = match &power {
+                Some(power) => power.get(&node.name).map_or(VmReading::Missing, VmReading::State),
+                None => VmReading::NoAnswer,
+            };
             if !should_poll(shown) {
                 shown.clear_readings();
             }
@@ -220,7 +222,7 @@ fn unpolled_node(node: &NodePlan) -> Node {
         name: node.name.to_string(),
         member: node.role == Role::Controller,
         control_plane: node.control_plane,
-        vm: String::new(),
+        vm: VmReading::NotPolled,
         units: Reading::NotPolled,
         holds_vip: false,
         memory: None,
@@ -232,7 +234,7 @@ fn unpolled_node(node: &NodePlan) -> Node {
 
 /// Whether to poll a VM: not if it is off or paused, but if its state is unknown.
 fn should_poll(node: &Node) -> bool {
-    node.runs() || node.vm == "?" || node.vm == word(Some(DomainState::Unknown))
+    matches!(node.vm, VmReading::NoAnswer | VmReading::State(DomainState::Running | DomainState::Unknown))
 }
 
 fn member(status: &Status) -> Etcd {

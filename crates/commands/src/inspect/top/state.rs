@@ -4,8 +4,11 @@ use jiff::Timestamp;
 use ktcw_adapters::etcd::current_leader;
 use ktcw_adapters::kube::objects::vip_holder;
 use ktcw_engine::observe::node_memory::Memory;
-use serde::Serialize;
+use ktcw_engine::power::state::word;
+use ktcw_model::host::DomainState;
+use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 
 /// The maximum number of events that are kept.
 const EVENTS: usize = 100;
@@ -66,6 +69,36 @@ impl<T> Reading<T> {
     }
 }
 
+/// What libvirt says about a VM. JSON has it as the text that is displayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VmReading {
+    /// libvirt has not been asked yet.
+    NotPolled,
+    /// libvirt does not answer.
+    NoAnswer,
+    /// libvirt has no such VM.
+    Missing,
+    /// libvirt has the VM in this state.
+    State(DomainState),
+}
+
+impl fmt::Display for VmReading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            VmReading::NotPolled => "",
+            VmReading::NoAnswer => "?",
+            VmReading::Missing => word(None),
+            VmReading::State(state) => word(Some(*state)),
+        })
+    }
+}
+
+impl Serialize for VmReading {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
 /// The health of a node. The variants are ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeHealth {
@@ -86,8 +119,8 @@ pub struct Node {
     pub member: bool,
     /// Whether the plan gives it an API server.
     pub control_plane: bool,
-    /// State of the VM; empty: not known yet; `?`: libvirt does not answer.
-    pub vm: String,
+    /// The state of its VM.
+    pub vm: VmReading,
     /// The state of each systemd unit, by its name.
     pub units: Reading<BTreeMap<String, String>>,
     /// Whether it has the API's virtual address. Also `false` if SSH does not answer.
@@ -124,7 +157,7 @@ pub struct Etcd {
 impl Node {
     /// Whether libvirt reports its VM as running. `false` if the state is unknown.
     pub fn runs(&self) -> bool {
-        self.vm == "running"
+        self.vm == VmReading::State(DomainState::Running)
     }
 
     /// Clears everything that is unknown while the VM does not run.
@@ -139,9 +172,9 @@ impl Node {
 
     /// The worst health that any source shows. A source that the node does not have, such as etcd on a worker, counts as healthy.
     pub fn health(&self) -> NodeHealth {
-        let vm = match self.vm.as_str() {
-            "running" => NodeHealth::Healthy,
-            "" | "?" => NodeHealth::Unknown,
+        let vm = match self.vm {
+            VmReading::State(DomainState::Running) => NodeHealth::Healthy,
+            VmReading::NotPolled | VmReading::NoAnswer => NodeHealth::Unknown,
             _ => NodeHealth::Unhealthy,
         };
         let etcd = match &self.etcd {
@@ -274,7 +307,7 @@ fn is_api_ready(node: &Node) -> Option<bool> {
 fn node_changes(before: &Node, now: &Node) -> Vec<String> {
     let mut lines = Vec::new();
     let name = &now.name;
-    if before.vm != now.vm && !before.vm.is_empty() {
+    if before.vm != now.vm && before.vm != VmReading::NotPolled {
         lines.push(format!("{name}: the VM is {}, previously {}", now.vm, before.vm));
     }
     match (&before.etcd, &now.etcd) {
