@@ -54,8 +54,8 @@ def read():
     return {"values": [int(value) for value in json.loads(call("GET", PATH))], "acknowledged": "the POST has returned a status of 2xx"}
 
 
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
+class StillArriving(BaseException):
+    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
 
 
 def time_out(*_):

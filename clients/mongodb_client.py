@@ -34,8 +34,8 @@ def add(value):
     return {}
 
 
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
+class StillArriving(BaseException):
+    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
 
 
 def note_arrival():

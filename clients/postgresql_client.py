@@ -28,8 +28,8 @@ START_TIME = "extract(epoch FROM pg_postmaster_start_time())"
 last_arrival = float("-inf")
 
 
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
+class StillArriving(BaseException):
+    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
 
 
 def note_arrival():

@@ -1,5 +1,5 @@
 """A read has a connection of its own, and as much time as the request gives it."""
-import contextlib, dataclasses, math
+import contextlib, dataclasses, http.server, math, threading, time
 
 import pytest
 
@@ -38,6 +38,28 @@ def test_a_slow_read_whose_time_ends_says_that_values_were_still_arriving(server
     server.proxy.bytes_per_second = stored.size / 12
     reply = client.ask(op="read", timeout=8)
     assert reply["result"] == "unknown" and reply.get("still_arriving") is True, reply
+
+
+class EndlessListing(http.server.BaseHTTPRequestHandler):
+    """A bucket whose listing always has another page, so that the time of a read ends inside the driver."""
+
+    def do_GET(self):
+        time.sleep(0.3)
+        token = f"<NextContinuationToken>{time.monotonic()}</NextContinuationToken>"
+        page = f"<ListBucketResult><IsTruncated>true</IsTruncated>{token}</ListBucketResult>".encode()
+        self.send_response(200)
+        self.send_header("Content-Length", len(page))
+        self.end_headers()
+        self.wfile.write(page)
+
+
+def test_a_listing_of_s3_whose_time_ends_says_that_values_were_still_arriving():
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), EndlessListing) as bucket:
+        threading.Thread(target=bucket.serve_forever, daemon=True).start()
+        with Client("s3", f"s3://127.0.0.1:{bucket.server_port}/drill") as client:
+            reply = client.ask(op="read", timeout=3)
+        bucket.shutdown()
+    assert reply.get("still_arriving") is True, reply
 
 
 def test_a_slow_read_with_enough_time_has_all_values(server, client, stored):
