@@ -4,6 +4,7 @@ use crate::history::application::ApplicationHistory;
 use crate::history::pods::PodState;
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
+use crate::history::write_pod::UnknownWritePod;
 use ktcw_fault::model::fault::Fault;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,9 @@ pub struct Coverage {
     pub hit: Vec<HitPod>,
     /// The pods with a claim that no fault has hit, by their names before the first fault.
     pub never_hit: Vec<String>,
+    /// The client's servers that have no claim, and that no fault has hit. Each is a proxy, or keeps data that was not tested.
+    #[serde(default)]
+    pub untested_servers: Vec<String>,
     /// How many pods had a claim before the first fault.
     pub pods_with_claims: usize,
     /// Whether one fault has hit all of those pods together.
@@ -64,6 +68,7 @@ impl Coverage {
         Some(Coverage {
             hit: merged(strikes.iter().flat_map(Strike::hit_pods)),
             never_hit: never_hit.map(|pod| pod.name.clone()).collect(),
+            untested_servers: untested_servers(application, &strikes, application.pods_at(first_fault)),
             pods_with_claims: data_pods.len(),
             all_at_once: !data_pods.is_empty()
                 && strikes.iter().any(|strike| data_pods.iter().all(|pod| strike.reaches_claims_of(pod))),
@@ -76,6 +81,7 @@ impl Coverage {
         runs.into_iter().cloned().reduce(|earlier, later| Coverage {
             hit: merged(earlier.hit.into_iter().chain(later.hit)),
             never_hit: earlier.never_hit.into_iter().filter(|pod| later.never_hit.contains(pod)).collect(),
+            untested_servers: earlier.untested_servers.into_iter().filter(|pod| later.untested_servers.contains(pod)).collect(),
             pods_with_claims: earlier.pods_with_claims.max(later.pods_with_claims),
             all_at_once: earlier.all_at_once || later.all_at_once,
             missed_claims: earlier.missed_claims.and(later.missed_claims),
@@ -99,6 +105,12 @@ impl Coverage {
         let mut gaps = Vec::new();
         if !self.never_hit.is_empty() {
             gaps.push(format!("pods with claims that were never hit: {}", self.never_hit.join(", ")));
+        }
+        if !self.untested_servers.is_empty() {
+            gaps.push(format!(
+                "servers of the client that have no claim and were never hit, so any data of their own is untested: {}",
+                self.untested_servers.join(", ")
+            ));
         }
         if self.pods_with_claims > 1 && !self.all_at_once {
             gaps.push("no fault hit all pods with claims at once".to_owned());
@@ -159,6 +171,23 @@ fn merged(pods: impl Iterator<Item = HitPod>) -> Vec<HitPod> {
         }
     }
     merged
+}
+
+/// The pods that the client talks to, and that have neither a claim nor been hit. Faults follow the claims, so the claim of an
+/// unrelated pod can lead them away from a server without persistence. `pods` are those before the first fault.
+fn untested_servers(application: &ApplicationHistory, strikes: &[Strike], pods: &[PodState]) -> Vec<String> {
+    let mut servers: BTreeSet<&String> = application.url_endpoints.iter().collect();
+    for strike in strikes {
+        // A driver may have gone on from the URL to another pod, as it does after asking a Sentinel.
+        if let Some(Err(UnknownWritePod::Proxy(name))) = &strike.step.write_pod {
+            servers.insert(name);
+        }
+    }
+    let covered = pods.iter().filter(|pod| pod.keeps_data()).chain(strikes.iter().flat_map(|strike| strike.pods.iter().copied()));
+    for pod in covered {
+        servers.remove(&pod.name);
+    }
+    servers.into_iter().cloned().collect()
 }
 
 /// Says why the run has reached no claim. If it has power cuts, only those count, because only they lose unflushed data.

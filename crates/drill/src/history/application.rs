@@ -34,6 +34,9 @@ pub struct ApplicationHistory {
     /// Where the latest writes have gone. Not part of the JSON report.
     #[serde(skip)]
     pub(crate) write_trace: WriteTrace,
+    /// The pods behind the client's URL before its first write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) url_endpoints: Vec<String>,
     /// Which other pods accept the client's writes. Not part of the JSON report.
     #[serde(skip)]
     pub(crate) alternatives: Alternatives,

@@ -4,7 +4,7 @@ use super::data::Report;
 use crate::check::coverage::Coverage;
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
-use crate::history::write_pod::{UnknownWritePod, WritePod};
+use crate::history::write_pod::WritePod;
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
@@ -22,7 +22,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         outside_note(record),
         refusal_note(record),
         secret_note(record),
-        write_pod_note(report),
+        write_pod_note(record),
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
     for step in &record.steps {
@@ -146,17 +146,10 @@ fn secret_note(record: &Record) -> Option<String> {
 }
 
 /// Says why the pod that takes the writes is unknown, if it was unknown at every fault of the run.
-fn write_pod_note(Report { record, judgement, .. }: &Report) -> Option<String> {
+fn write_pod_note(record: &Record) -> Option<String> {
     let findings: Vec<&WritePod> = record.steps.iter().flat_map(|step| &step.write_pod).collect();
     let why = findings.first()?.as_ref().err().filter(|_| findings.iter().all(|found| found.is_err()))?;
-    let mut hit = judgement.coverage.iter().flat_map(|coverage| &coverage.hit);
-    let limit = match why {
-        UnknownWritePod::Proxy(name) if !hit.any(|pod| pod.name == *name) => {
-            "; no fault hit it, so any data of its own is untested"
-        }
-        _ => "",
-    };
-    Some(format!("the pod that takes the writes is unknown: {why}{limit}"))
+    Some(format!("the pod that takes the writes is unknown: {why}"))
 }
 
 /// Says what the run has done to the kubelets' back-off, because that changes how long an outage lasts.

@@ -1,7 +1,7 @@
 //! Faults must hit the data wherever it is, and a PASS must say what they have missed.
 
 use super::servers::Quirk::{self, FlushesLate};
-use super::servers::Topology::{self, Brokers, NoClaims, Primary, Proxy};
+use super::servers::Topology::{self, Brokers, NoClaims, Primary, Proxy, UnrelatedClaim};
 use super::servers::{Servers, drill};
 use super::{options_for, run_on};
 use crate::check::coverage::{Coverage, HitPod};
@@ -125,6 +125,15 @@ async fn a_power_cut_that_misses_all_claims_says_so_beside_its_pass() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn servers_that_an_unrelated_claim_has_spared_are_named() {
+    let spared = run(UnrelatedClaim, &[FlushesLate], &generated(1)).await;
+    assert_eq!(coverage(&spared).untested_servers, ["db-0", "db-1"]);
+    assert!(text(&spared).contains("any data of their own is untested: db-0, db-1"), "{}", text(&spared));
+    let hit = run(UnrelatedClaim, &[], &fault_on("power-off", "'all-workers'")).await;
+    assert!(coverage(&hit).untested_servers.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_kill_that_misses_all_claims_says_so_too() {
     let missed = run(Proxy, &[], &fault_on("kill-pod", "{ pod = 'db-0' }")).await;
     assert!(headline(&missed).starts_with("PASS, but no fault reached a pod with a claim") && !coverage(&missed).all_at_once);
@@ -146,7 +155,9 @@ async fn the_report_says_which_pods_were_hit_and_what_was_left_out() {
 async fn a_warning_about_the_installation_is_in_the_report() {
     const WARNING: &str = "NetworkPolicy db has no effect";
     let servers = Servers::new(Proxy, &[]);
-    let report = run_on(&servers, &generated(1), &Options { warnings: vec![WARNING.to_owned()], ..options_for(&servers) }).await;
+    // A cut of all workers leaves no gap, so the warning is the only limit.
+    let drill = fault_on("power-off", "'all-workers'");
+    let report = run_on(&servers, &drill, &Options { warnings: vec![WARNING.to_owned()], ..options_for(&servers) }).await;
     for form in [text(&report), html(&report).expect("a page"), report.to_json().expect("JSON")] {
         assert!(form.contains(WARNING));
     }

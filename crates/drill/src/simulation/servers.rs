@@ -54,6 +54,8 @@ pub(super) enum Topology {
     Primary,
     /// No pod has a claim, and the URL leads to db-0 and db-1.
     NoClaims,
+    /// Like `NoClaims`, but db-2, which the client never reaches, has a claim.
+    UnrelatedClaim,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +150,8 @@ impl Servers {
         let labels = json!({ "app": if is_proxy { "front" } else { "db" } });
         let mut pod =
             pod(number, number, labels, status(&format!("{number}-{restarts}"), restarts, runs_from <= self.clock.now()));
-        if is_proxy || self.topology == Topology::NoClaims {
+        let is_beside_claim = self.topology == Topology::UnrelatedClaim && number != 2;
+        if is_proxy || is_beside_claim || self.topology == Topology::NoClaims {
             pod.spec.as_mut().expect("a specification").volumes = None;
         }
         pod
@@ -161,7 +164,7 @@ impl Servers {
     fn endpoints(&self, state: &State) -> Vec<usize> {
         let behind_url = match self.topology {
             Topology::Proxy => 0..1,
-            Topology::NoClaims => 0..2,
+            Topology::NoClaims | Topology::UnrelatedClaim => 0..2,
             Topology::Brokers | Topology::Primary => 0..3,
         };
         behind_url.filter(|number| state.servers[*number].runs_from <= self.clock.now()).collect()

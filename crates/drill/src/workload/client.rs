@@ -164,6 +164,8 @@ impl<'a> Conversation<'a> {
         let existing = self.read("first", self.client.start_timeout(&self.context.timing)).await?.replicas;
         self.check_contacts()?;
         self.context.history().writes.begin(&existing)?;
+        let url_endpoints = self.context.application.url_endpoints();
+        self.context.history().url_endpoints = url_endpoints;
         let alternatives = trial_writes::find_alternatives(self.context, self.client).await;
         self.context.history().alternatives = alternatives;
         Ok(())
