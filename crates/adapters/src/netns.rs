@@ -396,7 +396,8 @@ mod tests {
 
     #[test]
     fn only_forks_have_a_namespace() {
-        let (mut plan, cluster) = (samples::network(true), ClusterName::parse("lab").expect("valid"));
+        let mut plan = samples::network(true);
+        let cluster = ClusterName::parse("lab").expect("valid");
         assert_eq!(Namespace::of(&plan, &cluster, Uuid::nil()), None);
         plan.namespace = true;
         let own = Namespace::of(&plan, &cluster, Uuid::nil()).expect("a namespace");
@@ -429,7 +430,8 @@ mod tests {
                 "5: kv0123456789@if2: <BROADCAST> mtu 1500 qdisc noop state DOWN group default\\    link/ether {mac} brd ff:ff:ff:ff:ff:ff"
             )
         };
-        let (own, other) = (link(&names.mac), link("7e:63:3f:c5:3e:d0"));
+        let own = link(&names.mac);
+        let other = link("7e:63:3f:c5:3e:d0");
         for (exists, seen, expected) in [
             (true, Some(&own), Ok(true)),
             // `ensure` was interrupted before it created the namespace.

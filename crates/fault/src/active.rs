@@ -173,7 +173,8 @@ mod tests {
     }
 
     fn active(worker: u8, fault: &str) -> Pending {
-        let (repair, until) = (on(worker, fault).repair, Some(Timestamp::UNIX_EPOCH));
+        let repair = on(worker, fault).repair;
+        let until = Some(Timestamp::UNIX_EPOCH);
         Pending { run: "id".to_owned(), drill: fault.to_owned(), repair, tidy: Vec::new(), until }
     }
 
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_repair_on_a_node_that_is_off_waits_for_its_power() {
-        let (full, off) = (active(0, "fill-disk"), active(0, "power-off"));
+        let full = active(0, "fill-disk");
+        let off = active(0, "power-off");
         let heir = Pending { repair: [off.repair.clone(), full.repair.clone()].concat(), ..off.clone() };
         assert_eq!(release(&full, std::slice::from_ref(&off)), Release { acts: Vec::new(), heirs: vec![heir] });
         for (fault, other) in [(&full, active(1, "power-off")), (&active(0, "drain"), off.clone()), (&off, full.clone())] {

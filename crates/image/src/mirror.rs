@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn apts_proxies_are_used_unless_the_environment_sets_others() {
         let unset = |config, set: &str| unset_proxies(config, |name| name == set);
-        let (one, two) = ("http://one:1/".to_owned(), "http://two:2/".to_owned());
+        let one = "http://one:1/".to_owned();
+        let two = "http://two:2/".to_owned();
         assert_eq!(unset("http='http://one:1/'", ""), [("http_proxy", one.clone()), ("https_proxy", one.clone())]);
         assert_eq!(unset("http='http://one:1/'\nhttps='http://two:2/'", "http_proxy"), [("https_proxy", two)]);
         assert_eq!(unset("http='http://one:1/'\nhttps='DIRECT'", ""), [("http_proxy", one)]);

@@ -140,7 +140,8 @@ mod tests {
         assert_eq!(number(&volume[80..]) * SECTOR, image.len(), "the volume size matches the image");
         let extent = |record: &[u8]| image[number(&record[2..]) * SECTOR..][..number(&record[10..])].to_vec();
         let directory = extent(&volume[156..]);
-        let (mut files, mut at) = (Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut at = 0;
         while directory[at] != 0 {
             let record = &directory[at..at + usize::from(directory[at])];
             if record[25] & 2 == 0 {

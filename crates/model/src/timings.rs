@@ -159,7 +159,9 @@ mod tests {
         let mut timings = Timings::default();
         assert_eq!((timings.stages(), timings.steps().len()), (vec![], 0));
         let node = Some(NodeName::worker(1));
-        let (stage, step, error) = (Stage::Workers, "ready worker-1".to_owned(), "not ready".to_owned());
+        let stage = Stage::Workers;
+        let step = "ready worker-1".to_owned();
+        let error = "not ready".to_owned();
         timings.record(&Event::StepFailed { stage, step, node, elapsed: ms(900), error }, ms(1000));
         assert_eq!(timings.stages(), [StageTiming { stage, began: ms(100), took: ms(900) }]);
         insta::assert_snapshot!(timings.table());

@@ -11,7 +11,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Seconds of cluster time and of host time that `work` takes.
 async fn seconds(work: impl Future) -> (u64, u64) {
-    let (cluster, host) = (Instant::now(), tokio::time::Instant::now());
+    let cluster = Instant::now();
+    let host = tokio::time::Instant::now();
     work.await;
     (cluster.elapsed().as_secs(), host.elapsed().as_secs())
 }

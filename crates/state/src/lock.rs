@@ -280,7 +280,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let mut dead = std::process::Command::new("true").spawn().expect("started");
         let entry = |pid, since| serde_json::to_vec(&Holder { pid, command: "killed".to_owned(), since }).expect("JSON");
-        let (long_ago, own) = (Timestamp::from_second(1_000_000_000).expect("a time"), std::process::id());
+        let long_ago = Timestamp::from_second(1_000_000_000).expect("a time");
+        let own = std::process::id();
         let gone = dead.id();
         // The child is a zombie at first, because `WNOWAIT` does not reap it.
         waitid(Id::Pid(Pid::from_raw(gone.cast_signed())), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).expect("ended");
@@ -320,7 +321,8 @@ mod tests {
     #[test]
     fn many_contenders_get_the_lock_one_at_a_time() {
         let dir = tempfile::tempdir().expect("dir");
-        let (inside, turns) = (AtomicU32::new(0), AtomicU32::new(0));
+        let inside = AtomicU32::new(0);
+        let turns = AtomicU32::new(0);
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
@@ -347,7 +349,8 @@ mod tests {
     #[test]
     fn a_lock_on_a_deleted_file_does_not_count() {
         let dir = tempfile::tempdir().expect("dir");
-        let (inside, turns) = (AtomicU32::new(0), AtomicU32::new(0));
+        let inside = AtomicU32::new(0);
+        let turns = AtomicU32::new(0);
         let start = std::time::Instant::now();
         // On a busy host, the threads may need longer to take the lock often enough.
         let enough = || turns.load(Ordering::SeqCst) >= 8;

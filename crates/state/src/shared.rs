@@ -150,7 +150,8 @@ mod tests {
     #[test]
     fn an_edit_keeps_symbolic_links_and_the_owner() {
         let dir = tempfile::tempdir().expect("dir");
-        let (real, link) = (dir.path().join("real"), dir.path().join("link"));
+        let real = dir.path().join("real");
+        let link = dir.path().join("link");
         fs::write(&real, "x").expect("written");
         if nix::unistd::geteuid().is_root() {
             chown(&real, Some(12345), Some(12345)).expect("chown");
@@ -176,7 +177,8 @@ mod tests {
             chown(&home, Some(12345), Some(12346)).expect("chown");
         }
         let owner = |path: &Path| fs::metadata(path).map(|seen| (seen.uid(), seen.gid())).expect("there");
-        let (theirs, path) = (owner(&home), home.join("new/.kube/config"));
+        let theirs = owner(&home);
+        let path = home.join("new/.kube/config");
         assert!(edit(&path, append("a")).expect("made"));
         for made in path.ancestors().take(3) {
             assert_eq!(owner(made), theirs, "{}", made.display());

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn only_generated_names_are_recognized() {
-        let (cluster, instance) = (ClusterName::parse("lab-2").expect("valid"), Uuid::from_u128(0xabc));
+        let cluster = ClusterName::parse("lab-2").expect("valid");
+        let instance = Uuid::from_u128(0xabc);
         for kind in [StagingKind::Creating, StagingKind::Removing] {
             assert_eq!(StagingKind::parse(&kind.name(&cluster, instance)), Some(kind));
         }

@@ -35,7 +35,9 @@ mod tests {
 
     #[test]
     fn text_shows_the_time_of_day_and_json_shows_the_full_timestamp() {
-        let (node, unit, text) = (NodeName::controller(1), "etcd".to_owned(), "ready".to_owned());
+        let node = NodeName::controller(1);
+        let unit = "etcd".to_owned();
+        let text = "ready".to_owned();
         let line = Line { at: 1_700_000_000_123_456, node, unit, text };
         assert_eq!(format_line(&line, Format::Text), "22:13:20.123 controller-1  etcd                     ready");
         let json = r#"{"at":"2023-11-14T22:13:20.123456Z","message":"ready","node":"controller-1","unit":"etcd"}"#;

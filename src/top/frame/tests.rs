@@ -11,7 +11,8 @@ fn at(second: i64) -> Timestamp {
 
 fn node(index: usize) -> Node {
     let units = ["etcd", "kube-apiserver", "kube-scheduler"].map(|unit| (unit.to_owned(), "active".to_owned()));
-    let (leads, raft_index) = (index == 1, 1234 - u64::try_from(index).expect("small"));
+    let leads = index == 1;
+    let raft_index = 1234 - u64::try_from(index).expect("small");
     Node {
         name: format!("controller-{index}"),
         member: true,
@@ -36,7 +37,9 @@ fn node(index: usize) -> Node {
 
 fn worker() -> Node {
     let units = BTreeMap::from([("kubelet".to_owned(), "active".to_owned())]);
-    let (units, ready, api) = (Reading::Value(units), Reading::Value(true), Reading::NotPolled);
+    let units = Reading::Value(units);
+    let ready = Reading::Value(true);
+    let api = Reading::NotPolled;
     Node {
         name: "worker-0".to_owned(),
         member: false,

@@ -358,7 +358,8 @@ mod tests {
     async fn a_drain_allows_each_pod_its_grace_period_but_does_not_wait_long_for_a_budget() {
         // Each pod is the second at which it ends, and its grace period. Returns whether the drain succeeds, and after how many seconds.
         let drain = async |pods: &[(u64, Option<u64>)]| {
-            let (start, drain) = (Instant::now(), Drain::new(&NodeName::worker(0), Pods::All));
+            let start = Instant::now();
+            let drain = Drain::new(&NodeName::worker(0), Pods::All);
             let remaining = |(end, grace): &(u64, Option<u64>)| Remaining {
                 status: end.to_string(),
                 grace_period: grace.map(Duration::from_secs),

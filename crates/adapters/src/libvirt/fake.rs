@@ -90,7 +90,8 @@ impl FakeVolume {
 
     fn content(&self) -> Option<Vec<u8>> {
         let FakeVolume::Content { packed, .. } = self else { return None };
-        let (deflated, mut content) = (STANDARD.decode(packed).ok()?, Vec::new());
+        let deflated = STANDARD.decode(packed).ok()?;
+        let mut content = Vec::new();
         DeflateDecoder::new(deflated.as_slice()).read_to_end(&mut content).ok()?;
         Some(content)
     }

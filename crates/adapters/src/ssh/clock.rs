@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn the_most_distant_times_do_not_overflow() {
-        let (least, most) = (format!("{}.000000000", i64::MIN), format!("{}.999999999", i64::MAX));
+        let least = format!("{}.000000000", i64::MIN);
+        let most = format!("{}.999999999", i64::MAX);
         for far in [least, most] {
             let seen = compare(at(0), &far, at(400)).expect("a valid time");
             assert!(seen.ahead_s.abs() > 9.2e18, "{seen:?}");

@@ -200,7 +200,8 @@ impl Guest for FakeGuests {
     /// The rules answer each script like a command. An error reply closes the shell.
     fn shell<'a>(&'a self, node: &'a NodeName, within: Duration) -> BoxFuture<'a, Result<Tunnel, GuestError>> {
         let (near, far) = tokio::io::duplex(64 << 10);
-        let (node, state) = (node.clone(), Arc::clone(&self.state));
+        let node = node.clone();
+        let state = Arc::clone(&self.state);
         async move {
             tokio::spawn(async move {
                 let (read, mut write) = tokio::io::split(far);
@@ -230,7 +231,8 @@ impl Guest for FakeGuests {
 
     /// Always fails. Tests that need units wrap this type.
     fn units<'a>(&'a self, node: &'a NodeName, _: &'a [String], _: Duration) -> BoxFuture<'a, Result<Units, GuestError>> {
-        let (to, reason) = ("systemd".to_owned(), "a fake node does not have it".to_owned());
+        let to = "systemd".to_owned();
+        let reason = "a fake node does not have it".to_owned();
         async move { Err(GuestError::TunnelFailed { node: node.clone(), to, reason }) }.boxed()
     }
 
@@ -250,7 +252,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rules_apply_in_order_and_closures_keep_state() {
-        let (first, second) = (NodeName::controller(0), NodeName::controller(1));
+        let first = NodeName::controller(0);
+        let second = NodeName::controller(1);
         let mut term = 1;
         let guests = FakeGuests::new()
             .on_node(&second, "date", Reply::unreachable(&second))

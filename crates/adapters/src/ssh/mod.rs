@@ -271,7 +271,8 @@ mod tests {
     #[test]
     fn the_nodes_name_can_be_omitted_from_a_message() {
         let node = NodeName::controller(0);
-        let (addr, reason) = ("192.168.77.11:22".to_owned(), "no route to host".to_owned());
+        let addr = "192.168.77.11:22".to_owned();
+        let reason = "no route to host".to_owned();
         let error = GuestError::Connect { node: node.clone(), addr, reason };
         assert_eq!(format!("{node}: {}", error.without_node_name()), error.to_string());
         let messages = [error, GuestError::OutputClosed { node }].map(|error| error.without_node_name());

@@ -216,7 +216,8 @@ mod tests {
         let line = step.command(&BTreeMap::from([("members_ip", "10.0.0.1 10.0.0.2".to_owned())]));
         let says = |revision: &str| format!("echo '\"ModRevision\" : {revision}'");
         let shown = |version: &str, second: &str| {
-            let (message, first) = (format!("*jsonpath*) echo '{version}' ;;"), format!("*10.0.0.1:*) {} ;;", says("7")));
+            let message = format!("*jsonpath*) echo '{version}' ;;");
+            let first = format!("*10.0.0.1:*) {} ;;", says("7"));
             let tools =
                 format!("ktcw-vm() {{ case $* in {message} {first} *10.0.0.2:*) {second} ;; esac; }}\nsleep() {{ :; }}\n");
             let ran = std::process::Command::new("bash").args(["-c", &format!("{tools}{line}")]).output().expect("bash");

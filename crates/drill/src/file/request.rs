@@ -132,7 +132,8 @@ mod tests {
             "http = 'http://web/', headers.Authorization = 'Bearer sesame'",
         ] {
             let drill = drill(probe).expect(probe);
-            let (recorded, log) = (drill.without_secrets(), Secrets::of(&drill).mask("GET /?key=sesame"));
+            let recorded = drill.without_secrets();
+            let log = Secrets::of(&drill).mask("GET /?key=sesame");
             assert!(!format!("{recorded:?} {log}").contains("sesame"), "{probe}");
             assert_eq!(drill.probes[0].label(0), recorded.probes[0].label(0));
         }

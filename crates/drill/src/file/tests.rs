@@ -212,10 +212,8 @@ fn a_drill_watches_etcd_unless_it_is_only_about_an_application() {
         let drill = parse(&format!("name = 'mine'\nhold = '1 s'\nfault = {{ type = 'power-off' }}\n{rest}")).expect(rest);
         (drill.watches_etcd(), drill.watches_application(), drill.schedule().len())
     };
-    let (probe, second) = (
-        "probe = [{ tcp = 'web:80' }]",
-        "then = [{ at = '1 s', fault = { type = 'freeze' }, target = 'follower', hold = '1 s' }]",
-    );
+    let probe = "probe = [{ tcp = 'web:80' }]";
+    let second = "then = [{ at = '1 s', fault = { type = 'freeze' }, target = 'follower', hold = '1 s' }]";
     assert_eq!(watches(&format!("target = 'leader'\n{second}")), (true, false, 2));
     assert_eq!(watches(&format!("target = 'leader'\n{probe}")), (true, true, 1));
     assert_eq!(watches(&format!("target = 'worker'\n{probe}\n{second}")), (true, true, 2));

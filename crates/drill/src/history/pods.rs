@@ -313,7 +313,8 @@ impl<'a> PodHistory<'a> {
     fn scaled_in(&self, owner: &str, frame: &Frame) -> Option<usize> {
         let first = self.frames.first()?;
         let root = first.roots.get(owner).map_or(owner, String::as_str);
-        let (before, now) = (first.resources.get(root)?, frame.resources.get(root)?);
+        let before = first.resources.get(root)?;
+        let now = frame.resources.get(root)?;
         let fewer = before.iter().map(|(field, size)| size.saturating_sub(now.get(field).copied().unwrap_or(0)));
         Some(fewer.sum::<usize>()).filter(|fewer| *fewer > 0)
     }

@@ -207,7 +207,8 @@ fn a_report_that_is_too_large_is_shortened_and_says_so() {
     let again = Report::from_json("file", &thin.json).expect("reads");
     assert_eq!((&again, &again.judgement), (&thin.report, &whole.judgement));
     assert!(again.record.notes.iter().any(|note| note.text == left_out));
-    let (few, all) = (again.record.ops.len(), whole.record.ops.len());
+    let few = again.record.ops.len();
+    let all = whole.record.ops.len();
     assert!(few > 0 && few <= all / 2, "{few} of {all}");
     html(&again).expect("renders");
 

@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn an_overloaded_cluster_gets_less_load_and_then_more_time() {
-        let (ms, election) = (Duration::from_millis, Duration::from_secs(1));
+        let ms = Duration::from_millis;
+        let election = Duration::from_secs(1);
         let after =
             |interval, p99, left| next(&Baseline { interval: ms(interval), p99: ms(p99), ..Baseline::default() }, election, left);
         assert_eq!(after(25, 20, 3), Next::Accept);

@@ -113,11 +113,13 @@ async fn a_database_too_large_to_restore_is_not_wiped() {
 /// The precheck waits up to a boot timeout for a VM without SSH. It must report this and react to Ctrl-C.
 #[tokio::test]
 async fn ctrl_c_works_while_vms_do_not_respond() {
-    let (vms, log) = (Vms::silent(), MemoryLog::default());
+    let vms = Vms::silent();
+    let log = MemoryLog::default();
     let heard = Arc::new(Mutex::new(Vec::new()));
     let stages = heard.clone();
     let options = options(move |stage| stages.lock().expect("stages").push(stage));
-    let (drill, etcd_cluster) = (find("leader-kill").expect("there"), etcd_cluster(&[]));
+    let drill = find("leader-kill").expect("there");
+    let etcd_cluster = etcd_cluster(&[]);
     let interrupter = async {
         while heard.lock().expect("stages").is_empty() {
             tokio::task::yield_now().await;

@@ -112,7 +112,9 @@ fn options() -> Options {
 #[tokio::test]
 async fn timers_stay_armed_until_the_fault_is_repaired() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: true.into() };
-    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
+    let etcd_cluster = etcd_cluster();
+    let options = options();
+    let log = MemoryLog::default();
     let (drill, chosen, script) = cut();
     let pending = Pending {
         run: options.run.clone(),
@@ -147,7 +149,9 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
 #[tokio::test]
 async fn a_successful_repair_disarms_the_timers() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: false.into() };
-    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
+    let etcd_cluster = etcd_cluster();
+    let options = options();
+    let log = MemoryLog::default();
     let (drill, chosen, script) = cut();
     let state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
     Timeline::new(&state).repair().await.0.expect("repaired");
@@ -158,11 +162,14 @@ async fn a_successful_repair_disarms_the_timers() {
 #[tokio::test]
 async fn an_interrupted_run_does_not_read_the_final_state() {
     let injector = Node::default();
-    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
+    let etcd_cluster = etcd_cluster();
+    let options = options();
+    let log = MemoryLog::default();
     for final_reads in [FinalReads::Skip, FinalReads::Perform] {
         let (drill, chosen, script) = cut();
         let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-        let (clock, beat) = (state.clock, Duration::from_millis(50));
+        let clock = state.clock;
+        let beat = Duration::from_millis(50);
         let keys = drill.load.keys;
         let plan = LoadPlan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
         let telemetry = Telemetry::start(&etcd_cluster, "/p/", 1, beat, clock);
@@ -175,7 +182,10 @@ async fn an_interrupted_run_does_not_read_the_final_state() {
 /// Ctrl-C is ignored at this point, and the cluster has already had its time to recover.
 #[tokio::test]
 async fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
-    let (injector, etcd_cluster, options, log) = (Node::default(), etcd_cluster(), options(), MemoryLog::default());
+    let injector = Node::default();
+    let etcd_cluster = etcd_cluster();
+    let options = options();
+    let log = MemoryLog::default();
     let timeout = |change: fn(&mut Record)| {
         let (drill, chosen, script) = cut();
         let mut state = RunState::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));

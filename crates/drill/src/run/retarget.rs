@@ -137,7 +137,8 @@ mod tests {
             ..ClusterView::default()
         };
         let seen = |drill: &str, holder| {
-            let (drill, found) = (find(drill).expect("there"), found.clone());
+            let drill = find(drill).expect("there");
+            let found = found.clone();
             async move {
                 let view = KubeView { vip_holder: holder, ..KubeView::default() };
                 let kube = Kubernetes { late: Duration::from_secs(1), view, ..Kubernetes::default() };
@@ -157,8 +158,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_recheck_waits_for_an_election_until_the_timeout() {
-        let (drill, etcd_cluster, found) =
-            (find("leader-kill").expect("there"), etcd_cluster(&[]), crate::history::sample::leader_kill().before);
+        let drill = find("leader-kill").expect("there");
+        let etcd_cluster = etcd_cluster(&[]);
+        let found = crate::history::sample::leader_kill().before;
         let mut leaderless = found.members.clone();
         leaderless[0].leader = false;
         let mut elected = leaderless.clone();

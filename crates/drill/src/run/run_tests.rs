@@ -33,7 +33,9 @@ struct Cluster {
 
 impl Cluster {
     fn new(put: Option<Duration>) -> Arc<Cluster> {
-        let (leader, term, revision) = (AtomicU64::new(1), AtomicU64::new(2), AtomicU64::new(5));
+        let leader = AtomicU64::new(1);
+        let term = AtomicU64::new(2);
+        let revision = AtomicU64::new(5);
         Arc::new(Cluster { leader, term, revision, put, asked: Mutex::default() })
     }
 
@@ -53,7 +55,8 @@ impl Cluster {
             self.note("put", question);
             self.revision.fetch_add(1, Ordering::SeqCst);
         }
-        let (leader, term) = (self.leader.load(Ordering::SeqCst), self.term.load(Ordering::SeqCst));
+        let leader = self.leader.load(Ordering::SeqCst);
+        let term = self.term.load(Ordering::SeqCst);
         let header = [number(1, 7), number(2, id), number(3, self.revision.load(Ordering::SeqCst)), number(4, term)].concat();
         let header = message(1, &header);
         match path {
@@ -103,7 +106,8 @@ fn not_leader(node: u8, leader: u8) -> String {
 
 #[tokio::test]
 async fn healthy_members_are_searched_for_leftovers_only_before_and_after_the_measurement() {
-    let (etcd_cluster, vms) = (Cluster::new(Some(PUT)).etcd_cluster().await, Vms::default());
+    let etcd_cluster = Cluster::new(Some(PUT)).etcd_cluster().await;
+    let vms = Vms::default();
     run(&leader_kill(), &etcd_cluster, &vms, &MemoryLog::default(), &options(|_| ())).await.expect("a record");
     let target = Scope::Only([NodeName::controller(0)].into());
     assert_eq!(*vms.searched.lock().expect("free"), [Scope::AllNodes, target, Scope::AllNodes]);
@@ -112,10 +116,14 @@ async fn healthy_members_are_searched_for_leftovers_only_before_and_after_the_me
 /// On a busy host, leadership can move between the choice of the target and the fault.
 #[tokio::test]
 async fn the_fault_hits_the_leader_of_that_moment() {
-    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), Arc::new(MemoryLog::default()));
+    let cluster = Cluster::new(Some(PUT));
+    let vms = Vms::default();
+    let log = Arc::new(MemoryLog::default());
     let etcd_cluster = cluster.etcd_cluster().await;
     let written = Arc::new(Mutex::new(Vec::new()));
-    let (moved, journal, seen) = (cluster.clone(), log.clone(), written.clone());
+    let moved = cluster.clone();
+    let journal = log.clone();
+    let seen = written.clone();
     let options = options(move |stage| match stage {
         Stage::TargetsChosen => moved.elect(),
         Stage::Act(Act::Down { .. }) => {
@@ -142,7 +150,9 @@ async fn the_fault_hits_the_leader_of_that_moment() {
 
 #[tokio::test]
 async fn no_fault_is_injected_if_the_leader_keeps_changing() {
-    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), MemoryLog::default());
+    let cluster = Cluster::new(Some(PUT));
+    let vms = Vms::default();
+    let log = MemoryLog::default();
     let etcd_cluster = cluster.etcd_cluster().await;
     let moved = cluster.clone();
     let options = options(move |stage| {
@@ -162,7 +172,9 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
 /// A leader elected within the limit must be elected before the repair, even if writes are slow.
 #[tokio::test]
 async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
-    let (cluster, vms, log) = (Cluster::new(Some(Duration::from_millis(30))), Vms::default(), MemoryLog::default());
+    let cluster = Cluster::new(Some(Duration::from_millis(30)));
+    let vms = Vms::default();
+    let log = MemoryLog::default();
     let heard = Arc::new(Mutex::new(Vec::new()));
     let stages = heard.clone();
     let options = options(move |stage| stages.lock().expect("free").push(stage));
@@ -198,8 +210,11 @@ impl FaultLog for Full {
 
 #[tokio::test]
 async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
-    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), Full(MemoryLog::default()));
-    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
+    let cluster = Cluster::new(Some(PUT));
+    let vms = Vms::default();
+    let log = Full(MemoryLog::default());
+    let etcd_cluster = cluster.etcd_cluster().await;
+    let options = options(|_| ());
     let ended = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.map(|_| ());
     let Err(RunError::NotCleared { record: Some(record), .. }) = &ended else { panic!("{ended:?}") };
     assert!(record.marks.repaired > record.marks.inject && !record.ops.is_empty());
@@ -209,8 +224,11 @@ async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
 /// The load has not started yet, but keys have already been written.
 #[tokio::test]
 async fn a_run_interrupted_before_the_load_leaves_no_keys() {
-    let (cluster, vms, log) = (Cluster::new(None), Vms::default(), MemoryLog::default());
-    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
+    let cluster = Cluster::new(None);
+    let vms = Vms::default();
+    let log = MemoryLog::default();
+    let etcd_cluster = cluster.etcd_cluster().await;
+    let options = options(|_| ());
     let asked = || cluster.asked.lock().expect("free").clone();
     let interrupter = async {
         while !asked().contains(&"put /ktcw/warm/a-run".to_owned()) {

@@ -279,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_manifest_is_refused_only_if_kubectl_would_refuse_it() {
-        let (yaml, json) = ("apiVersion: v1\nkind: Pod\n", r#"{"apiVersion": "v1", "kind": "Pod"}"#);
+        let yaml = "apiVersion: v1\nkind: Pod\n";
+        let json = r#"{"apiVersion": "v1", "kind": "Pod"}"#;
         for good in
             [String::new(), format!("---\n# none\n---\n{yaml}---\n{yaml}spec: {{a: &b =, a: *b, 1: 81e7354}}"), json.repeat(2)]
         {

@@ -61,7 +61,8 @@ fn each_disk_fault_tells_a_defect_from_its_healthy_twin() {
 fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
     let notes = |scenario: Scenario| {
         let report = simulate(&scenario, 0);
-        let (page, text) = (html(&report).expect("a page"), text(&report));
+        let page = html(&report).expect("a page");
+        let text = text(&report);
         let notes: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  note      ")).collect();
         assert!(report.judgement.result == scenario.3 && notes.iter().all(|note| page.contains(note)), "{text}");
         notes.join("\n")
@@ -122,7 +123,8 @@ fn after_a_loss_the_report_names_what_was_not_flushed() {
 #[test]
 fn a_loss_shows_the_new_log_lines_and_only_the_page_and_their_own_file_have_the_others() {
     let report = simulate(&Scenario(&[AnswersBeforeFlush], &[CRASH], CLIENT, Fail, ""), 0);
-    let (json, page) = (report.to_json().expect("JSON"), html(&report).expect("a page"));
+    let json = report.to_json().expect("JSON");
+    let page = html(&report).expect("a page");
     let loaded = Report::from_json("a file", &json).expect("readable").with_logs(&report.logs());
     assert_eq!(text(&loaded), text(&report));
     assert_eq!(text(&report).matches("db-1/db: truncated").count(), 1);

@@ -174,7 +174,8 @@ async fn run_on(world: &dyn Injector, drill: &Drill, options: &Options) -> Repor
 
 async fn run_dilated(world: &dyn Injector, drill: &Drill, options: &Options, dilation: Dilation) -> Report {
     // The drill does not watch etcd, so nothing connects to this address.
-    let (mut etcd_cluster, log) = (etcd_cluster(&[([127, 0, 0, 1], 1).into()]), MemoryLog::default());
+    let mut etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
+    let log = MemoryLog::default();
     etcd_cluster.environment.time_dilation = dilation;
     let ended = crate::run::run(drill, &etcd_cluster, world, &log, options).await;
     assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
@@ -240,7 +241,8 @@ fn only_missing_evidence_is_invalid() {
 
 #[tokio::test(start_paused = true)]
 async fn a_fault_without_effect_does_not_stop_the_control_run_of_other_faults() {
-    let (world, drill) = (World::new(&[SameNode], 0), parse(&format!("name = 'db'\n{PARTITION}\n{SERVICE}")).expect("valid"));
+    let world = World::new(&[SameNode], 0);
+    let drill = parse(&format!("name = 'db'\n{PARTITION}\n{SERVICE}")).expect("valid");
     for is_shared in [false, true] {
         let report = run_on(&world, &drill, &Options { is_control: true, is_shared, ..options_for(&world) }).await;
         assert_eq!(report.is_passing_control(), is_shared);
@@ -297,7 +299,9 @@ fn the_page_escapes_events_and_logs() {
 
 #[tokio::test(start_paused = true)]
 async fn an_application_that_is_already_broken_is_reported_at_once() {
-    let (world, clock, messages) = (World::new(&[AlreadyBroken], 0), Clock::start(), Arc::new(Mutex::new(Vec::new())));
+    let world = World::new(&[AlreadyBroken], 0);
+    let clock = Clock::start();
+    let messages = Arc::new(Mutex::new(Vec::new()));
     let lines = messages.clone();
     let progress = Arc::new(move |_, text: &str| lines.lock().expect("free").push((clock.now(), text.to_owned())));
     let options = Options { progress, application: Some(Arc::new(world.clone())), ..options(|_| ()) };

@@ -81,8 +81,8 @@ pub(crate) struct Quorum {
 }
 
 pub(crate) fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
-    let (name, owners) =
-        (format!("db-{number}"), json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]));
+    let name = format!("db-{number}");
+    let owners = json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]);
     let metadata = json!({ "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners });
     let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "persistentVolumeClaim": { "claimName": format!("data-{name}") } }] });
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
@@ -113,7 +113,8 @@ impl Quorum {
     }
 
     pub(crate) fn all_pods(&self) -> Vec<Pod> {
-        let (replicas, now) = (self.state().replicas.clone(), self.clock.now());
+        let replicas = self.state().replicas.clone();
+        let now = self.clock.now();
         let of = |(number, replica): (usize, &Replica)| {
             let status = status(&format!("{number}-{}", replica.restarts), replica.restarts, replica.runs_from <= now);
             pod(number, number, json!({ "app": "db" }), status)
@@ -123,7 +124,8 @@ impl Quorum {
 
     /// The rest of the client's answer. `value`: `None` for a read.
     fn answer(&self, client: u8, value: Option<u64>) -> Option<String> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         let State { log, replicas, writers, kills, .. } = &mut *state;
         let (mut connected, cut_off): (Vec<_>, Vec<_>) =
             replicas.iter_mut().filter(|it| it.runs_from <= now && !it.is_paused).partition(|it| !it.is_cut_off);
@@ -159,7 +161,8 @@ impl Quorum {
     }
 
     fn apply(&self, act: &Act, number: usize) -> Result<(), String> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         let State { log, replicas, kills, created, writers } = &mut *state;
         let replica = &mut replicas[number];
         match act {

@@ -116,8 +116,8 @@ fn a_step_that_cannot_be_done_fails_only_a_broken_application() {
 
 #[test]
 fn a_restart_that_no_fault_caused_is_listed_even_in_a_run_that_passes() {
-    let (report, mut search) =
-        (simulate(&Scenario(&[PeerCrashes], &[KILL], SERVICE, Pass, ""), 0), Search::new(Vec::new(), 0, Shard::ALL));
+    let report = simulate(&Scenario(&[PeerCrashes], &[KILL], SERVICE, Pass, ""), 0);
+    let mut search = Search::new(Vec::new(), 0, Shard::ALL);
     assert_eq!((report.judgement.result, report.judgement.restarts.len()), (Pass, 1));
     let schedule = Schedule { number: 1, suffix: String::new(), origin: String::new(), steps: Vec::new() };
     search.record(schedule, RunResult::of(&report)).expect("valid");

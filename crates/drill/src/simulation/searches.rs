@@ -95,7 +95,8 @@ fn steps(drill: &Drill) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn some_losses_need_many_clients_and_each_client_must_recover() {
-    let (one, many) = (drill("", ""), drill(", count = 32", ""));
+    let one = drill("", "");
+    let many = drill(", count = 32", "");
     assert_eq!(verdict(&[RacesUnderLoad], &one).await, (Pass, String::new()));
     assert_eq!(verdict(&[RacesUnderLoad], &many).await, (Fail, "lost".into()));
     assert_eq!(verdict(&[], &many).await, (Pass, String::new()));
@@ -143,7 +144,8 @@ async fn a_starved_host_explains_a_failed_read_or_check_but_no_loss() {
 #[tokio::test(start_paused = true)]
 async fn an_invalid_run_does_not_reject_a_smaller_drill() {
     let two_steps = drill("", "check = { command = 'reject' }\nthen = [{ at = '1 s', command = 'true' }]");
-    let (failed, invalid) = (RunResult::of(&run(&Quorum::new(&[]), &two_steps).await), RunResult::invalid("a stall"));
+    let failed = RunResult::of(&run(&Quorum::new(&[]), &two_steps).await);
+    let invalid = RunResult::invalid("a stall");
     let mut shrinker = Shrinker::new(two_steps, None, 1);
     assert_eq!([&failed, &invalid, &failed].map(|result| shrinker.record(result)), [true, false, true]);
 }
@@ -168,7 +170,8 @@ async fn a_fault_that_a_power_cut_has_ended_does_not_block_a_later_one() {
 async fn an_optional_fault_must_fit_the_healthy_application() {
     let kill =
         "fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [7] } }, hold = '1 s', optional = true";
-    let (world, drill) = (Quorum::new(&[]), drill("", &format!("then = [{{ at = '1 s', {kill} }}]")));
+    let world = Quorum::new(&[]);
+    let drill = drill("", &format!("then = [{{ at = '1 s', {kill} }}]"));
     let etcd_cluster = crate::fake::etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
     let ended = crate::run::run(&drill, &etcd_cluster, &world, &MemoryLog::default(), &options_for(&world)).await;
     assert!(ended.is_err_and(|error| error.to_string().contains("replica 7")));
@@ -287,7 +290,8 @@ fn the_first_pattern_cuts_all_replicas_and_a_search_draws_cuts_with_and_without_
 
 #[tokio::test(start_paused = true)]
 async fn a_short_search_has_a_short_control_run_that_a_longer_one_cannot_reuse() {
-    let (space, world) = (space(&drill("", ""), &["power-off"]), Quorum::new(&[]));
+    let space = space(&drill("", ""), &["power-off"]);
+    let world = Quorum::new(&[]);
     let mut search = Search::new(space.vocabulary(), 1, Shard::ALL);
     let [short, long] =
         [Some(1), None].map(|limit| search.control_drill(&space.drill, &search.sample(&space, limit)).expect("a drill"));
@@ -324,7 +328,8 @@ fn shards_divide_the_schedules_of_their_seed() {
 #[test]
 fn schedules_have_up_to_four_faults_and_every_size_of_target() {
     let space = space(&drill("", "search = { action = [{ name = 'switchover', command = 'true' }] }"), &[]);
-    let (mut counts, mut words) = (BTreeSet::new(), String::new());
+    let mut counts = BTreeSet::new();
+    let mut words = String::new();
     for schedule in (1..600).filter_map(|number| space.draw(1, number)) {
         assert_eq!(crate::file::validate::problems(&space.drill.with_schedule(&schedule.steps).expect("a fault")), [""; 0]);
         counts.insert(schedule.steps.iter().filter_map(Step::fault).count());

@@ -91,7 +91,8 @@ struct State {
 
 impl World {
     pub(crate) fn new(traits: &'static [Trait], seed: u64) -> World {
-        let (mut random, has) = (SmallRng::seed_from_u64(seed), |it| traits.contains(&it));
+        let mut random = SmallRng::seed_from_u64(seed);
+        let has = |it| traits.contains(&it);
         let mut lives = vec![Gap { from: At::ZERO, to: if has(Trait::AlreadyBroken) { At::ZERO } else { NEVER } }];
         if has(Trait::InBackOff) {
             lives.insert(0, Gap { from: At::ZERO, to: At::ZERO });
@@ -222,7 +223,8 @@ impl World {
     }
 
     fn apply(&self, act: &Act) -> Result<(), String> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         let state = &mut *state;
         if let Act::DelayWriteback { .. } | Act::ResetWriteback { .. } = act {
             state.has_delayed_writeback = matches!(act, Act::DelayWriteback { .. });
@@ -287,7 +289,8 @@ impl World {
     }
 
     fn pod_states(&self) -> Vec<PodState> {
-        let (state, now) = (self.state(), self.clock.now());
+        let state = self.state();
+        let now = self.clock.now();
         let is_stale = now >= state.unreported.from && (now < state.unreported.to || self.has(Trait::KubeletIsSilent));
         let reported = if is_stale { state.unreported.from } else { now };
         let begun = state.lives.iter().filter(|life| life.from <= reported).count();
@@ -326,7 +329,8 @@ impl World {
 
     /// The rest of the client's answer. The error is the application's. `connection`: the replica behind a sticky Service.
     fn answer(&self, value: Option<u64>, connection: usize) -> Result<String, &'static str> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         let state = &mut *state;
         if self.suffers(state, Trait::LosesItsStream) {
             return Err("no such stream; started with --password=sesame");
@@ -491,7 +495,8 @@ impl Application for World {
         Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
     }
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         (state.command, state.first_fault) = (now, state.first_fault.min(now));
         if self.has(Trait::DropsARequest) {
             state.hiccup = now;
@@ -516,7 +521,8 @@ impl Application for World {
     }
     fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
         let view = |PodState { name, uid, owner, node, containers, .. }| {
-            let (is_match, node) = (name == "db-1", NodeName::parse(&node).expect("a node"));
+            let is_match = name == "db-1";
+            let node = NodeName::parse(&node).expect("a node");
             PodView {
                 pod: TargetPod { namespace: "default".to_owned(), name, uid, node, containers },
                 owner,
@@ -572,7 +578,8 @@ impl Application for World {
         Arc::default()
     }
     fn client_contacts(&self) -> Contacts {
-        let (api, is_misled) = (self.has(Trait::ClientUsesTheApi), self.has(Trait::ClientUsesLocalhost));
+        let api = self.has(Trait::ClientUsesTheApi);
+        let is_misled = self.has(Trait::ClientUsesLocalhost);
         let outside = (is_misled || self.has(Trait::ClientAlsoUsesLocalhost)).then(|| "127.0.0.1:6379".to_owned());
         Contacts { application: !api && !is_misled, api, outside: outside.into_iter().collect(), ..Contacts::default() }
     }

@@ -53,7 +53,8 @@ fn entries<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> Vec<E
 
 #[test]
 fn a_sweep_runs_each_applicable_cell_once_before_it_repeats_one() {
-    let (cells, mut search) = (shop_cells(), Search::new(Vec::new(), 0, Shard::ALL));
+    let cells = shop_cells();
+    let mut search = Search::new(Vec::new(), 0, Shard::ALL);
     let file = Drill { name: "shop".to_owned(), ..parse(TEMPLATE).expect("valid") };
     for cell in &cells {
         let drill = search.drill(&file, &cell.schedule).expect("a drill");
@@ -102,7 +103,8 @@ fn consecutive_runs_take_the_replicas_of_a_role_in_turn_and_skip_jobs() {
     let pods = pods_of_several_roles();
     // The selector of the first role also matches the pod of the Job.
     let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(|pod| view(pod, true)).collect();
-    let (cluster, cell) = (ClusterView { pods: matching, ..cluster() }, shop_cells().remove(0));
+    let cluster = ClusterView { pods: matching, ..cluster() };
+    let cell = shop_cells().remove(0);
     let (drill, (fault, target)) = (parse(TEMPLATE).expect("valid"), cell.schedule.steps[0].fault().expect("a fault"));
     let hit = |seed| choose(&drill.request(fault, target), &cluster, seed).expect("a pod").pods.remove(0).name;
     assert_eq!([40, 41, 42].map(hit), ["db-1", "db-2", "db-1"], "consecutive runs take the replicas in turn");

@@ -487,7 +487,8 @@ mod tests {
     fn a_request_still_open_at_the_end_is_unknown() {
         let recorder = Recorder::default();
         let op = open(5);
-        let (first, _) = (recorder.begin(op.clone()), recorder.begin(op));
+        let first = recorder.begin(op.clone());
+        let _ = recorder.begin(op);
         recorder.end(first, At(7), Ok((Answer { revision: 3, mod_revision: 3, term: 1 }, Some(1))));
         let ops = recorder.recorded(At(9));
         assert_eq!((ops[0].outcome, ops[0].ret), (Outcome::Ok, At(7)));

@@ -169,7 +169,8 @@ mod tests {
 
     #[test]
     fn keys_are_adopted_only_if_all_nodes_have_them_and_an_old_snapshot_then_needs_the_old_ones() {
-        let (plan, dir) = (samples::plan("lab", 3, 0, Accel::Tcg), tempfile::tempdir().expect("a directory"));
+        let plan = samples::plan("lab", 3, 0, Accel::Tcg);
+        let dir = tempfile::tempdir().expect("a directory");
         let pki = dir.path().join("pki");
         let (mut keyring, _) = Keyring::ensure(&pki, &[], &[], jiff::Timestamp::now(), Lifetimes::default()).expect("keys");
         let current = |keyring: &Keyring| keyring.item(&PkiItem::EncryptionConfig).expect("made").expose().to_owned();
@@ -178,7 +179,8 @@ mod tests {
         let on_nodes = |files: [&str; 3]| {
             NodeKeys::parse((0..).map(NodeName::controller).zip(files.map(|file| format!("{ENCRYPTION_CONFIG}\n{file}"))))
         };
-        let (before, after) = (on_nodes([&old; 3].map(String::as_str)), on_nodes([&new; 3].map(String::as_str)));
+        let before = on_nodes([&old; 3].map(String::as_str));
+        let after = on_nodes([&new; 3].map(String::as_str));
 
         let mut errors = vec![after.ensure_stored(&plan, &keyring).expect_err("only on the nodes")];
         for files in [[&new, &old, old.as_str()], [&new, &new, "a: ["], [&new, "", &new]] {

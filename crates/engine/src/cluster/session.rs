@@ -145,7 +145,8 @@ mod tests {
         assert!(refused.message.contains("meanwhile"), "{}", refused.message);
 
         // Somebody else takes the lock, creates new keys, and then another plan.
-        let (early, late) = (open(), open());
+        let early = open();
+        let late = open();
         let nodes = [NodeName::controller(0), NodeName::worker(0)];
         let lock = early.dir.lock("up").expect("free");
         std::fs::remove_dir_all(early.dir.path().join("ssh")).expect("removed");

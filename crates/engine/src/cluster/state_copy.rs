@@ -208,9 +208,11 @@ mod tests {
 
     #[test]
     fn only_the_recovery_key_turns_a_copy_into_a_working_directory() {
-        let (old, new) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let old = tempfile::tempdir().expect("a directory");
+        let new = tempfile::tempdir().expect("a directory");
         let plan = plan(&spread(3, 1, &["a", "b", "c"]), &resolved(kvm()));
-        let (env, dir) = (samples::env(old.path(), &plan.cluster), samples::cluster_dir(old.path(), &plan));
+        let env = samples::env(old.path(), &plan.cluster);
+        let dir = samples::cluster_dir(old.path(), &plan);
         dir.save_report("large.json", b"{}").expect("saved");
         let recipient = ensure_recipient(&env, &dir).expect("a key");
         let registry = Registry { hosts: vec![entry("a", 1)], ..Registry::default() };

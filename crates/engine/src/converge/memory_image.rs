@@ -281,7 +281,9 @@ mod tests {
     #[test]
     fn an_image_is_shared_by_clusters_but_not_by_sizes_kernels_or_hosts() {
         let (plan, other) = (samples::plan("one", 1, 1, Accel::Tcg), samples::plan("two", 3, 0, Accel::Tcg));
-        let (storage, domain, facts) = (&plan.storage, &plan.nodes[0].domain, FakeHost::new().facts().expect("facts"));
+        let storage = &plan.storage;
+        let domain = &plan.nodes[0].domain;
+        let facts = FakeHost::new().facts().expect("facts");
         let image = |facts: &HostFacts, cpu: &str, storage: &StoragePlan, domain: &DomainPlan| {
             MemoryImage::of(Path::new("/cache"), &describe_host(facts, cpu, "/base"), storage, domain)
         };

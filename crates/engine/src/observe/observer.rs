@@ -230,7 +230,8 @@ mod tests {
     #[test]
     fn a_node_is_read_only_from_a_complete_answer_and_without_control_characters() {
         let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
-        let (node, vip) = (&plan.nodes[0], plan.network.vip);
+        let node = &plan.nodes[0];
+        let vip = plan.network.vip;
         let addresses = format!("|-- {vip}\n/32 host LOCAL");
         let sections =
             [("addresses", addresses.as_str()), ("memory", ""), ("disks", "/ 4096 10 3\n/odd 1 1 2"), ("generation-id", "yes")];

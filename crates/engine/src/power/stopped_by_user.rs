@@ -39,7 +39,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("journal.jsonl");
         let (journal, _) = Journal::open(&path, uuid::Uuid::from_u128(1), "stop").expect("opens");
-        let (one, worker) = (NodeName::controller(1), NodeName::worker(0));
+        let one = NodeName::controller(1);
+        let worker = NodeName::worker(0);
         let stopped = || -> Vec<String> {
             let history = journal::read(&path).expect("reads");
             stopped_or_paused(&history, &plan).iter().map(ToString::to_string).collect()

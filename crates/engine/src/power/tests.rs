@@ -27,7 +27,8 @@ fn sample(etcd: u64, workers: u64) -> Arc<Plan> {
 
 /// All VMs defined and running.
 fn lab(etcd: u64, workers: u64) -> Lab {
-    let (plan, host) = (sample(etcd, workers), Arc::new(FakeHost::new()));
+    let plan = sample(etcd, workers);
+    let host = Arc::new(FakeHost::new());
     let owner = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
     host.ensure_pools(&plan.storage, &owner).expect("pools");
     for node in &plan.nodes {
@@ -42,7 +43,9 @@ impl Lab {
     /// Nodes that shut down on `systemctl poweroff`, except `unreachable`, which do not answer. Returns the commands they
     /// received.
     fn guests(&self, unreachable: Vec<NodeName>) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
-        let (host, plan, commands) = (self.host.clone(), self.vms.plan.clone(), Arc::new(Mutex::new(Vec::new())));
+        let host = self.host.clone();
+        let plan = self.vms.plan.clone();
+        let commands = Arc::new(Mutex::new(Vec::new()));
         let received = commands.clone();
         let guests = FakeGuests::new().with("", move |name, cmd| {
             if unreachable.contains(name) {
@@ -147,9 +150,11 @@ async fn stop_falls_back_to_acpi_and_then_cuts_the_power() {
 #[tokio::test(start_paused = true)]
 async fn the_run_after_an_interrupted_stop_waits_for_pods() {
     let lab = lab(1, 1);
-    let (host, domain) = (lab.host.clone(), lab.vms.plan.node(&NodeName::worker(0)).expect("there").domain.name.clone());
+    let host = lab.host.clone();
+    let domain = lab.vms.plan.node(&NodeName::worker(0)).expect("there").domain.name.clone();
     let looks = Arc::new(Mutex::new(0));
-    let (node, messages) = (NodeName::worker(0), Mutex::new(Vec::new()));
+    let node = NodeName::worker(0);
+    let messages = Mutex::new(Vec::new());
     let pods = move |_: &NodeName, _: &Cmd| {
         let mut looks = looks.lock().expect("free");
         *looks += 1;
@@ -238,7 +243,8 @@ async fn clocks_are_corrected_and_an_unreachable_node_is_reported() {
     let plan = sample(3, 0);
     let now: fn() -> jiff::Timestamp = || jiff::Timestamp::from_second(1_795_000_000).expect("a time");
     let behind = Arc::new(Mutex::new(60.0_f64));
-    let (dated, moved) = (behind.clone(), behind.clone());
+    let dated = behind.clone();
+    let moved = behind.clone();
     let late = NodeName::controller(0);
     let guests = FakeGuests::new()
         .on_node(&NodeName::controller(2), "", Reply::unreachable(&NodeName::controller(2)))

@@ -117,7 +117,8 @@ mod tests {
     /// The refusals and notes for a 3 + 3 cluster, after a change to host b.
     fn judged(change: impl Fn(&mut MemberFacts)) -> (Vec<Refusal>, Vec<String>) {
         let (fleet, _) = fake::fleet(&["a", "b", "c"]);
-        let (mut facts, seen) = (fleet.facts().expect("facts"), fleet.observe().expect("observed"));
+        let mut facts = fleet.facts().expect("facts");
+        let seen = fleet.observe().expect("observed");
         for member in facts.members.values_mut() {
             member.system =
                 SystemFacts { architecture: "x86_64".to_owned(), os_release: "ID=debian".to_owned(), ..SystemFacts::default() };

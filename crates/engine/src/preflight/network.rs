@@ -49,7 +49,8 @@ mod tests {
             spec.placement.as_mut().expect("placed").encrypt = encrypt;
             let plan = plan(&spec, &resolved(kvm()));
             let subnet = Ipv4Net::new_assert([10, 1, plan.network.subnet.network().octets()[2] + offset, 0].into(), 24);
-            let (name, uuid) = ("ktcw-other".to_owned(), uuid::Uuid::nil());
+            let name = "ktcw-other".to_owned();
+            let uuid = uuid::Uuid::nil();
             let owner = Some(Owner { cluster: spec.name, instance: uuid, state_dir: String::new() });
             wireguard_conflict(&[ObservedNetwork { name, uuid, active: true, bridge: None, subnets: vec![subnet], owner }], &plan)
                 .is_some()

@@ -257,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_whole_cluster_goes_to_the_emptiest_host_that_answers() {
-        let (dir, spec) = (tempfile::tempdir().expect("a directory"), plan("new", 1, 0, kvm()).spec);
+        let dir = tempfile::tempdir().expect("a directory");
+        let spec = plan("new", 1, 0, kvm()).spec;
         let (env, (fleet, fakes)) = (samples::env(dir.path(), &spec.name), fake::fleet(&["a", "b", "c"]));
         let best = || roomiest(&env, &fleet, &spec).map_err(|error| error.reason);
         assert_eq!(best(), Ok(host("a")));
@@ -271,11 +272,10 @@ mod tests {
 
     #[test]
     fn an_existing_cluster_keeps_its_hosts_and_its_encryption() {
-        let (parent, spec) = (tempfile::tempdir().expect("a directory"), spread(3, 0, &["a", "b", "c"]));
-        let (env, dir) = (
-            samples::env(parent.path(), &spec.name),
-            samples::cluster_dir(parent.path(), &ktcw_model::plan::plan(&spec, &resolved(kvm()))),
-        );
+        let parent = tempfile::tempdir().expect("a directory");
+        let spec = spread(3, 0, &["a", "b", "c"]);
+        let env = samples::env(parent.path(), &spec.name);
+        let dir = samples::cluster_dir(parent.path(), &ktcw_model::plan::plan(&spec, &resolved(kvm())));
         let hosts = |names: &str| RawSpec { hosts: Some(names.split(',').map(str::to_owned).collect()), ..RawSpec::default() };
         let chosen = |raw: RawSpec| choose(&env, &raw, spec.clone(), Some(&dir)).map_err(|error| error.reason);
         assert_eq!(chosen(hosts("c,a,b")), Ok(spec.clone()));

@@ -91,7 +91,8 @@ fn a_user_session_of_libvirt_is_refused_because_it_cannot_create_bridges() {
 
 #[test]
 fn one_mebibyte_too_little_memory_is_refused_with_the_numbers() {
-    let (host, plan) = (FakeHost::new(), sample(3, 2));
+    let host = FakeHost::new();
+    let plan = sample(3, 2);
     let refusals = judge(&plan, &facts(&host, 6367), &host.observe().expect("observed"), None, 0, PLENTY);
     assert_eq!(about(&refusals), [Subject::Memory]);
     insta::assert_snapshot!(transcript(&refusals));
@@ -99,7 +100,9 @@ fn one_mebibyte_too_little_memory_is_refused_with_the_numbers() {
 
 #[test]
 fn only_vms_that_are_not_running_need_memory() {
-    let (host, plan, owner) = (FakeHost::new(), sample(3, 2), owner(1, "/state/ktcw"));
+    let host = FakeHost::new();
+    let plan = sample(3, 2);
+    let owner = owner(1, "/state/ktcw");
     define(&host, &plan, &owner);
     for node in &plan.nodes {
         host.set_state(&node.domain.name, DomainState::Running).expect("there");
@@ -117,8 +120,11 @@ fn only_vms_that_are_not_running_need_memory() {
 fn the_memory_at_the_last_stop_replaces_the_estimate_until_the_next_start() {
     use ktcw_model::step::NodeStep;
     use ktcw_state::journal::{self, Journal};
-    let (host, plan, place) = (FakeHost::new(), sample(1, 1), tempfile::tempdir().expect("a directory"));
-    let (path, worker) = (place.path().join("journal.jsonl"), plan.workers().next().expect("a worker"));
+    let host = FakeHost::new();
+    let plan = sample(1, 1);
+    let place = tempfile::tempdir().expect("a directory");
+    let path = place.path().join("journal.jsonl");
+    let worker = plan.workers().next().expect("a worker");
     let (journal, _) = Journal::open(&path, Uuid::from_u128(1), "stop").expect("opens");
     let seen = host.observe().expect("observed");
     let needs = |mib| {
@@ -138,7 +144,9 @@ fn the_memory_at_the_last_stop_replaces_the_estimate_until_the_next_start() {
 /// `start --node worker-0` while two workers are off and there is memory for one.
 #[test]
 fn starting_one_node_needs_only_its_own_memory() {
-    let (host, plan, owner) = (FakeHost::new(), sample(3, 2), owner(1, "/state/ktcw"));
+    let host = FakeHost::new();
+    let plan = sample(3, 2);
+    let owner = owner(1, "/state/ktcw");
     define(&host, &plan, &owner);
     for node in plan.controllers() {
         host.set_state(&node.domain.name, DomainState::Running).expect("there");
@@ -155,7 +163,8 @@ fn starting_one_node_needs_only_its_own_memory() {
 
 #[test]
 fn too_little_disk_space_is_refused_with_the_sizes() {
-    let (host, plan) = (FakeHost::new(), sample(3, 2));
+    let host = FakeHost::new();
+    let plan = sample(3, 2);
     // Each root overlay needs 1024 MiB, each etcd disk its full size, and each seed 1 MiB. The reserve is 1024 MiB.
     let vms = 5 * 1024 + 3 * 2048 + 5;
     let judged = |free| judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 700, free);
@@ -168,10 +177,12 @@ fn too_little_disk_space_is_refused_with_the_sizes() {
 
 #[test]
 fn too_little_space_for_a_golden_snapshot_is_a_warning_and_no_refusal() {
-    let (host, plan) = (FakeHost::new(), sample(3, 2));
+    let host = FakeHost::new();
+    let plan = sample(3, 2);
     let seen = host.observe().expect("observed");
     let disks = 700 + 5 * 1024 + 3 * 2048 + 5 + 1024;
-    let (memory, growth) = (3 * 2048 + 2 * 1024, 5 * 192);
+    let memory = 3 * 2048 + 2 * 1024;
+    let growth = 5 * 192;
     let warning = |free| golden(&plan, &seen, None, 700, Some(free));
     assert_eq!(warning(disks + memory + growth), None);
     let text = warning(disks + memory + growth - 1).expect("too little");
@@ -183,7 +194,9 @@ fn too_little_space_for_a_golden_snapshot_is_a_warning_and_no_refusal() {
 
 #[test]
 fn existing_volumes_need_no_further_space() {
-    let (host, plan, owner) = (FakeHost::new(), sample(1, 0), owner(1, "/state/ktcw"));
+    let host = FakeHost::new();
+    let plan = sample(1, 0);
+    let owner = owner(1, "/state/ktcw");
     host.ensure_pools(&plan.storage, &owner).expect("made");
     let storage = &plan.storage;
     let file = std::path::Path::new("Cargo.toml");
@@ -207,7 +220,9 @@ fn existing_volumes_need_no_further_space() {
 /// Pools are inactive after a host reboot, and libvirt does not list the volumes of an inactive pool.
 #[test]
 fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
-    let (host, plan, owner) = (FakeHost::new(), sample(3, 1), owner(1, "/state/ktcw"));
+    let host = FakeHost::new();
+    let plan = sample(3, 1);
+    let owner = owner(1, "/state/ktcw");
     define(&host, &plan, &owner);
     host.reboot();
     let seen = host.observe().expect("observed");
@@ -229,7 +244,9 @@ fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
 
 #[test]
 fn a_cluster_of_the_same_name_in_another_state_directory_is_refused() {
-    let (host, plan, theirs) = (FakeHost::new(), sample(1, 0), owner(1, "/home/ann/clusters/ktcw"));
+    let host = FakeHost::new();
+    let plan = sample(1, 0);
+    let theirs = owner(1, "/home/ann/clusters/ktcw");
     host.ensure_network(&plan.network, &theirs).expect("made");
     host.ensure_pools(&plan.storage, &theirs).expect("made");
     host.ensure_domain(&plan.nodes[0].domain, &plan.storage, &plan.nodes[0].name, &theirs).expect("made");
@@ -245,7 +262,8 @@ fn a_cluster_of_the_same_name_in_another_state_directory_is_refused() {
 
 #[test]
 fn foreign_objects_with_our_names_or_uuids_are_refused() {
-    let (host, plan) = (FakeHost::new(), sample(1, 0));
+    let host = FakeHost::new();
+    let plan = sample(1, 0);
     host.add_foreign_domain("ktcw-controller-0", Uuid::from_u128(99));
     host.add_foreign_domain("renamed", plan.nodes[0].uuid);
     host.add_foreign_domain("ktcw-controller-9", Uuid::from_u128(98));
@@ -259,7 +277,8 @@ fn foreign_objects_with_our_names_or_uuids_are_refused() {
 
 #[test]
 fn a_subnet_that_overlaps_another_libvirt_network_is_refused() {
-    let (host, plan) = (FakeHost::new(), sample(1, 0));
+    let host = FakeHost::new();
+    let plan = sample(1, 0);
     host.add_foreign_network("beside", Uuid::from_u128(1), "192.168.78.0/24".parse().expect("net"));
     host.add_foreign_network("around", Uuid::from_u128(2), "192.168.64.0/18".parse().expect("net"));
     host.add_foreign_network("within", Uuid::from_u128(3), "192.168.77.128/25".parse().expect("net"));
@@ -270,7 +289,8 @@ fn a_subnet_that_overlaps_another_libvirt_network_is_refused() {
 
 #[test]
 fn all_problems_are_reported_at_once() {
-    let (host, plan) = (FakeHost::new(), sample(7, 50));
+    let host = FakeHost::new();
+    let plan = sample(7, 50);
     host.add_foreign_domain("ktcw-worker-49", Uuid::from_u128(99));
     host.add_foreign_network("around", Uuid::from_u128(2), "192.168.64.0/18".parse().expect("net"));
     let refusals = judge(&plan, &facts(&host, 1), &host.observe().expect("observed"), None, 700, Some(1));

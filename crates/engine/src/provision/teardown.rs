@@ -127,7 +127,8 @@ mod tests {
         let path = place.path().join("config");
         let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
         let admin = plan.kubeconfigs.iter().find(|one| one.id == "admin").expect("planned");
-        let (name, key) = (&plan.cluster, Secret::new("KEY"));
+        let name = &plan.cluster;
+        let key = Secret::new("KEY");
         let remove = |ca: &str| KubeconfigContext { path: &path, name: name.clone(), ca: ca.to_owned() }.remove();
         let credentials = kubeconfig::Credentials { ca: "CA", cert: "CERT", key: &key };
         let merged = kubeconfig::merge("", admin, credentials, kubeconfig::CurrentContext::Switch).expect("merged");

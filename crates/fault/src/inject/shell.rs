@@ -172,7 +172,9 @@ mod tests {
     fn clock_changes_can_be_undone_at_any_time() {
         let dir = tempfile::tempdir().expect("dir");
         let path = |name: &str| dir.path().join(name).display().to_string();
-        let (clock, daemon, bin) = (path("clock"), path("daemon"), path("bin"));
+        let clock = path("clock");
+        let daemon = path("daemon");
+        let bin = path("bin");
         // Real Python, with the wall clock read from this file and the boot time clock fixed.
         let python = format!(
             "#!/bin/sh\nshift 2\nexec python3 -S -c 'import sys, time as t\nt.clock_gettime = lambda c: float(open(\"{clock}\").read()) \
@@ -256,7 +258,8 @@ mod tests {
             let out = std::process::Command::new("bash").env("PATH", path).args(["-c", RESTORE_SPACE]).output().expect("bash");
             out.status.success().then(|| String::from_utf8_lossy(&out.stdout).into_owned())
         };
-        let (df, du) = ("printf '     Avail\\n1000000\\n'", "printf '4096\\t/var/lib/etcd/data\\n'");
+        let df = "printf '     Avail\\n1000000\\n'";
+        let du = "printf '4096\\t/var/lib/etcd/data\\n'";
         assert_eq!(run(df, du).as_deref(), Some("room 1004096\n"));
         // A file disappears during the count, or there is no data.
         assert_eq!(run(df, &format!("{du}; exit 1")).as_deref(), Some("room 1004096\n"));
@@ -268,8 +271,8 @@ mod tests {
     fn etcd_is_never_started_without_data_not_even_by_a_timer() {
         let node = NodeName::controller(0);
         let timer = undo_in_guest(&Act::Start { node: node.clone(), process: Process::Etcd }, &node).expect("a timer");
-        let (guard, begin) =
-            (timer.find("/var/lib/etcd/data/member").expect("guard"), timer.find("systemctl start --no-block").expect("start"));
+        let guard = timer.find("/var/lib/etcd/data/member").expect("guard");
+        let begin = timer.find("systemctl start --no-block").expect("start");
         assert!(guard < begin && timer[guard..begin].contains("exit 1"), "{timer}");
         assert!(!start(Process::Kubelet).contains("/var/lib/etcd"));
     }

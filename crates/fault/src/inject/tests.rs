@@ -97,7 +97,8 @@ fn undos(leftovers: &[Leftover]) -> Vec<Act> {
 /// Guests where `node` has packet rules and a stopped scheduler until they are undone.
 fn broken_guests(node: NodeName) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
     let left = Arc::new(Mutex::new(vec!["rules".to_owned(), "unit kube-scheduler inactive -".to_owned()]));
-    let (looked, undone) = (left.clone(), left.clone());
+    let looked = left.clone();
+    let undone = left.clone();
     let guests = FakeGuests::new()
         .with("echo end", move |of, _| {
             let found = if *of == node { looked.lock().expect("left").join("\n") } else { String::new() };
@@ -177,7 +178,8 @@ async fn a_vm_paused_after_a_disk_error_is_not_called_suspended() {
 #[tokio::test]
 async fn a_powered_off_vm_is_started_and_its_clock_set() {
     let ahead_ms = Arc::new(Mutex::new(400));
-    let (read, set) = (ahead_ms.clone(), ahead_ms.clone());
+    let read = ahead_ms.clone();
+    let set = ahead_ms.clone();
     let guests = FakeGuests::new()
         .on("echo end", "end\n")
         .with("date -us ", move |_, _| {
@@ -324,7 +326,8 @@ fn pending(run: &str, repair: Vec<Act>) -> Pending {
 #[tokio::test(start_paused = true)]
 async fn vms_are_started_before_the_repair_script_needs_ssh() {
     let hit = NodeName::controller(1);
-    let (states, log) = (Arc::new(Mutex::new(None)), MemoryLog::default());
+    let states = Arc::new(Mutex::new(None));
+    let log = MemoryLog::default();
     let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host.clone());
     for node in &vms.plan.nodes {
@@ -361,7 +364,8 @@ async fn a_clock_that_is_right_after_a_power_on_need_not_be_set() {
 #[tokio::test(start_paused = true)]
 async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
     let hit = NodeName::controller(1);
-    let (states, log) = (Arc::new(Mutex::new(None)), MemoryLog::default());
+    let states = Arc::new(Mutex::new(None));
+    let log = MemoryLog::default();
     let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host.clone());
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
@@ -379,10 +383,14 @@ async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
 /// The fault that cannot be undone stays in the log and is named in the error.
 #[tokio::test(start_paused = true)]
 async fn a_fault_that_cannot_be_repaired_does_not_block_others() {
-    let (stubborn, easy) = (NodeName::controller(0), NodeName::controller(2));
+    let stubborn = NodeName::controller(0);
+    let easy = NodeName::controller(2);
     let present = Arc::new(Mutex::new(true));
-    let (seen, undone) = (present.clone(), present.clone());
-    let (bad, good, of) = (stubborn.clone(), easy.clone(), easy.clone());
+    let seen = present.clone();
+    let undone = present.clone();
+    let bad = stubborn.clone();
+    let good = easy.clone();
+    let of = easy.clone();
     let guests = FakeGuests::new()
         .with("echo end", move |node, _| {
             let left = *node == bad || (*node == good && *seen.lock().expect("free"));
@@ -469,7 +477,8 @@ async fn claims_about_vms_need_the_state_in_libvirt() {
     let node = NodeName::controller(1);
     let (vms, host) = vms(FakeGuests::new().on("", ""));
     let domain = vms.plan.node(&node).expect("planned").domain.name.clone();
-    let (suspended, off) = (Claim::Suspended { node: node.clone() }, Claim::PoweredOff { node: node.clone() });
+    let suspended = Claim::Suspended { node: node.clone() };
+    let off = Claim::PoweredOff { node: node.clone() };
     for (state, expected) in
         [(DomainState::Running, (false, false)), (DomainState::Paused, (true, false)), (DomainState::ShutOff, (false, true))]
     {

@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_disk_fault_applies_only_where_it_reaches_data() {
-        let (worker, controller) = (NodeName::worker(0), NodeName::controller(0));
+        let worker = NodeName::worker(0);
+        let controller = NodeName::controller(0);
         let with = |volumes: &[Volume]| {
             let [namespace, name, uid] = ["shop", "db-0", "1"].map(str::to_owned);
             let pod = TargetPod { namespace, name, uid, node: worker.clone(), containers: Vec::new() };

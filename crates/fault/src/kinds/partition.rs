@@ -278,7 +278,8 @@ mod tests {
 
     fn counts_for(workers: &[u8], together: bool, pods: &[(&str, u8)], matching: usize) -> bool {
         let view = |(nth, (owner, worker)): (usize, &(&str, u8))| {
-            let (name, node) = (nth.to_string(), NodeName::worker(*worker));
+            let name = nth.to_string();
+            let node = NodeName::worker(*worker);
             let pod = TargetPod { namespace: String::new(), uid: name.clone(), name, node, containers: Vec::new() };
             PodView {
                 pod,
@@ -306,7 +307,8 @@ mod tests {
 
     #[test]
     fn the_nodes_of_a_group_still_reach_each_other() {
-        let (plan, group) = (samples::plan("lab", 1, 3, samples::kvm()), [0, 1].map(NodeName::worker));
+        let plan = samples::plan("lab", 1, 3, samples::kvm());
+        let group = [0, 1].map(NodeName::worker);
         let script = crate::kinds::script(&GROUPS.1, &group, &[], &crate::model::time_bounds::Timing::native(), "");
         for act in &script.inject {
             let Act::Partition(barrier) = act else { panic!("{act}") };

@@ -247,7 +247,8 @@ mod tests {
         let made = write_atomically(&place.path().join("store.db"), Duration::from_millis(ms), fill).await;
         let entries = std::fs::read_dir(place.path()).expect("a directory").map(|entry| entry.expect("an entry"));
         let describe = |entry: std::fs::DirEntry| {
-            let (name, seen) = (entry.file_name(), entry.metadata().expect("there"));
+            let name = entry.file_name();
+            let seen = entry.metadata().expect("there");
             format!("{} {:o} {}", name.to_string_lossy(), seen.mode() & 0o777, seen.len())
         };
         (entries.map(describe).collect(), made)

@@ -127,7 +127,8 @@ fn hosts(names: &[&str]) -> Vec<HostView> {
 
 /// The script if controller-1, on host b, leads.
 fn script_of(name: &str, hosts: &[HostView]) -> Result<Script, NoHost> {
-    let (drill, leader) = (find(name).expect("built in"), NodeName::controller(1));
+    let drill = find(name).expect("built in");
+    let leader = NodeName::controller(1);
     let (nodes, _) = choose_hosts(&drill, hosts, Some(&leader), &mut rand::rngs::StdRng::seed_from_u64(1))?;
     assert_eq!(nodes[0], leader);
     let timing = &Timing::native();
@@ -144,7 +145,8 @@ fn script_of(name: &str, hosts: &[HostView]) -> Result<Script, NoHost> {
 
 #[test]
 fn a_power_cut_hits_all_nodes_of_one_host_in_one_act() {
-    let (mut hosts, nodes) = (hosts(&["a", "b", "c"]), vec![NodeName::controller(1), NodeName::worker(1)]);
+    let mut hosts = hosts(&["a", "b", "c"]);
+    let nodes = vec![NodeName::controller(1), NodeName::worker(1)];
     let simulated = script_of("host-power-off", &hosts).expect("a host");
     assert_eq!(simulated.inject, [Act::CutPower { nodes: nodes.clone() }]);
     assert_eq!(simulated.repair.len(), 2);

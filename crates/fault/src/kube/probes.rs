@@ -379,8 +379,8 @@ mod tests {
     fn a_cron_job_does_not_affect_a_drill() {
         let web = |restarts| listed("web", "ReplicaSet", "Always", "Running", restarts);
         let before = pods(&json!({"items": [web(0), listed("tick-1", "Job", "OnFailure", "Running", 0)]}));
-        let (ended, begun) =
-            (listed("tick-1", "Job", "OnFailure", "Succeeded", 0), listed("tick-2", "Job", "Never", "Running", 0));
+        let ended = listed("tick-1", "Job", "OnFailure", "Succeeded", 0);
+        let begun = listed("tick-2", "Job", "Never", "Running", 0);
         let after = pods(&json!({"items": [web(1), ended, begun]}));
         let uids = |pods: &[ObservedPod]| pods.iter().map(|pod| pod.uid.clone()).collect::<Vec<_>>();
         assert_eq!(uids(&before), ["uid-web"]);

@@ -240,7 +240,9 @@ impl Drop for ServerProcess {
 #[ignore = "only as a child of the test below"]
 async fn child_runs_the_ssh_server() {
     let server = server::Server::start().await;
-    let (addr, host_key, client_key) = (server.addr, &server.host_key, server.client_key.expose());
+    let addr = server.addr;
+    let host_key = &server.host_key;
+    let client_key = server.client_key.expose();
     let text = serde_json::json!({ "addr": addr, "host_key": host_key, "client_key": client_key }).to_string();
     let dir = PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent"));
     ktcw_state::files::write_atomic(&dir.join("server.json"), text.as_bytes(), 0o600).expect("written");

@@ -30,7 +30,8 @@ impl NodeHttp for RenewsLeases {
 /// The checks that did not pass, and the number of requests for the leases.
 async fn problems(after: usize) -> (Vec<String>, usize) {
     let web = RenewsLeases { cluster: Cluster::healthy(), after, requests: AtomicUsize::new(0) };
-    let (cluster, now) = (&web.cluster, web.cluster.now);
+    let cluster = &web.cluster;
+    let now = web.cluster.now;
     let trust = Trust { judge: &|_, _, _| vec![], ca: &|ca| Some(pem(ca.common_name())) };
     let resumed_at = now + jiff::SignedDuration::from_secs(5);
     let report = verify(&cluster.plan, cluster, &web, &move || now, Since::resumed(resumed_at), trust, &Events::discard()).await;

@@ -37,7 +37,8 @@ struct Node {
 
 impl Node {
     fn new(server: Option<Serve>) -> Node {
-        let (plan, dir) = (super::planned(1, 1, 1), tempfile::tempdir().expect("a directory"));
+        let plan = super::planned(1, 1, 1);
+        let dir = tempfile::tempdir().expect("a directory");
         let made = Keyring::ensure(
             &dir.path().join("pki"),
             &plan.certs,
@@ -179,7 +180,8 @@ async fn connection_errors_are_distinguished_from_local_errors() {
     let refused = Node::new(None).ask(&["one"]).await.expect("replies");
     assert_eq!(refused["one"].answer, Err("refused".to_owned()));
     let node = Node::new(Some(by_path));
-    let (name, pair) = (&node.plan.nodes[0].name, node.keyring.identity("admin").expect("made"));
+    let name = &node.plan.nodes[0].name;
+    let pair = node.keyring.identity("admin").expect("made");
     let untrusted = node.web(&pair, Ca::Etcd).ask(name, batch(&["one"])).await.expect("replies");
     assert!(untrusted["one"].ok().is_err_and(|error| error.contains("UnknownIssuer")), "{untrusted:?}");
     let foreign = node.keyring.identity("etcd-admin").expect("made");

@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn the_weakest_host_decides() {
-        let (a, b) = (host("a"), host("b"));
+        let a = host("a");
+        let b = host("b");
         let best = || (&a, KvmVerdict::Boots(CpuModel::HostPassthrough));
         assert_eq!(weakest(vec![(&b, KvmVerdict::Boots(CpuModel::Nehalem)), best()]), KvmVerdict::Boots(CpuModel::Nehalem));
         assert_eq!(weakest(vec![best(), (&b, KvmVerdict::Unusable("no".to_owned()))]), KvmVerdict::Unusable("b: no".to_owned()));

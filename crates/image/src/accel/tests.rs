@@ -30,7 +30,8 @@ fn emulator(dir: &Path, script: &str) -> std::path::PathBuf {
 /// Creates an executable file with this content. Another process writes it: if this process had it open for writing while another
 /// thread forks, running it could fail with "text file busy".
 pub(crate) fn executable(dir: &Path, bytes: &[u8]) -> std::path::PathBuf {
-    let (source, path) = (dir.join("program.source"), dir.join("program"));
+    let source = dir.join("program.source");
+    let path = dir.join("program");
     std::fs::write(&source, bytes).expect("write");
     let status = std::process::Command::new("install").args(["-m", "0700"]).args([&source, &path]).status();
     assert!(status.expect("install runs").success());

@@ -66,7 +66,8 @@ fn refusal_after(edit: impl FnOnce(&mut Manifest, &mut Vec<(String, Vec<u8>)>)) 
     let fixture = Fixture::new();
     let mut files = Vec::new();
     for entry in tar::Archive::new(flate2::read::GzDecoder::new(File::open(&fixture.bundle).unwrap())).entries().unwrap() {
-        let (mut entry, mut content) = (entry.unwrap(), Vec::new());
+        let mut entry = entry.unwrap();
+        let mut content = Vec::new();
         entry.read_to_end(&mut content).unwrap();
         files.push((entry.path().unwrap().display().to_string(), content));
     }
@@ -154,7 +155,8 @@ enum Server {
 fn serve(fixture: &Fixture, server: Server) -> (String, mpsc::Receiver<usize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/image.tar.gz", listener.local_addr().unwrap());
-    let (bundle, sums) = (fs::read(&fixture.bundle).unwrap(), format!("{}  image.tar.gz\n", fixture.digest));
+    let bundle = fs::read(&fixture.bundle).unwrap();
+    let sums = format!("{}  image.tar.gz\n", fixture.digest);
     let (sender, offsets) = mpsc::channel();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().take(10).flatten() {
@@ -162,7 +164,8 @@ fn serve(fixture: &Fixture, server: Server) -> (String, mpsc::Receiver<usize>) {
                 BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
             let content = if request[0].contains("SHA256SUMS") { sums.as_bytes() } else { &bundle };
             let range = request.iter().find_map(|line| line.strip_prefix("Range: bytes=")?.strip_suffix('-')?.parse().ok());
-            let (start, total) = (range.filter(|_| server != Server::WithoutRanges).unwrap_or(0), content.len());
+            let start = range.filter(|_| server != Server::WithoutRanges).unwrap_or(0);
+            let total = content.len();
             let status = match start {
                 0 => "200 OK".to_owned(),
                 _ => format!("206 Partial Content\r\nContent-Range: bytes {start}-{}/{total}", total - 1),

@@ -385,7 +385,8 @@ mod tests {
                 _ => None,
             });
         let dir = tempfile::tempdir().expect("a directory");
-        let (curl, output) = (dir.path().join("curl"), dir.path().join("output"));
+        let curl = dir.path().join("curl");
+        let output = dir.path().join("output");
         std::fs::write(&curl, format!("#!/bin/sh\n{curl_script}\n")).expect("written");
         Command::new("chmod").arg("+x").arg(&curl).status().expect("chmod");
         let script = script.expect("a script").replace("/run/apiserver-ready", &output.display().to_string());

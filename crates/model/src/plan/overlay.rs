@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_change_of_hosts_gives_the_same_plan_as_planning_again() {
-        let (spec, resolved) = (samples::spread(3, 3, &["a", "b", "c"]), samples::resolved(samples::kvm()));
+        let spec = samples::spread(3, 3, &["a", "b", "c"]);
+        let resolved = samples::resolved(samples::kvm());
         let mut changed = spec.with_host_state(&samples::host("b"), crate::spec::HostState::Lost);
         assert!(changed.placement.as_mut().expect("placed").add_host(&samples::host("d"), &samples::host("d")));
         assert_eq!(plan(&spec, &resolved).with_hosts_of(&changed), plan(&changed, &resolved));

@@ -361,7 +361,8 @@ mod tests {
 
     #[test]
     fn controllers_are_added_one_at_a_time() {
-        let (three, five) = (spec(3, 1), spec(5, 2));
+        let three = spec(3, 1);
+        let five = spec(5, 2);
         let target = validate_existing(&RawSpec::from(&five), Some(&three)).expect("valid");
         let steps = three.steps_to(&target);
         let joining: Vec<_> = steps.iter().map(|spec| (spec.etcd, spec.workers, spec.membership.joining.clone())).collect();

@@ -213,7 +213,8 @@ mod tests {
     fn what_a_kubelet_reads_only_when_it_registers_reaches_existing_nodes() {
         let config = "nodes.workers = { labels = { b = 'own' }, taints = ['t=own:NoSchedule'] }
             kubelet.args = { node-labels = 'a=1,b=1,topology.kubernetes.io/zone=z', register-with-taints = 't=1:NoSchedule,u:NoExecute' }";
-        let (spec, worker) = (validate(&parse_config(config).0).unwrap(), NodeName::worker(0));
+        let spec = validate(&parse_config(config).0).unwrap();
+        let worker = NodeName::worker(0);
         assert!(spec.labels_of(&worker).values().eq(["1", "own", "z"]));
         assert!(spec.taints_of(&worker).iter().map(|taint| format!("{}={}", taint.key, taint.value)).eq(["t=own", "u="]));
     }

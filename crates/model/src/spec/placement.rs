@@ -359,7 +359,8 @@ mod tests {
     #[test]
     fn a_drained_node_leaves_after_its_replacement_has_joined() {
         let spec = spread(3, 3, &["a", "b", "c", "d"]).with_host_state(&host("a"), HostState::Draining);
-        let (controller, worker) = (NodeName::controller(0), NodeName::worker(1));
+        let controller = NodeName::controller(0);
+        let worker = NodeName::worker(1);
         assert_eq!(
             moves(spec.clone()),
             [Move::Add(Role::Controller), Move::Remove(controller), Move::Add(Role::Worker), Move::Remove(worker)]

@@ -106,7 +106,10 @@ fn requests_from_openssl_are_accepted_and_openssl_verifies_the_certificates() {
     let keys = keys(Lifetimes::default());
     let at = |name: &str| keys.dir.path().join(name).display().to_string();
     let openssl = |args: &[&str]| Command::new("openssl").args(args).output().expect("it ran");
-    let (key, csr, cert, ca) = (at("key.pem"), at("csr.pem"), at("cert.pem"), at("ca.pem"));
+    let key = at("key.pem");
+    let csr = at("csr.pem");
+    let cert = at("cert.pem");
+    let ca = at("ca.pem");
     std::fs::write(&ca, keys.ca()).expect("written");
     for kind in [&["rsa:2048"][..], &["ec", "-pkeyopt", "ec_paramgen_curve:P-384"], &["ed25519"]] {
         let new = ["req", "-new", "-nodes", "-keyout", &key, "-out", &csr, "-subj", "/CN=me/O=app1/O=app2", "-newkey"];
@@ -120,8 +123,8 @@ fn requests_from_openssl_are_accepted_and_openssl_verifies_the_certificates() {
             let verified = openssl(&["verify", "-x509_strict", "-CAfile", &ca, "-purpose", purpose, &cert]);
             assert_eq!(verified.status.success(), expected, "{kind:?} {purpose}: {}", String::from_utf8_lossy(&verified.stderr));
         }
-        let (requested, certified) =
-            (openssl(&["pkey", "-in", &key, "-pubout"]), openssl(&["x509", "-in", &cert, "-noout", "-pubkey"]));
+        let requested = openssl(&["pkey", "-in", &key, "-pubout"]);
+        let certified = openssl(&["x509", "-in", &cert, "-noout", "-pubkey"]);
         assert!(
             requested.status.success() && requested.stdout == certified.stdout,
             "{kind:?}: the certificate is for another key"
@@ -171,12 +174,17 @@ fn request_pem(der: &[u8]) -> String {
 #[test]
 fn each_signer_follows_the_rules_of_kubernetes() {
     let keys = keys(Lifetimes::default());
-    let (client, kubelet, serving) = (Signer::ApiserverClient, Signer::KubeletClient, Signer::KubeletServing);
-    let (as_client, as_server) = (["digital signature", "client auth"], ["digital signature", "key encipherment", "server auth"]);
-    let (node, nodes) = ("system:node:worker-0", Some("system:nodes"));
+    let client = Signer::ApiserverClient;
+    let kubelet = Signer::KubeletClient;
+    let serving = Signer::KubeletServing;
+    let as_client = ["digital signature", "client auth"];
+    let as_server = ["digital signature", "key encipherment", "server auth"];
+    let node = "system:node:worker-0";
+    let nodes = Some("system:nodes");
     let plain = |name: &str, organization| request(name, organization, |_| {});
     let with = |names: Vec<SanType>| request(node, nodes, |params| params.subject_alt_names = names);
-    let (email, uri) = (SanType::Rfc822Name("a@b".try_into().expect("ASCII")), SanType::URI("x://y".try_into().expect("ASCII")));
+    let email = SanType::Rfc822Name("a@b".try_into().expect("ASCII"));
+    let uri = SanType::URI("x://y".try_into().expect("ASCII"));
 
     for (signer, pem, usages) in [
         (client, plain("me", None), &["client auth"][..]),

@@ -138,7 +138,8 @@ fn openssl_accepts_each_certificate_only_for_its_planned_usages() {
     let openssl = |args: &[&str]| Command::new("openssl").args(args).output().expect("it ran").status.success();
     let path = |item| keyring.path(&item).expect("a file").display().to_string();
     for cert in &plan.certs {
-        let (ca, leaf) = (path(PkiItem::CaCert { ca: cert.ca }), path(PkiItem::Cert { id: cert.id.clone() }));
+        let ca = path(PkiItem::CaCert { ca: cert.ca });
+        let leaf = path(PkiItem::Cert { id: cert.id.clone() });
         for (purpose, usage) in [("sslserver", Usage::Server), ("sslclient", Usage::Client)] {
             let verified = openssl(&["verify", "-x509_strict", "-CAfile", &ca, "-purpose", purpose, &leaf]);
             assert_eq!(verified, cert.usages.contains(&usage), "{} as {purpose}", cert.id);
@@ -178,8 +179,10 @@ fn mismatches_are_reported_and_no_file_is_changed() {
 
     // A certificate file contains the wrong certificate.
     ensure(dir.path(), &plan).expect("completed");
-    let (a, b) = (path("etcd-client@controller-0"), path("etcd-server@controller-0"));
-    let (text_a, text_b) = (fs::read(&a).expect("read"), fs::read(&b).expect("read"));
+    let a = path("etcd-client@controller-0");
+    let b = path("etcd-server@controller-0");
+    let text_a = fs::read(&a).expect("read");
+    let text_b = fs::read(&b).expect("read");
     files::write_atomic(&a, &text_b, PUBLIC).expect("written");
     let PkiError::Mismatch(mismatches) = ensure(dir.path(), &plan).expect_err("wrong certificate") else { panic!() };
     assert!(mismatches.iter().all(|mismatch| mismatch.path == a));
@@ -305,7 +308,8 @@ fn the_service_account_keys_and_encryption_configuration_have_the_expected_forma
     let dir = dir();
     let (keyring, _) = ensure(dir.path(), &planned(1, 0)).expect("made");
     let text = |item| keyring.item(&item).expect("made").expose().to_owned();
-    let (private, public) = (text(PkiItem::ServiceAccountKey), text(PkiItem::ServiceAccountPublicKey));
+    let private = text(PkiItem::ServiceAccountKey);
+    let public = text(PkiItem::ServiceAccountPublicKey);
     assert!(private.starts_with("-----BEGIN PRIVATE KEY-----") && public.starts_with("-----BEGIN PUBLIC KEY-----"), "{public}");
     assert_eq!(make::public_key(&Secret::new(private)).expect("a key"), public);
     let config = text(PkiItem::EncryptionConfig);
@@ -354,7 +358,8 @@ fn the_hosts_kubeconfig_keeps_user_changes_and_gets_renewed_certificates() {
     assert_eq!(fs::read_to_string(&path).expect("read"), edited);
 
     let admin: Vec<_> = plan.certs.iter().filter(|cert| cert.id == "admin").cloned().collect();
-    let (old, key) = (keyring.identity("admin").expect("made").cert, keyring.identity("admin").expect("made").key);
+    let old = keyring.identity("admin").expect("made").cert;
+    let key = keyring.identity("admin").expect("made").key;
     keyring.renew(&admin, now(), Duration::from_secs(86400 * 40)).expect("renewed");
     let renewed = keyring.identity("admin").expect("made");
     assert!(renewed.cert != old && renewed.key == key, "a new certificate for the same key");
@@ -410,7 +415,8 @@ fn an_empty_directory_loads_and_everything_is_reported_missing() {
 #[test]
 fn the_next_run_completes_an_interrupted_one() {
     let child = "keyring::tests::child_ensures";
-    let (uninterrupted, count) = (dir(), dir());
+    let uninterrupted = dir();
+    let count = dir();
     let counted = count.path().join("count");
     assert!(!crash::aborts(child, &[("KTCW_TEST_DIR", &uninterrupted.path()), ("KTCW_FAIL_COUNT", &counted)]));
     let names = fs::read_to_string(&counted).expect("counted");
@@ -451,16 +457,19 @@ fn small() -> Plan {
 
 #[test]
 fn an_expired_ca_signs_nothing() {
-    let (dir, plan) = (dir(), planned(1, 0));
+    let dir = dir();
+    let plan = planned(1, 0);
     let (keyring, _) = ensure(dir.path(), &plan).expect("made");
-    let (end, hour) = (now() + Lifetimes::default().ca, Duration::from_secs(3600));
+    let end = now() + Lifetimes::default().ca;
+    let hour = Duration::from_secs(3600);
     assert!(keyring.issue(&plan.certs[0], end - hour, hour).is_ok());
     assert!(matches!(keyring.issue(&plan.certs[0], end, hour), Err(PkiError::Make { .. })));
 }
 
 #[test]
 fn an_adopted_encryption_configuration_replaces_ours_and_every_version_is_kept() {
-    let (dir, plan) = (dir(), planned(1, 0));
+    let dir = dir();
+    let plan = planned(1, 0);
     let (mut keyring, _) = ensure(dir.path(), &plan).expect("made");
     let first = keyring.item(&PkiItem::EncryptionConfig).expect("made").clone();
     let [second, third] = [2, 3].map(|byte| encryption::render(&[byte; 32]));
@@ -477,7 +486,8 @@ fn an_adopted_encryption_configuration_replaces_ours_and_every_version_is_kept()
 
 #[test]
 fn each_edit_of_a_certificate_gets_a_copy_of_its_own() {
-    let (dir, plan) = (dir(), planned(1, 0));
+    let dir = dir();
+    let plan = planned(1, 0);
     ensure(dir.path(), &plan).expect("made");
     let keep = |now| {
         let kept =
@@ -498,7 +508,8 @@ fn each_edit_of_a_certificate_gets_a_copy_of_its_own() {
 
 #[test]
 fn a_certificate_with_a_longer_life_and_another_server_in_the_kubeconfig_are_edits() {
-    let (dir, plan) = (dir(), planned(1, 0));
+    let dir = dir();
+    let plan = planned(1, 0);
     let (mut keyring, _) = ensure(dir.path(), &plan).expect("made");
     let kept = |keyring: &Keyring| {
         [keyring.keep_edited_certs(&plan.certs, now()), keyring.keep_edited_kubeconfigs(&plan.kubeconfigs)]

@@ -172,7 +172,8 @@ fn a_cluster_that_changed_since_it_was_opened_cannot_be_locked() {
     let parent = parent();
     create(parent.path(), &spec("ktcw"));
     let open = || ClusterDir::open(parent.path(), &name("ktcw")).expect("opened");
-    let (mut first, second) = (open(), open());
+    let mut first = open();
+    let second = open();
     let lock = first.lock("node add").expect("free");
     assert!(matches!(second.lock("up"), Err(StoreError::Busy { .. })));
     assert!(matches!(ClusterDir::open_locked(parent.path(), &name("ktcw"), "up"), Err(StoreError::Busy { .. })));
@@ -390,7 +391,8 @@ fn ssh_keys_are_generated_once_and_kept_when_nodes_are_added() {
 #[test]
 fn creation_and_removal_survive_a_crash_at_every_failpoint() {
     let child = "cluster::tests::child_creates_and_removes";
-    let (uninterrupted, count) = (parent(), parent());
+    let uninterrupted = parent();
+    let count = parent();
     let counted = count.path().join("count");
     assert!(!crash::aborts(child, &[("KTCW_TEST_DIR", &uninterrupted.path()), ("KTCW_FAIL_COUNT", &counted)]));
     assert_eq!(fs::read_dir(uninterrupted.path()).expect("listed").count(), 0);
@@ -465,7 +467,8 @@ fn truncated_files_and_flipped_bits_are_detected() {
     let dir = create(parent.path(), &spec("ktcw"));
     dir.save_plan(&dir.lock("up").expect("free"), &some_plan(dir.spec())).expect("saved");
     let plan = dir.load_plan().expect("readable");
-    let (mut tried, mut detected) = (0, 0);
+    let mut tried = 0;
+    let mut detected = 0;
     for name in [METADATA, PLAN] {
         let path = dir.path().join(name);
         let original = fs::read(&path).expect("read");

@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_failed_repair_does_not_hide_a_failed_run() {
-        let (error, mut cases) = (OpError::failed("the fault is still active"), Vec::new());
+        let error = OpError::failed("the fault is still active");
+        let mut cases = Vec::new();
         assert!(
             !report_if_outranked(&error, exit::INVALID, &mut cases)
                 && report_if_outranked(&error, exit::CHECK_FAILED, &mut cases)

@@ -256,7 +256,8 @@ impl Domains for FakeHost {
                 check_owner("domain", name, other.owner.as_ref(), owner)?;
             }
             let defined = Some((plan.clone(), storage.clone()));
-            let (mut content, mut snapshots) = (0, std::collections::BTreeMap::new());
+            let mut content = 0;
+            let mut snapshots = std::collections::BTreeMap::new();
             let state = match world.domains.get(&plan.name) {
                 Some(found) => {
                     (content, snapshots) = (found.content, found.snapshots.clone());
@@ -268,7 +269,9 @@ impl Domains for FakeHost {
                 }
                 None => DomainState::ShutOff,
             };
-            let (uuid, owner, node) = (plan.uuid, Some(owner.clone()), Some(node.clone()));
+            let uuid = plan.uuid;
+            let owner = Some(owner.clone());
+            let node = Some(node.clone());
             let domain = FakeDomain { uuid, state, owner, node, plan: defined, content, snapshots };
             world.domains.insert(plan.name.clone(), domain);
             Ok(Done::Changed)
@@ -451,7 +454,8 @@ impl Snapshots for FakeHost {
         self.change("revert", &domain.name, |world| {
             let found = world.domain(domain, owner)?;
             let off = matches!(found.state, DomainState::ShutOff | DomainState::Crashed);
-            let (defined, content) = (found.plan.clone(), found.snapshots.get(name).copied());
+            let defined = found.plan.clone();
+            let content = found.snapshots.get(name).copied();
             let content = content.ok_or_else(|| missing("snapshot", &format!("{name} of {}", domain.name)))?;
             if let (true, Some((plan, storage))) = (off, &defined) {
                 world.check_startable(plan, storage)?;

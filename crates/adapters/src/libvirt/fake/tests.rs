@@ -11,7 +11,10 @@ const IMAGE: &str = "Cargo.toml";
 
 /// The calls that `up` makes for one VM.
 fn bring_up(host: &FakeHost) -> Result<(), HostError> {
-    let (owner, storage, domain, network) = (owner_in("/s"), storage(), controller(Accel::Tcg), network(false));
+    let owner = owner_in("/s");
+    let storage = storage();
+    let domain = controller(Accel::Tcg);
+    let network = network(false);
     host.ensure_network(&network, &owner)?;
     host.ensure_pools(&storage, &owner)?;
     let volumes = [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume);
@@ -52,7 +55,8 @@ fn up_and_down_are_idempotent_and_down_keeps_only_the_image_pool() {
     let host = FakeHost::new();
     bring_up(&host).expect("up");
     let first = host.observe().expect("observe");
-    let (owner, domain) = (owner_in("/elsewhere"), controller(Accel::Tcg));
+    let owner = owner_in("/elsewhere");
+    let domain = controller(Accel::Tcg);
     assert_eq!(
         host.ensure_running(&domain, &owner).expect("running"),
         Done::Unchanged,
@@ -93,7 +97,10 @@ fn up_resumes_and_down_cleans_up_after_a_failure_at_any_call() {
 
 #[test]
 fn foreign_resources_are_never_changed() {
-    let (owner, storage, domain, network) = (owner_in("/s"), storage(), controller(Accel::Tcg), network(false));
+    let owner = owner_in("/s");
+    let storage = storage();
+    let domain = controller(Accel::Tcg);
+    let network = network(false);
     let host = FakeHost::new();
     host.add_foreign_domain(&domain.name, Uuid::from_u128(99));
     host.add_foreign_network(&network.name, Uuid::from_u128(98), network.subnet);
@@ -122,7 +129,8 @@ fn foreign_resources_are_never_changed() {
 
 #[test]
 fn a_uuid_used_by_another_domain_is_rejected() {
-    let (owner, domain) = (owner_in("/s"), controller(Accel::Tcg));
+    let owner = owner_in("/s");
+    let domain = controller(Accel::Tcg);
     let host = FakeHost::new();
     host.add_foreign_domain("somebody-elses", domain.uuid);
     host.ensure_pools(&storage(), &owner).expect("pools");
@@ -132,7 +140,9 @@ fn a_uuid_used_by_another_domain_is_rejected() {
 
 #[test]
 fn resources_must_be_created_in_order() {
-    let (owner, storage, domain) = (owner_in("/s"), storage(), controller(Accel::Tcg));
+    let owner = owner_in("/s");
+    let storage = storage();
+    let domain = controller(Accel::Tcg);
     let host = FakeHost::new();
     let error = host.ensure_blank(&storage, "x", 1, &owner).expect_err("no pool yet");
     assert!(matches!(error, HostError::Missing { kind: "storage pool", .. }), "{error}");
@@ -153,7 +163,8 @@ fn resources_must_be_created_in_order() {
 
 #[test]
 fn vm_states_follow_calls_and_external_events() {
-    let (owner, domain) = (owner_in("/s"), controller(Accel::Tcg));
+    let owner = owner_in("/s");
+    let domain = controller(Accel::Tcg);
     let host = FakeHost::new();
     bring_up(&host).expect("up");
     let state = |host: &FakeHost| host.observe().expect("observe").domains[0].state;
@@ -176,7 +187,8 @@ fn vm_states_follow_calls_and_external_events() {
 
 #[test]
 fn disks_with_data_are_never_recreated() {
-    let (owner, storage) = (owner_in("/s"), storage());
+    let owner = owner_in("/s");
+    let storage = storage();
     let host = FakeHost::new();
     bring_up(&host).expect("up");
     let error = host.ensure_blank(&storage, "controller-0-etcd.qcow2", 4 << 30, &owner).expect_err("another size");

@@ -12,7 +12,8 @@ fn cluster() -> (Plan, Owner, Fleet, Vec<Arc<FakeHost>>) {
     let plan = plan(&samples::spread(3, 3, &["a", "b", "c"]), &samples::resolved(samples::kvm()));
     let owner = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: String::new() };
     let (fleet, fakes) = fleet(&["a", "b", "c"]);
-    let (storage, image) = (&plan.storage, tempfile::NamedTempFile::new().expect("a file"));
+    let storage = &plan.storage;
+    let image = tempfile::NamedTempFile::new().expect("a file");
     fleet.ensure_pools(storage, &owner).expect("pools");
     for volume in [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume) {
         fleet.ensure_image_volume(storage, volume, VolumeFormat::Raw, image.path(), &mut |_, _| ()).expect("uploaded");

@@ -229,7 +229,9 @@ mod tests {
             parts in proptest::collection::vec((0_u8..6, proptest::collection::vec(proptest::prelude::any::<u8>(), 0..12)), 0..30),
         ) {
             let mut collected = Collected::new(limit);
-            let (mut out, mut err, mut exit) = (Vec::new(), Vec::new(), None);
+            let mut out = Vec::new();
+            let mut err = Vec::new();
+            let mut exit = None;
             for (kind, bytes) in parts {
                 let status = bytes.len() as u32;
                 let data = Bytes::from(bytes.clone());

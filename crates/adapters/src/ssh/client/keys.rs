@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn keys_are_random() {
-        let (first, second) = (generate("a").expect("made"), generate("a").expect("made"));
+        let first = generate("a").expect("made");
+        let second = generate("a").expect("made");
         assert!(first.0 != second.0 && first.1 != second.1);
     }
 

@@ -250,7 +250,9 @@ mod tests {
     async fn only_the_pinned_host_key_is_accepted_whatever_its_comment() {
         let mut rng = russh::keys::key::safe_rng();
         let mut key = || PrivateKey::random(&mut rng, Algorithm::Ed25519).expect("made");
-        let (ours, other, authority) = (key(), key(), key());
+        let ours = key();
+        let other = key();
+        let authority = key();
         let mut pinned = PinnedKey { key: ours.public_key().clone(), ended: Arc::default() };
         let mut same = ours.public_key().clone();
         same.set_comment("root@controller-0");

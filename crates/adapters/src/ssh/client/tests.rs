@@ -179,7 +179,8 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     let guests = server.guests();
     assert!(guests.run(&node(), cmd("echo connect")).await.expect("ran").ok());
     // The clock jumps to the deadline once the command is running. The connection survives a silence of this length.
-    let (name, deadline) = (node(), Duration::from_secs(20));
+    let name = node();
+    let deadline = Duration::from_secs(20);
     let expire = async {
         wait_for("the command to start", deadline, || server.commands().len() >= 2).await;
         tokio::time::pause();
@@ -266,7 +267,8 @@ fn an_invalid_host_key_is_reported_with_its_node() {
 async fn streams_work_in_both_directions() {
     let server = Server::start().await;
     let guests = server.guests();
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let exit = guests.exec_stream(&node(), "fail", tokio::io::empty(), &mut out, &mut err).await.expect("ran");
     assert_eq!((exit, out.as_slice(), err.as_slice()), (Exit::Code(7), &b"some"[..], &b"first line\nno such thing\n"[..]));
     let mut out = Vec::new();
@@ -423,13 +425,17 @@ async fn keepalives_detect_an_unresponsive_node_and_the_client_reconnects() {
 
 #[tokio::test]
 async fn a_spliced_tunnel_carries_both_directions_and_a_half_close() {
-    let (server, listener) = (Server::start().await, TcpListener::bind("127.0.0.1:0").await.expect("loopback"));
-    let (address, accept) = (listener.local_addr().expect("bound"), async || listener.accept().await.expect("accepted").0);
+    let server = Server::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
+    let address = listener.local_addr().expect("bound");
+    let accept = async || listener.accept().await.expect("accepted").0;
     let tunnel = server.guests().direct_tcpip(&node(), "127.0.0.1", address.port()).await.expect("open");
-    let (mut remote, mut local) = (accept().await, tokio::net::TcpStream::connect(address).await.expect("connected"));
+    let mut remote = accept().await;
+    let mut local = tokio::net::TcpStream::connect(address).await.expect("connected");
     tokio::spawn(tunnel.splice(accept().await));
     for _ in 0..2 {
-        let (sent, mut received) = (vec![7; 1 << 20], Vec::new());
+        let sent = vec![7; 1 << 20];
+        let mut received = Vec::new();
         let sending = async { local.write_all(&sent).await.and(local.shutdown().await) };
         tokio::try_join!(sending, remote.read_to_end(&mut received)).expect("copied");
         assert!(received == sent);

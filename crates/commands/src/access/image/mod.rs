@@ -171,10 +171,12 @@ mod tests {
 
     #[test]
     fn clusters_of_other_state_directories_are_found_by_their_vms() {
-        let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let here = tempfile::tempdir().expect("a directory");
+        let there = tempfile::tempdir().expect("a directory");
         let host = FakeHost::new();
         for dir in [cluster(here.path(), "one"), cluster(there.path(), "two"), cluster(there.path(), "gone")] {
-            let (plan, owner) = (dir.load_plan().expect("readable").expect("a plan"), dir.owner());
+            let plan = dir.load_plan().expect("readable").expect("a plan");
+            let owner = dir.owner();
             host.ensure_pools(&plan.storage, &owner).expect("made");
             let node = &plan.nodes[0];
             host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("made");

@@ -194,7 +194,8 @@ mod tests {
         checks.push(check);
 
         // Signed by another CA, for another key.
-        let (admin, etcd) = (dir.join("admin.pem"), dir.join("etcd-admin.pem"));
+        let admin = dir.join("admin.pem");
+        let etcd = dir.join("etcd-admin.pem");
         let kept = std::fs::read(&admin).expect("read");
         std::fs::copy(&etcd, &admin).expect("copied");
         let check = local_check(&dir, &plan, now());

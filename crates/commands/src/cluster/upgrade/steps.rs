@@ -207,14 +207,17 @@ mod tests {
         let leaders = Leaders { etcd: Some(NodeName::controller(0)), vip: Some(NodeName::controller(1)) };
         let order: Vec<_> =
             steps(&plan, &upgrade, &leaders, |_| false).iter().map(|step| (step.phase, step.node.index())).collect();
-        let (etcd, plane, worker) = (Phase::Etcd, Phase::ControlPlane, Phase::Worker);
+        let etcd = Phase::Etcd;
+        let plane = Phase::ControlPlane;
+        let worker = Phase::Worker;
         assert_eq!(order, [(etcd, 2), (etcd, 1), (etcd, 0), (plane, 0), (plane, 2), (plane, 1), (worker, 0), (worker, 1)]);
     }
 
     #[test]
     fn after_any_interruption_the_upgrade_continues_or_rolls_back_within_the_skew_policy() {
         let (original, upgrade) = start();
-        let (leaders, rollback) = (Leaders::default(), Upgrade { rollback: true, ..upgrade.clone() });
+        let leaders = Leaders::default();
+        let rollback = Upgrade { rollback: true, ..upgrade.clone() };
         let all = steps(&original, &upgrade, &leaders, |_| false);
         let mut before = original.clone();
         for (done, step) in all.iter().enumerate() {

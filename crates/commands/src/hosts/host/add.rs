@@ -290,9 +290,13 @@ mod tests {
     fn only_its_fingerprint_accepts_a_changed_key() {
         let env = samples::env(Path::new("/state"), &ClusterName::parse("lab").expect("a name"));
         let env = Env { frontend: Arc::new(samples::Silent::answering(true)), ..env };
-        let (known, other) = (entry("a", 1), HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key"));
+        let known = entry("a", 1);
+        let other = HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key");
         let accept = |fingerprint, known, key| {
-            let (name, uri, address, zone) = (host("a"), None, None, None);
+            let name = host("a");
+            let uri = None;
+            let address = None;
+            let zone = None;
             let request = AddRequest { name, uri, fingerprint, address, zone, power_off: None, power_on: None };
             accept_key(&env, &request, known, key).map_err(|error| error.reason)
         };
@@ -307,10 +311,8 @@ mod tests {
     fn only_the_lost_host_of_a_cluster_has_leftovers() {
         let state = tempfile::tempdir().expect("a directory");
         let dir = samples::cluster_dir(state.path(), &plan(&spread(1, 0, &["a"]), &resolved(kvm())));
-        let (used, lost) = (
-            entry("a", 1),
-            HostEntry { host_key: HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key"), ..entry("b", 2) },
-        );
+        let used = entry("a", 1);
+        let lost = HostEntry { host_key: HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key"), ..entry("b", 2) };
         let registry = Registry { abandoned: vec![Abandoned::new(&dir, &lost)], ..Registry::default() };
         // Without its directory, the cluster may still be running, for example until it is adopted.
         for clusters in [vec![dir], vec![]] {

@@ -245,7 +245,9 @@ mod tests {
             tokio::spawn(reader(name.clone(), command, sender.clone()));
         }
         drop(sender);
-        let (begin, mut came, mut message) = (Instant::now(), Vec::new(), Vec::new());
+        let begin = Instant::now();
+        let mut came = Vec::new();
+        let mut message = Vec::new();
         let print = |line: &Line| {
             came.push((begin.elapsed(), line.at));
             true
@@ -320,7 +322,8 @@ mod tests {
             tokio::spawn(reader(name.clone(), command, sender.clone()));
         }
         drop(sender);
-        let (mut came, mut message) = (Vec::new(), Vec::new());
+        let mut came = Vec::new();
+        let mut message = Vec::new();
         let print = |line: &Line| {
             came.push(line.at);
             true
@@ -334,7 +337,8 @@ mod tests {
     async fn following_fails_only_if_every_journal_fails() {
         let text = |text: &str| text.to_owned();
         let refused = || {
-            let (node, addr) = (NodeName::controller(1), text("192.0.2.1:22"));
+            let node = NodeName::controller(1);
+            let addr = text("192.0.2.1:22");
             Err(GuestError::Connect { node, addr, reason: text("Connection refused") })
         };
         let long = format!("Failed to parse timestamp: nonsense\n{}", "x".repeat(1 << 20));

@@ -79,7 +79,8 @@ async fn no_secret_of_the_directory_is_in_a_bundle_in_any_encoding() {
     assert!(!secrets.iter().any(|secret| secret.expose().starts_with("-----BEGIN CERTIFICATE-----")));
     let aloud = leaked(&secrets);
     dir.save_report("drill-1.json", aloud.as_bytes()).expect("saved");
-    let (owner, host) = (dir.owner(), Arc::new(FakeHost::new()));
+    let owner = dir.owner();
+    let host = Arc::new(FakeHost::new());
     host.ensure_pools(&plan.storage, &owner).expect("made");
     let node = &plan.nodes[0];
     host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("made");
@@ -108,7 +109,8 @@ async fn no_secret_of_the_directory_is_in_a_bundle_in_any_encoding() {
         assert!(files.contains_key(expected), "{expected} of {:?}", files.keys());
     }
     let all: Vec<u8> = files.into_values().flatten().collect();
-    let (mut looked, mut would) = (0, 0);
+    let mut looked = 0;
+    let mut would = 0;
     for secret in &secrets {
         let key_material = key_material(secret);
         assert!(!key_material.is_empty(), "what is secret about it: {} bytes", secret.len());
@@ -154,7 +156,8 @@ fn a_copy_of_etcds_data_is_never_in_a_bundle() {
     }
     let left_out = String::from_utf8_lossy(&files["b/left-out.txt"]).into_owned();
     for name in [store, "etcd.bak"] {
-        let (path, size) = (format!("cluster/{name}"), MARKER.len().to_string());
+        let path = format!("cluster/{name}");
+        let size = MARKER.len().to_string();
         assert!(left_out.lines().any(|line| line.contains(&path) && line.contains(&size)), "{left_out}");
     }
 }

@@ -384,7 +384,8 @@ mod tests {
 
     /// A single member with a database of `held_mib`, and no known VIP holder.
     fn alone(held_mib: i64) -> ClusterView {
-        let (node, db_bytes) = (NodeName::controller(0), held_mib << 20);
+        let node = NodeName::controller(0);
+        let db_bytes = held_mib << 20;
         let member = MemberView { node, id: Id(1), leader: true, term: 1, reachable: true, db_bytes };
         ClusterView { members: vec![member], ..ClusterView::default() }
     }
@@ -408,7 +409,8 @@ mod tests {
         let mut saving = load_lab_records(&dir).expect("readable");
         let open = saving.open.as_mut().expect("open");
         open.phase = Phase::Saving;
-        let (name, snapshot) = (open.lab.name.clone(), open.lab.snapshot());
+        let name = open.lab.name.clone();
+        let snapshot = open.lab.snapshot();
         dir.save_labs(&lock, &saving).expect("saved");
         let failed = || OpError::failed("a VM did not resume").left("VMs may be paused.");
 

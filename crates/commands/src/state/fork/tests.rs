@@ -56,7 +56,8 @@ fn a_fork_needs_the_memory_in_its_snapshot_not_the_sizes_of_its_vms() {
     let sizes = [SnapshotSize { disk: 50 << 20, memory: 300 << 20 }; 2];
     let missing = |memory, disk| capacity(&plan, &sizes, memory, disk).iter().map(|refusal| refusal.about).collect::<Vec<_>>();
     // Both include a reserve of 1024 MiB.
-    let (memory, disk) = (2 * (300 + 96) + 1024, 2 * (300 + 50) + 1024);
+    let memory = 2 * (300 + 96) + 1024;
+    let disk = 2 * (300 + 50) + 1024;
     assert!(missing(memory, Some(disk)).is_empty() && missing(memory, None).is_empty());
     assert_eq!(missing(memory - 1, Some(disk)), [Subject::Memory]);
     assert_eq!(missing(memory, Some(disk - 1)), [Subject::Disk]);
@@ -127,9 +128,11 @@ impl TestHost {
     fn new(at: &Path) -> TestHost {
         std::fs::create_dir_all(at).expect("a directory");
         let test_host = TestHost(at.to_owned());
-        let (plan, host) = (lab(), test_host.host());
+        let plan = lab();
+        let host = test_host.host();
         let dir = cluster_dir(&test_host.clusters(), &plan);
-        let (owner, storage) = (dir.owner(), &plan.storage);
+        let owner = dir.owner();
+        let storage = &plan.storage;
         let fits = Compatibility::of(&plan, &host.facts().expect("facts"));
         let record = SnapshotRecord {
             state: State::Complete,
@@ -186,7 +189,9 @@ impl TestHost {
 
     /// Asserts that all VMs are paused and have no snapshots, and that the keys are those of the original cluster.
     fn assert_complete(&self, about: &str) {
-        let (plan, dir, host) = (forked(&lab(), &second()), self.dir(&second()), self.host());
+        let plan = forked(&lab(), &second());
+        let dir = self.dir(&second());
+        let host = self.host();
         preconditions::check(Command::Start, &dir).unwrap_or_else(|error| panic!("{about}: {}", error.text()));
         assert_eq!(dir.load_plan().expect("readable").as_ref(), Some(&plan), "{about}");
         let seen = host.observe().expect("observed");

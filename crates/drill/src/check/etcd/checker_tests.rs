@@ -52,7 +52,9 @@ fn served(steps: &[(bool, u64, u64, u64)]) -> (Vec<Op>, Vec<Change>) {
     }
     let mut order = requests.clone();
     order.sort_by_key(|(_, effect, ..)| *effect);
-    let (mut revision, mut held, mut log) = (10, (0, None), Vec::new());
+    let mut revision = 10;
+    let mut held = (0, None);
+    let mut log = Vec::new();
     let mut ops = Vec::new();
     for (inv, _, ret, is_write, i) in order {
         let value = i as u64 + 100;
@@ -125,9 +127,11 @@ proptest! {
     ) {
         let (mut ops, mut log) = served(&steps);
         prop_assume!(log.len() > 1);
-        let (a, b) = (a.index(log.len()), b.index(log.len()));
+        let a = a.index(log.len());
+        let b = b.index(log.len());
         prop_assume!(a != b);
-        let (taken, late) = (log[a].revision, log[b].value);
+        let taken = log[a].revision;
+        let late = log[b].value;
         log[b].revision = taken;
         if elsewhere {
             log[b].key = "other".to_owned();
@@ -161,7 +165,8 @@ proptest! {
         });
         prop_assume!(pair.is_some());
         let (a, b) = pair.unwrap_or_default();
-        let (va, vb) = (ops[a].value.unwrap_or(0), ops[b].value.unwrap_or(0));
+        let va = ops[a].value.unwrap_or(0);
+        let vb = ops[b].value.unwrap_or(0);
         for change in &mut log {
             change.value = if change.value == va { vb } else if change.value == vb { va } else { change.value };
         }
@@ -192,7 +197,8 @@ proptest! {
         let (mut ops, log) = served(&steps);
         let reads: Vec<usize> = (0..ops.len()).filter(|&i| ops[i].kind == OpKind::Read).collect();
         prop_assume!(reads.len() > 1);
-        let (a, b) = (reads[a.index(reads.len())], reads[b.index(reads.len())]);
+        let a = reads[a.index(reads.len())];
+        let b = reads[b.index(reads.len())];
         let other = (ops[a].value, ops[a].answer);
         (ops[a].value, ops[a].answer) = (ops[b].value, ops[b].answer);
         (ops[b].value, ops[b].answer) = other;
@@ -211,7 +217,8 @@ fn served_until(steps: &[(bool, u64, u64, u64)]) -> (Vec<Op>, Vec<Change>, u64) 
 
 /// A read at `at`, after all other requests, that returns `value`.
 fn late_read(value: u64, at: u64, log: &[Change]) -> Op {
-    let (newest, held) = (log.last().map_or(10, |change| change.revision), log.iter().find(|change| change.value == value));
+    let newest = log.last().map_or(10, |change| change.revision);
+    let held = log.iter().find(|change| change.value == value);
     read(Some(value), at, at + 5, newest, held.map_or(0, |change| change.revision))
 }
 
@@ -259,7 +266,8 @@ proptest! {
     fn both_reject_reads_that_see_two_orders(steps in steps()) {
         let (mut ops, log, end) = served_until(&steps);
         prop_assume!(log.len() >= 2);
-        let (a, b) = (log[log.len() - 2].value, log[log.len() - 1].value);
+        let a = log[log.len() - 2].value;
+        let b = log[log.len() - 1].value;
         for (i, value) in [a, b, a].into_iter().enumerate() {
             ops.push(late_read(value, end + 10 * (i as u64 + 1), &log));
         }
@@ -326,7 +334,8 @@ fn both_reject_typical_errors() {
 fn a_write_without_response_may_be_applied_but_not_before_its_start() {
     let unknown = write(2, 20, 30, None);
     let after = |r: Op| vec![write(1, 0, 10, Some(11)), unknown.clone(), r];
-    let (one, two) = ([change(11, 1)], [change(11, 1), change(12, 2)]);
+    let one = [change(11, 1)];
+    let two = [change(11, 1), change(12, 2)];
     for (ops, log) in [(after(read(Some(1), 40, 50, 11, 11)), &one[..]), (after(read(Some(2), 40, 50, 12, 12)), &two[..])] {
         assert!(linearizable(&ops));
         assert_eq!(check(&ops, log, None).violations, []);

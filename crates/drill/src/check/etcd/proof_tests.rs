@@ -46,7 +46,8 @@ fn another_leader_after_the_fault_proves_a_move() {
     not_proven(Claim::LeaderMoved { from: node(1) }, |_| ());
     // The other member became leader before the fault.
     not_proven(Claim::LeaderMoved { from: node(0) }, |r| {
-        let (inject, repair) = (r.marks.inject.expect("a fault"), r.marks.repair.expect("a repair"));
+        let inject = r.marks.inject.expect("a fault");
+        let repair = r.marks.repair.expect("a repair");
         for sample in r.samples.iter_mut().filter(|sample| sample.at < inject) {
             sample.status.as_mut().expect("it answers").leader = Id(2);
         }

@@ -232,7 +232,8 @@ mod tests {
         let with_targets = i9(&kill, &[0, 1], |r| r.drill.expect.no_acks = Some(NoAcks::Targets));
         assert_eq!(with_targets, Some((Verdict::Fail, title)));
         let quiet = |r: &mut Record| {
-            let (from, to) = (r.marks.injected.expect("a fault"), r.marks.repair.expect("a repair"));
+            let from = r.marks.injected.expect("a fault");
+            let to = r.marks.repair.expect("a repair");
             r.ops.iter_mut().filter(|op| op.inv > from && op.inv < to).for_each(|op| op.outcome = Outcome::Unknown);
         };
         assert_eq!(verdict(&i9(&kill, &[0, 1], quiet)), Some(Verdict::Pass));
@@ -266,7 +267,8 @@ mod tests {
                 r.ops.push(Op { session: Session::Reader(by), kind, member: by, inv: at, ret, ..model });
             }))
         };
-        let (during, repaired) = (At(4_000_000), At(5_500_000));
+        let during = At(4_000_000);
+        let repaired = At(5_500_000);
         assert_eq!(read(OpKind::Read, 0, during), Some(Verdict::Fail));
         assert_eq!(read(OpKind::SerialRead, 0, during), Some(Verdict::Pass), "serializable reads may return old data");
         assert_eq!(read(OpKind::Read, 1, during), Some(Verdict::Pass), "it reaches the leader");
@@ -279,7 +281,8 @@ mod tests {
         let quorum = Fault::Pause { process: Process::Etcd };
         let late = |stalled_ms: u64| {
             let judged = i9(&quorum, &[0, 1], |r| {
-                let (injected, repair) = (r.marks.injected.expect("a fault"), r.marks.repair.expect("a repair"));
+                let injected = r.marks.injected.expect("a fault");
+                let repair = r.marks.repair.expect("a repair");
                 r.ops.retain(|op| op.inv < injected || op.inv > repair || !op.acked());
                 let in_flight = r.ops.iter_mut().rfind(|op| op.acked() && op.inv < injected).expect("there is one");
                 in_flight.ret = injected.plus(Duration::from_millis(600));

@@ -82,7 +82,8 @@ fn a_write_with_an_old_revision_fails_the_run() {
         // The first write after the outage gets a revision from before the outage.
         let early = r.ops[0].clone();
         let late = r.ops.iter_mut().find(|op| op.inv > At(3_500_000) && op.acked()).expect("there is one");
-        let (value, answer) = (late.value, early.answer);
+        let value = late.value;
+        let answer = early.answer;
         late.answer = answer;
         for log in std::iter::once(&mut r.after.log).chain(r.watches.iter_mut().map(|w| &mut w.changes)) {
             log.retain(|change| Some(change.value) != value && Some(change.value) != early.value);

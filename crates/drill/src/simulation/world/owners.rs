@@ -48,7 +48,8 @@ impl World {
         let not_ready_nodes = Vec::from_iter(is_away.then(|| self.node_of_replica()));
         let interim_pod_after = |seconds| self.suffers_after(state, Trait::InterimPodDropsARequest, seconds);
         if interim_pod_after(0) && !interim_pod_after(17) {
-            let (name, active) = ("interim".to_owned(), !interim_pod_after(1));
+            let name = "interim".to_owned();
+            let active = !interim_pod_after(1);
             pods.push(PodState { uid: name.clone(), name, active, ready: active, ..pods[0].clone() });
         }
         let scaled_in_by = self.scaled_in_by(state).or(self.suffers(state, Trait::OperatorScalesDown).then_some("operator"));
@@ -74,7 +75,8 @@ impl World {
         let is_rolling = briefly(Trait::RolloutIsSlow) || self.suffers(state, Trait::RolloutIsStuck);
         let status = json!({ "replicas": if is_rolling { 2 } else { 1 }, "updatedReplicas": 1 });
         let operator = json!({ "metadata": { "name": "operator" }, "spec": { "replicas": 1 }, "status": status });
-        let (name, owner) = ("operator".to_owned(), Some("Deployment/operator".to_owned()));
+        let name = "operator".to_owned();
+        let owner = Some("Deployment/operator".to_owned());
         pods.push(PodState { uid: name.clone(), name, owner, ready: self.operator_runs(state), ..pods[0].clone() });
 
         let is_unready = briefly(Trait::ResourceIsSlow)

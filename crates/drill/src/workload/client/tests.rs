@@ -16,8 +16,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 /// one `add`, then the final read.
 async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
     let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s', count = 32 }";
-    let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
-    let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
+    let drill = parse(text).expect("valid");
+    let history = ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() };
+    let application = Arc::new(World::new(&[], 0));
+    let show = Arc::new(|_: &str| ());
     let context =
         LoadContext { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
     let (stop, (ours, theirs)) = (CancellationToken::new(), tokio::io::duplex(4096));

@@ -82,14 +82,16 @@ fn foreign_objects(lab: &Lab) -> ObservedHost {
 }
 
 fn in_the_way(lab: &Lab) -> Vec<preflight::Refusal> {
-    let (seen, facts) = (lab.host.observe().expect("observed"), lab.host.facts().expect("facts"));
+    let seen = lab.host.observe().expect("observed");
+    let facts = lab.host.facts().expect("facts");
     let judged = preflight::judge(&lab.plan, &facts, &seen, None, &Default::default(), 0, None);
     judged.into_iter().filter(|refusal| refusal.about == preflight::Subject::Name).collect()
 }
 
 /// Every call that changes something, for objects with our names and UUIDs, before this cluster has created any.
 fn every_call(host: &dyn Host, plan: &Plan, owner: &Owner) -> Vec<(&'static str, Result<Done, HostError>)> {
-    let (node, storage) = (&plan.nodes[0], &plan.storage);
+    let node = &plan.nodes[0];
+    let storage = &plan.storage;
     vec![
         ("remove_domain", host.remove_domain(&node.domain.name, node.domain.uuid, owner)),
         ("ensure_domain", host.ensure_domain(&node.domain, storage, &node.name, owner)),
@@ -170,7 +172,8 @@ fn down_keeps_foreign_files_in_the_clusters_pool_and_reports_them() {
     let plan = sample("lab", 1, 0);
     let runs = Runs::new(&plan);
     runs.up().result.expect("up");
-    let (host, pool) = (&runs.lab.host, &plan.storage.pool);
+    let host = &runs.lab.host;
+    let pool = &plan.storage.pool;
     let theirs = ["controller-0-root.qcow2.bak", "holiday.qcow2"];
     theirs.iter().for_each(|name| host.add_foreign_volume(pool, name));
     for again in [false, true] {

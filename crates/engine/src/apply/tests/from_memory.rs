@@ -19,7 +19,9 @@ fn images(test_host: &TestHost) -> Vec<String> {
 
 /// Asserts that no VM has kept the command line or the snapshot of a capture.
 fn assert_ordinary_vms(test_host: &TestHost, about: &str) {
-    let (host, plan, owner) = (test_host.lab().host.clone(), planned(), owner(&test_host.dir()));
+    let host = test_host.lab().host.clone();
+    let plan = planned();
+    let owner = owner(&test_host.dir());
     for node in &plan.nodes {
         assert!(host.console_tail(&plan.storage, &node.domain, 1).expect(about).ends_with("login:"), "{about}: {}", node.name);
         assert!(host.snapshots(&node.domain, &owner).expect(about).is_empty(), "{about}: {}", node.name);
@@ -54,7 +56,8 @@ fn after_a_crash_during_a_capture_or_load_up_completes_and_down_deletes_the_clus
     points.retain(|point| !point.starts_with("file:"));
     assert!(points.len() > 60, "{}", points.len());
     for_each_point(&points, |point, at| {
-        let (cut, about) = (fresh.copied(&at.join("cut")), format!("up killed at {point}"));
+        let cut = fresh.copied(&at.join("cut"));
+        let about = format!("up killed at {point}");
         assert!(cut.killed("up", point), "up passes {point}");
         cut.copied(&at.join("down")).goes_down(&before, &about);
         cut.comes_up(&about);

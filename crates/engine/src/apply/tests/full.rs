@@ -98,7 +98,8 @@ fn up_reports_a_file_system_that_is_too_small_and_continues_once_it_is_larger() 
     let mut command = in_namespaces();
     command.arg(std::env::current_exe().expect("this test binary"));
     let ran = command.args(["--exact", CHILD, "--ignored", "--test-threads=1", "--nocapture"]).output().expect("unshare");
-    let (out, error) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let out = String::from_utf8_lossy(&ran.stdout);
+    let error = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{out}\n{error}");
     let figures = out.lines().find_map(|line| line.find("up on a file system").map(|at| &line[at..])).expect("it ran");
     println!("{figures}");

@@ -17,8 +17,11 @@ fn a_golden_restore_reopens_only_a_renewal_that_came_after_the_snapshot() {
     let place = tempfile::tempdir().expect("a directory");
     let test_host = TestHost::fresh(place.path());
     test_host.up().expect("created");
-    let (lab, dir, plan) = (test_host.lab(), test_host.dir(), planned());
-    let (vms, lock) = (Vms { plan: plan.clone(), host: lab.host.clone(), owner: dir.owner() }, dir.lock("up").expect("free"));
+    let lab = test_host.lab();
+    let dir = test_host.dir();
+    let plan = planned();
+    let vms = Vms { plan: plan.clone(), host: lab.host.clone(), owner: dir.owner() };
+    let lock = dir.lock("up").expect("free");
     let journal = || dir.journal(&lock, ktcw_state::random_id(), "test").expect("opens").0;
     let renew = || {
         let journal = journal();

@@ -77,7 +77,8 @@ impl TestHost {
         command: Command,
         wanted: impl FnOnce(&ClusterSpec, &History) -> ClusterSpec,
     ) -> Result<usize, OpError> {
-        let (lab, first) = (self.lab(), planned());
+        let lab = self.lab();
+        let first = planned();
         let env = self.env(&lab);
         let existing = match existing(&env)? {
             Some(dir) => {
@@ -132,14 +133,16 @@ impl TestHost {
 
     /// `ktcw-vm down --yes`.
     pub(super) fn down(&self) -> Result<(), OpError> {
-        let (parent, name) = (self.clusters(), planned().cluster.clone());
+        let parent = self.clusters();
+        let name = planned().cluster.clone();
         ktcw_state::finish_removals(&parent)?;
         if !ClusterDir::exists(&parent, &name) {
             return Ok(());
         }
         let dir = ClusterDir::open(&parent, &name)?;
         let lock = locked(&dir, "down")?;
-        let (lab, kubeconfig) = (self.lab(), self.kubeconfig());
+        let lab = self.lab();
+        let kubeconfig = self.kubeconfig();
         super::block_on(teardown::remove(&self.env(&lab), dir, lock, lab.host.clone(), Some(&kubeconfig)))?;
         Ok(())
     }
@@ -151,7 +154,8 @@ impl TestHost {
 
     /// `ktcw-vm kubeconfig --merge`, into a file that has another cluster.
     fn merge(&self) {
-        let (dir, path) = (self.dir(), self.kubeconfig());
+        let dir = self.dir();
+        let path = self.kubeconfig();
         let plan = dir.load_plan().expect("readable").expect("a plan");
         let keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs).expect("keys");
         let admin = plan.kubeconfigs.iter().find(|one| one.id == "admin").expect("planned");
@@ -202,7 +206,8 @@ impl TestHost {
 
     /// Checks that all files match the plan and all controllers are voting members.
     fn files_are_as_planned(&self, about: &str) {
-        let (dir, lab) = (self.dir(), self.lab());
+        let dir = self.dir();
+        let lab = self.lab();
         let plan = dir.load_plan().expect("readable").expect("a plan");
         let keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs).expect("keys");
         let ssh = dir.ssh(&plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>()).expect("keys");
@@ -340,7 +345,9 @@ fn one_of_fifty_concurrent_ups_creates_the_cluster() {
     let results: Vec<String> = entries(&outcomes).iter().map(|path| std::fs::read_to_string(path).expect("text")).collect();
     let of = |word: &str| results.iter().filter(|text| text.starts_with(word)).count();
     // A process that starts late finds the complete cluster.
-    let (done, busy, late) = (of("done"), of("busy process"), of("exists") + of("nothing to do"));
+    let done = of("done");
+    let busy = of("busy process");
+    let late = of("exists") + of("nothing to do");
     println!("50 processes: {done} created the cluster, {busy} found it locked, {late} found it complete");
     assert_eq!((results.len(), done, busy + late), (50, 1, 49), "{results:?}");
     assert!(busy > 0, "{results:?}");

@@ -80,7 +80,8 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
     // All files with mode 0600 below pki and ssh are secrets. No other file there contains a private key.
     let mut secrets = BTreeMap::new();
     for path in below(dir.path()) {
-        let (mode, bytes) = (path.metadata().expect("there").permissions().mode() & 0o777, std::fs::read(&path).expect("read"));
+        let mode = path.metadata().expect("there").permissions().mode() & 0o777;
+        let bytes = std::fs::read(&path).expect("read");
         let of_keys = ["pki", "ssh"].iter().any(|part| path.starts_with(dir.path().join(part)));
         let text = String::from_utf8_lossy(&bytes).into_owned();
         assert!(mode == 0o600 || (of_keys && mode == 0o644 && !text.contains("PRIVATE")), "{}: {mode:o}", path.display());
@@ -128,7 +129,8 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
         let seed = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).expect("a seed");
         let seed = Searchable::new(&lab.host.content(&plan.storage.pool, &seed.volume).expect("made"));
         for (file, secret) in &secrets {
-            let (there, wanted) = (seed.contains(secret), nodes_of(file, &plan).contains(&node.name));
+            let there = seed.contains(secret);
+            let wanted = nodes_of(file, &plan).contains(&node.name);
             // The key in a kubeconfig is also checked as a file of its own.
             if file.ends_with(".kubeconfig") {
                 assert!(wanted || !there, "{file} is in the seed of {}", node.name);

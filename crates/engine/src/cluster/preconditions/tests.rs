@@ -52,7 +52,9 @@ fn the_error_names_the_first_condition_that_refuses() {
 #[test]
 fn an_interrupted_restore_is_finished_by_the_command_that_started_it() {
     let lab = catalogue::labs(None).expect("built in").swap_remove(0);
-    let (phase, begun, own) = (Phase::Rewinding, jiff::Timestamp::UNIX_EPOCH, lab.snapshot());
+    let phase = Phase::Rewinding;
+    let begun = jiff::Timestamp::UNIX_EPOCH;
+    let own = lab.snapshot();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     let lab_records = LabRecords { open: Some(open), ..LabRecords::default() };
     let finishes = |snapshot: &str, etcd_only, lab_records: &LabRecords| {
@@ -105,7 +107,8 @@ fn a_vm_that_the_user_stopped_is_not_a_fault() {
 fn an_upgrade_waits_for_an_unfinished_change() {
     use ktcw_model::plan::{Accel, samples};
     use ktcw_model::step::NodeStep;
-    let (spec, place) = (samples::plan("lab", 3, 0, Accel::Tcg).spec, tempfile::tempdir().expect("a directory"));
+    let spec = samples::plan("lab", 3, 0, Accel::Tcg).spec;
+    let place = tempfile::tempdir().expect("a directory");
     let path = place.path().join("journal.jsonl");
     let (journal, _) = ktcw_state::journal::Journal::open(&path, uuid::Uuid::nil(), "up").expect("opens");
     let refusal = || {

@@ -36,7 +36,8 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
     let plan = sample();
     let (host, owner) = host(&plan);
     let name = NodeName::controller(0);
-    let (paused, domain) = (host.clone(), plan.node(&name).expect("planned").domain.name.clone());
+    let paused = host.clone();
+    let domain = plan.node(&name).expect("planned").domain.name.clone();
     let guests = FakeGuests::new().with("true", move |node, _| {
         paused.set_state(&domain, DomainState::PausedIoError).expect("there");
         Reply::unreachable(node)

@@ -130,11 +130,13 @@ fn a_recreated_etcd_cluster_does_not_solve_restore_from_backup() {
     let at = place.path().display().to_string();
     // The etcdctl stub stores the value of `put` in a file. Objects are binary, and a hex digit follows the UID.
     let with = |uid: &str, run: &str| {
-        let (put, get) = (format!("put,*) printf %s \"$3\" >{at}/put ;;"), format!("*) cat {at}/put ;;"));
+        let put = format!("put,*) printf %s \"$3\" >{at}/put ;;");
+        let get = format!("*) cat {at}/put ;;");
         let object = format!("*kube-system) printf 'k8s\\0*$%s2\\0' {uid} ;;");
         format!("etcdctl() {{ case $1,$2 in {put} {object} {get} esac; }}\n{}", run.replace("/var/tmp", &at))
     };
-    let (old, new) = ("8d2f4f5e-1f0c-4d7a-9a3b-0123456789ab", "0d2f4f5e-1f0c-4d7a-9a3b-0123456789ab");
+    let old = "8d2f4f5e-1f0c-4d7a-9a3b-0123456789ab";
+    let new = "0d2f4f5e-1f0c-4d7a-9a3b-0123456789ab";
     let fault = named("restore-from-backup").faults[0].run.clone().expect("a script");
     assert!(script_succeeds(&with(old, &fault)));
     let judged = |what: &str, uid: &str| passes("restore-from-backup", what, |run| with(uid, run));
@@ -206,7 +208,8 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
     let view = |members: u8, workers: u8| ClusterView {
         members: (0..members)
             .map(|i| {
-                let (node, id) = (NodeName::controller(i), Id(u64::from(i) + 1));
+                let node = NodeName::controller(i);
+                let id = Id(u64::from(i) + 1);
                 MemberView { node, id, leader: i == 0, term: 1, reachable: true, db_bytes: 0 }
             })
             .collect(),
@@ -293,7 +296,8 @@ fn scripts_that_use_the_local_api_server_target_a_node_that_has_one() {
 #[test]
 fn a_member_configured_to_join_still_joins_after_a_reboot() {
     let place = tempfile::tempdir().expect("a directory");
-    let (at, file) = (place.path().display().to_string(), place.path().join("etcd.container"));
+    let at = place.path().display().to_string();
+    let file = place.path().join("etcd.container");
     std::fs::write(&file, "Exec=etcd \\\n  --initial-cluster-state=new \\\n").expect("written");
     let fault = named("wrong-peer-url").faults.last().and_then(|step| step.run.clone()).expect("a script");
     let here = fault.replace("/run/containers/systemd", &format!("{at}/run")).replace("/etc/containers/systemd", &at);

@@ -273,9 +273,11 @@ mod tests {
 
     #[test]
     fn a_cluster_that_runs_alone_gets_no_warning_even_if_its_factor_is_too_small() {
-        let (mut plan, host) = (samples::plan("ktcw", 3, 2, Accel::Tcg), FakeHost::new());
+        let mut plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
+        let host = FakeHost::new();
         plan.resolved.dilation = Dilation::NONE;
-        let (facts, seen) = (host.facts().expect("facts"), host.observe().expect("observed"));
+        let facts = host.facts().expect("facts");
+        let seen = host.observe().expect("observed");
         assert_eq!(review_concurrent_clusters(&plan, &facts, &seen, 1).expect("reviewed"), None);
     }
 

@@ -89,7 +89,9 @@ mod tests {
         let mut image = vec![0u8; 0x300];
         image[0x202..0x206].copy_from_slice(b"HdrS");
         let elf = |kind, vm| [&b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0"[..], &[kind, 0, vm, 0]].concat();
-        let (vmlinux, program, arm) = (elf(2, 62), elf(3, 62), elf(2, 183));
+        let vmlinux = elf(2, 62);
+        let program = elf(3, 62);
+        let arm = elf(2, 183);
         let files = [("vmlinux", &vmlinux[..]), ("program", &program), ("arm", &arm), ("bzImage", &image)];
         for (name, bytes) in files.into_iter().chain([("vmlinux.zst", &b"\x28\xb5\x2f\xfd"[..]), ("empty", b"")]) {
             std::fs::write(dir.path().join(name), bytes).expect("written");

@@ -184,7 +184,8 @@ mod tests {
     fn problems_with_subnet_and_qemu_are_found_without_an_image() {
         let host = FakeHost::new();
         host.add_foreign_network("around", uuid::Uuid::from_u128(2), "192.168.192.0/18".parse().expect("net"));
-        let (seen, mut facts) = (host.observe().expect("observed"), host.facts().expect("facts"));
+        let seen = host.observe().expect("observed");
+        let mut facts = host.facts().expect("facts");
         let wanted = |accel| spec(RawSpec { subnet: Some("192.168.237.0/24".into()), accel: Some(accel), ..RawSpec::default() });
         facts.qemu_version = "7.2.0".to_owned();
         let about = |accel| draft(&wanted(accel), &facts, &seen, None).1.iter().map(|refusal| refusal.about).collect::<Vec<_>>();
@@ -197,7 +198,8 @@ mod tests {
     #[test]
     fn missing_kvm_is_detected_without_an_image() {
         let host = FakeHost::new();
-        let (seen, facts) = (host.observe().expect("observed"), host.facts().expect("facts"));
+        let seen = host.observe().expect("observed");
+        let facts = host.facts().expect("facts");
         let facts = HostFacts { kvm_listed: false, qemu_version: "7.2.0".to_owned(), ..facts };
         let wanted = |accel| spec(RawSpec { subnet: Some("192.168.237.0/24".into()), accel: Some(accel), ..RawSpec::default() });
         let drafted = |accel, facts: &HostFacts| {
@@ -216,7 +218,8 @@ mod tests {
     #[test]
     fn an_image_in_an_inactive_pool_is_not_considered_missing() {
         let host = FakeHost::new();
-        let (facts, seen) = (host.facts().expect("facts"), host.observe().expect("observed"));
+        let facts = host.facts().expect("facts");
+        let seen = host.observe().expect("observed");
         let spec = spec(RawSpec { subnet: Some("192.168.237.0/24".into()), ..RawSpec::default() });
         let storage = ktcw_model::plan::plan(&spec, &draft(&spec, &facts, &seen, None).0).storage;
         let uploaded = || uploaded(&storage, &host.observe().expect("observed"));

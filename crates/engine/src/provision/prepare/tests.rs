@@ -12,16 +12,21 @@ use ktcw_model::plan::samples::plan as sample;
 
 /// The error of the preflight for a one-node cluster that is to be recreated. Nobody answers questions.
 async fn refusal(change: impl FnOnce(&mut Preparation<'_>)) -> OpError {
-    let (place, old, host) = (tempfile::tempdir().expect("a directory"), sample("ktcw", 1, 0, Accel::Tcg), FakeHost::new());
+    let place = tempfile::tempdir().expect("a directory");
+    let old = sample("ktcw", 1, 0, Accel::Tcg);
+    let host = FakeHost::new();
     let dir = samples::cluster_dir(&place.path().join("clusters"), &old);
-    let (owner, node) = (dir.owner(), &old.nodes[0]);
+    let owner = dir.owner();
+    let node = &old.nodes[0];
     host.ensure_pools(&old.storage, &owner).expect("pools");
     for disk in &node.domain.disks {
         host.ensure_blank(&old.storage, &disk.volume, 3 << 30, &owner).expect("a disk");
     }
     host.ensure_domain(&node.domain, &old.storage, &node.name, &owner).expect("a VM");
-    let (files, events) = (SettingsFiles::default(), &Events::discard());
-    let (request, lock) = (&crate::provision::request(&dir, &old.spec, &files, true), dir.lock("up").expect("the lock"));
+    let files = SettingsFiles::default();
+    let events = &Events::discard();
+    let request = &crate::provision::request(&dir, &old.spec, &files, true);
+    let lock = dir.lock("up").expect("the lock");
     let mut preparation = Preparation {
         env: &samples::env(place.path(), &old.cluster),
         request,

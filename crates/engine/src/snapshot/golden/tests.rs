@@ -115,7 +115,8 @@ fn the_shutdown_deletes_exactly_what_the_confirmation_lists() {
     std::fs::write(kept.dir.path().join("snapshots/earlier.json"), "{").expect("written");
     let lock = kept.dir.lock("lab start").expect("free");
     let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("there");
-    let (phase, begun) = (Phase::Open, Timestamp::now());
+    let phase = Phase::Open;
+    let begun = Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     kept.dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     let store = kept.dir.etcd_snapshot_file(&lock, "store").expect("a path");
@@ -160,10 +161,12 @@ impl Kept {
         let parent = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let plan = Arc::new(sample());
         let (dir, _) = ClusterDir::create(&parent.path().join("clusters"), &plan.spec, "up", Timestamp::now()).expect("made");
-        let (host, owner) = (Arc::new(FakeHost::new()), dir.owner());
+        let host = Arc::new(FakeHost::new());
+        let owner = dir.owner();
         host.ensure_pools(&plan.storage, &owner).expect("pools");
         host.ensure_network(&plan.network, &owner).expect("network");
-        let (storage, file) = (&plan.storage, std::path::Path::new("Cargo.toml"));
+        let storage = &plan.storage;
+        let file = std::path::Path::new("Cargo.toml");
         let images = [Some(&storage.base_volume), Some(&storage.kernel_volume), storage.initrd_volume.as_ref()];
         for volume in images.into_iter().flatten() {
             let raw = VolumeFormat::Raw;

@@ -21,7 +21,8 @@ fn the_cleanup_finishes_a_save_that_was_killed_after_its_record_was_complete() {
             lab.save("two", None).expect("saved");
         } else {
             // The snapshot's size, in one volume.
-            let (storage, owner) = (&lab.vms.plan.storage, &lab.vms.owner);
+            let storage = &lab.vms.plan.storage;
+            let owner = &lab.vms.owner;
             lab.host.ensure_content(storage, "memory", &[7; 4096], owner).expect("written");
         }
         lab.remove_incomplete().expect("tidied");
@@ -57,7 +58,8 @@ fn a_restore_is_refused_if_a_vm_was_recreated() {
     lab.save("one", None).expect("saved");
     lab.write(2);
     let worker = lab.vms.plan.workers().next().expect("planned").clone();
-    let (storage, owner) = (&lab.vms.plan.storage, &lab.vms.owner);
+    let storage = &lab.vms.plan.storage;
+    let owner = &lab.vms.owner;
     lab.host.remove_domain(&worker.domain.name, worker.domain.uuid, owner).expect("removed");
     let missing = |lab: &Lab| block_on(parts(&lab.vms)).expect("asked").missing(&name("one"));
     assert_eq!(missing(&lab), std::slice::from_ref(&worker.name), "a missing VM has no snapshot");

@@ -113,7 +113,8 @@ impl Lab {
     }
 
     fn write_data(&self, data: &[u8]) {
-        let (storage, owner) = (&self.vms.plan.storage, &self.vms.owner);
+        let storage = &self.vms.plan.storage;
+        let owner = &self.vms.owner;
         self.host.ensure_content(storage, self.etcd_disk(), data, owner).expect("given");
     }
 

@@ -79,7 +79,9 @@ impl Lab {
     fn made(place: &Path, host: FakeHost) -> Lab {
         let (dir, _) = ClusterDir::create(&place.join("clusters"), &sample(1).spec, "up", at(0)).expect("made");
         let lab = Lab::of(dir, host);
-        let (plan, host, owner) = (&lab.vms.plan, &lab.host, &lab.vms.owner);
+        let plan = &lab.vms.plan;
+        let host = &lab.host;
+        let owner = &lab.vms.owner;
         host.ensure_pools(&plan.storage, owner).expect("pools");
         host.ensure_network(&plan.network, owner).expect("network");
         let file = Path::new("Cargo.toml");
@@ -102,7 +104,8 @@ impl Lab {
     }
 
     fn of(dir: ClusterDir, host: FakeHost) -> Lab {
-        let (plan, host) = (sample(1), Arc::new(host));
+        let plan = sample(1);
+        let host = Arc::new(host);
         let owner = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
         Lab { vms: Vms { plan, host: host.clone(), owner }, host, dir, _parent: None }
     }

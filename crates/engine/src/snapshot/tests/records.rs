@@ -43,7 +43,8 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
 #[test]
 fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
     let whole = |text: &str| SnapshotRecord { state: State::Complete, ..record(text, None) };
-    let (golden, both) = ([whole("golden")], [whole("golden"), whole("one"), record("half", None)]);
+    let golden = [whole("golden")];
+    let both = [whole("golden"), whole("one"), record("half", None)];
     assert_eq!(invalidation_warning(&golden, Some("golden")), None);
     let warnings =
         [invalidation_warning(&golden, None), invalidation_warning(&both, Some("golden")), invalidation_warning(&both, None)];

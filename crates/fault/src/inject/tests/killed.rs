@@ -35,7 +35,8 @@ struct FakeProcess {
 
 impl FakeProcess {
     fn new(bench: &Bench, dies_at: usize) -> FakeProcess {
-        let (faults, armed) = (bench.faults.clone(), bench.armed.clone());
+        let faults = bench.faults.clone();
+        let armed = bench.armed.clone();
         FakeProcess { faults, armed, points: Mutex::new(0), dies_at, died: tokio::sync::Notify::new() }
     }
 
@@ -140,7 +141,8 @@ impl Injector for FakeProcess {
 
 /// The acts and journal records of a run, in order.
 async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog, script: &Script) {
-    let (repair, tidy) = (script.repair.clone(), script.tidy.clone());
+    let repair = script.repair.clone();
+    let tidy = script.tidy.clone();
     log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy, until: None }).expect("recorded");
     for act in &script.prepare {
         crate::inject::perform(etcd_cluster, process, act).await.expect("done");
@@ -201,7 +203,8 @@ impl Bench {
 
     /// Runs a drill that dies at point `at` (0: never). Returns the number of points passed.
     async fn run_until(&self, script: &Script, at: usize) -> usize {
-        let (process, log) = (FakeProcess::new(self, at), self.log());
+        let process = FakeProcess::new(self, at);
+        let log = self.log();
         tokio::select! {
             () = run(&self.etcd_cluster, &process, &log, script) => assert_eq!(at, 0, "it did not die"),
             () = process.died.notified() => assert_ne!(at, 0),
@@ -225,7 +228,10 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
     let plan = ha3();
     let etcd_cluster = etcd_cluster(&plan);
     let members: Vec<NodeName> = plan.controllers().map(|node| node.name.clone()).collect();
-    let (mut drills, mut acts, mut records, mut repairs) = (0, 0, 0, 0);
+    let mut drills = 0;
+    let mut acts = 0;
+    let mut records = 0;
+    let mut repairs = 0;
     for drill in built_in().expect("the catalogue") {
         let script = script(&drill.fault, &members[..2], &members, &etcd_cluster.environment.timing, "/snapshot");
         if !only_on_vms(&script) {
@@ -252,7 +258,8 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
         for number in 1..=4 {
             let about = format!("{} interrupted at record {number}", drill.name);
             let bench = Bench::new(&etcd_cluster);
-            let (process, log) = (FakeProcess::new(&bench, 0), bench.log());
+            let process = FakeProcess::new(&bench, 0);
+            let log = bench.log();
             failpoint::unwind_at(number);
             let ended = AssertUnwindSafe(run(&bench.etcd_cluster, &process, &log, &script)).catch_unwind().await;
             failpoint::unwind_at(0);
@@ -266,7 +273,8 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
         for at in 1.. {
             let bench = Bench::new(&etcd_cluster);
             bench.run_until(&script, in_force).await;
-            let (process, log) = (FakeProcess::new(&bench, at), bench.log());
+            let process = FakeProcess::new(&bench, at);
+            let log = bench.log();
             let cut = tokio::select! {
                 repaired = repair(&bench.etcd_cluster, &process, &log) => repaired.is_err(),
                 () = process.died.notified() => true,

@@ -10,7 +10,8 @@ async fn power_on_waits_for_an_abandoned_power_off() {
     let node = NodeName::controller(1);
     let domain = vms.plan.node(&node).expect("planned").domain.name.clone();
     let (release, stopped) = std::sync::mpsc::channel::<()>();
-    let (stopped, begun) = (Mutex::new(stopped), Arc::new(tokio::sync::Notify::new()));
+    let stopped = Mutex::new(stopped);
+    let begun = Arc::new(tokio::sync::Notify::new());
     let tell = begun.clone();
     let slow = FakeHost::from_json(
         Some(&before.to_json()),
@@ -23,7 +24,8 @@ async fn power_on_waits_for_an_abandoned_power_off() {
     );
     let host = Arc::new(slow.expect("the same state"));
     let vms = Vms { host: host.clone(), ..vms };
-    let (off, on) = (Act::CutPower { nodes: vec![node.clone()] }, Act::PowerOn { node });
+    let off = Act::CutPower { nodes: vec![node.clone()] };
+    let on = Act::PowerOn { node };
     tokio::select! {
         _ = vms.perform(&off) => panic!("the call is blocked"),
         () = begun.notified() => (),

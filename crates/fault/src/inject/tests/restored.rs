@@ -27,7 +27,8 @@ async fn restore_timeouts_grow_with_the_snapshot() {
         Reply::ok("")
     });
     let (vms, _) = vms(guests);
-    let (plain, dir) = (u64::from(vms.plan.timers.probe_deadline_s), tempfile::tempdir().expect("dir"));
+    let plain = u64::from(vms.plan.timers.probe_deadline_s);
+    let dir = tempfile::tempdir().expect("dir");
     let snapshot = dir.path().join("snapshot.db");
     std::fs::write(&snapshot, vec![0; 8 << 20]).expect("written");
     let act = Act::RestoreData { nodes: vec![NodeName::controller(0)], snapshot: snapshot.display().to_string() };

@@ -55,7 +55,9 @@ fn dir() -> PathBuf {
 #[ignore = "only as a child of the test above"]
 async fn child_serves() {
     let server = Server::start().await;
-    let (addr, host_key, client_key) = (server.addr, server.host_key.clone(), server.client_key.expose().to_owned());
+    let addr = server.addr;
+    let host_key = server.host_key.clone();
+    let client_key = server.client_key.expose().to_owned();
     let text = serde_json::to_string(&ServerInfo { addr, host_key, client_key }).expect("JSON");
     ktcw_state::files::write_atomic(&info_file(&dir()), text.as_bytes(), 0o600).expect("written");
     tokio::time::sleep(Duration::from_secs(600)).await;

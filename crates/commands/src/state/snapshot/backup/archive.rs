@@ -137,7 +137,8 @@ mod tests {
     /// A backup with one file that spans several encrypted blocks.
     fn backup(path: &str) -> (NamedTempFile, Manifest) {
         let plan = samples::plan("lab", 1, 1, samples::kvm());
-        let (name, taken) = (Name::parse("imported").unwrap(), jiff::Timestamp::UNIX_EPOCH);
+        let name = Name::parse("imported").unwrap();
+        let taken = jiff::Timestamp::UNIX_EPOCH;
         let etcd = EtcdSnapshot {
             name,
             note: None,
@@ -149,7 +150,8 @@ mod tests {
             encryption: None,
         };
         let manifest = Manifest { spec: plan.spec, resolved: plan.resolved, etcd, images: Vec::new() };
-        let (output, mut content) = (NamedTempFile::new().unwrap(), tempfile::tempfile().unwrap());
+        let output = NamedTempFile::new().unwrap();
+        let mut content = tempfile::tempfile().unwrap();
         content.write_all(&b"private".repeat(30_000)).unwrap();
         write(output.as_file(), &Secret::new("sesame"), &manifest, vec![(path.into(), content)]).unwrap();
         (output, manifest)

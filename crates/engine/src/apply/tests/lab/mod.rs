@@ -152,7 +152,8 @@ impl Lab {
     /// after each change.
     pub(crate) fn kept(plan: &Arc<Plan>, dir: &Path) -> Arc<Lab> {
         let file = dir.join(HOST);
-        let (saved, host) = (file.exists(), crash::persistent_host(&file));
+        let saved = file.exists();
+        let host = crash::persistent_host(&file);
         if !saved {
             return Lab::on(plan, host, Some(dir.to_owned()));
         }
@@ -201,7 +202,8 @@ impl Lab {
         host.ensure_domain(&other.nodes[0].domain, &other.storage, &other.nodes[0].name, &theirs).expect("made");
         let vms = plan.nodes.iter().map(|node| (node.name.clone(), Vm { ahead_s: -0.7, ..Vm::default() }));
         let inside = Inside { vms: vms.collect(), ..Inside::default() };
-        let (host, keyring) = (Arc::new(host), Mutex::default());
+        let host = Arc::new(host);
+        let keyring = Mutex::default();
         let lab = Lab { host, plan: plan.clone(), owner: owner(plan), inside: Mutex::new(inside), keyring, kept };
         lab.keep(&lab.lock());
         if let Some(dir) = &lab.kept {
@@ -234,7 +236,8 @@ impl Lab {
         let lab = self.clone();
         let mut guests = FakeGuests::new().with("", move |node, cmd| lab.answer(node, cmd));
         if let Some(at) = lost {
-            let (node, reason) = (NodeName::controller(0), "Keepalive timeout".to_owned());
+            let node = NodeName::controller(0);
+            let reason = "Keepalive timeout".to_owned();
             guests = guests.fail_at(at, GuestError::Lost { node, command: "any".to_owned(), reason });
         }
         let guests = Arc::new(guests);

@@ -147,7 +147,9 @@ fn alarms_are_unknown_only_if_no_member_answers() {
     };
     let refuses = |node: &mut NodeFacts| node.etcd = Some(Err("refused".into()));
     let silent = |node: &mut NodeFacts| *node = NodeFacts { silent: Some("no SSH".into()), ..NodeFacts::default() };
-    let (answer, etcd, not_known) = (("answer", Severity::Fail), ("etcd", Severity::Fail), ("alarms", Severity::Warn));
+    let answer = ("answer", Severity::Fail);
+    let etcd = ("etcd", Severity::Fail);
+    let not_known = ("alarms", Severity::Warn);
     let alone = sample();
     assert_eq!(with(&alone, 1, refuses), [etcd, not_known]);
     assert_eq!(with(&alone, 1, silent), [answer, not_known]);
