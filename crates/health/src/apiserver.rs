@@ -3,7 +3,7 @@
 //! cannot reach it, the checks of those nodes fail.
 
 use super::https::Replies;
-use super::report::{Check, Finding, Group, count, list};
+use super::report::{Finding, Group, HealthCheck, count, list};
 use super::requests::{MATRIX, VIP};
 use super::{hint, script};
 use crate::observed::Observed;
@@ -21,7 +21,7 @@ struct Row<'a> {
 }
 
 /// Checks the readiness of each API server and of the VIP, then what each node reaches, and finally which node has the VIP.
-pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     // Only nodes with the CA certificate can verify TLS.
     let probers = plan.nodes.iter().filter(|node| script::ca_file(node, Ca::Kubernetes).is_some());
     let rows: Vec<Row> = probers.map(|node| Row { node, replies: seen.answers(&node.name, MATRIX) }).collect();

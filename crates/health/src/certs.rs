@@ -1,7 +1,7 @@
 //! Checks the certificates on the nodes, in files and kubeconfigs: each planned one is present and valid, and every node has the
 //! cluster's CA certificates. Does not read private keys.
 
-use super::report::{Check, Finding, Group, list};
+use super::report::{Finding, Group, HealthCheck, list};
 use super::{hint, script};
 use crate::observed::Observed;
 use crate::vms::by_path;
@@ -42,7 +42,7 @@ struct StoredCertificate {
 }
 
 /// Checks the certificates of each node, and then that all nodes have the cluster's CA certificates.
-pub(crate) fn judge(plan: &Plan, seen: &Observed, trust: Trust<'_>) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed, trust: Trust<'_>) -> Vec<HealthCheck> {
     let found: Vec<(&NodePlan, Result<PublicFiles, String>)> =
         plan.nodes.iter().map(|node| (node, read_public_files(plan, node, seen))).collect();
     let mut checks = Vec::new();

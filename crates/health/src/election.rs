@@ -3,7 +3,7 @@
 
 use super::hint;
 use super::https::{Replies, Reply, read};
-use super::report::{Check, Finding, Group, list};
+use super::report::{Finding, Group, HealthCheck, list};
 use super::requests::API;
 use crate::observed::Observed;
 use jiff::Timestamp;
@@ -62,7 +62,7 @@ pub(crate) fn are_renewed(replies: &Replies, since: Timestamp) -> bool {
     ELECTIONS.iter().all(|name| read_spec(replies, name).is_ok_and(|spec| spec.renew_time >= since))
 }
 
-pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     ELECTIONS
         .iter()
         .map(|name| judge_election(plan, seen, name).into_check(Group::LeaderElection, format!("lease.{name}"), None))

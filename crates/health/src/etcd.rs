@@ -2,7 +2,7 @@
 
 use super::hint;
 use super::https::{BatchReply, Replies, read};
-use super::report::{Check, Finding, Group, list};
+use super::report::{Finding, Group, HealthCheck, list};
 use super::requests::{self, ETCD, ETCD_WRITE};
 use crate::observed::Observed;
 use ktcw_adapters::etcd::json::{HashAnswer, Header, MembersAnswer, StatusAnswer, number};
@@ -183,7 +183,7 @@ impl MemberAnswers<'_> {
 }
 
 /// Returns the checks of etcd in display order. Each member has its own checks for its status, a write and a read.
-pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     let members: Vec<MemberAnswers> = plan.controllers().map(|node| read_answers(node, seen)).collect();
     let names = member_names(&members);
     let mut checks = Vec::new();

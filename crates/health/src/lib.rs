@@ -28,7 +28,7 @@ pub use ktcw_adapters::ssh::clock::Clock;
 pub use members::{ObservedMember, members};
 pub(crate) use observe::observe;
 pub use observed::{Observed, Since};
-pub use report::{Check, Group, Report};
+pub use report::{Group, HealthCheck, HealthReport};
 
 use ktcw_adapters::ssh::Guest;
 use ktcw_model::cluster_time;
@@ -45,10 +45,10 @@ pub async fn verify(
     since: Since,
     trust: certs::Trust<'_>,
     on: &Events,
-) -> Report {
+) -> HealthReport {
     let start = cluster_time::Instant::now();
     let seen = observe(plan, guest, web, clock, since).await;
-    let report = Report {
+    let report = HealthReport {
         cluster: plan.cluster.to_string(),
         checks: judge(plan, &seen, trust),
         elapsed: cluster_time::to_host(start.elapsed()),
@@ -65,7 +65,7 @@ pub async fn verify(
 }
 
 /// Evaluates all checks.
-pub fn judge(plan: &Plan, seen: &Observed, trust: certs::Trust<'_>) -> Vec<Check> {
+pub fn judge(plan: &Plan, seen: &Observed, trust: certs::Trust<'_>) -> Vec<HealthCheck> {
     let mut checks = vms::judge(plan, seen);
     checks.extend(etcd::judge(plan, seen));
     checks.extend(apiserver::judge(plan, seen));

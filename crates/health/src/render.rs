@@ -1,6 +1,6 @@
 //! Formats a report as text or JSON.
 
-use super::report::{Check, Group, Report};
+use super::report::{Group, HealthCheck, HealthReport};
 use anstyle::{AnsiColor, Style};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
@@ -17,7 +17,7 @@ pub struct Show {
 }
 
 /// The report as one indented JSON object with a final newline.
-pub fn json(report: &Report) -> String {
+pub fn json(report: &HealthReport) -> String {
     // A report consists of text, numbers and enums, which always serialize.
     let mut text = serde_json::to_string_pretty(report).unwrap_or_default();
     text.push('\n');
@@ -25,12 +25,12 @@ pub fn json(report: &Report) -> String {
 }
 
 /// The table with terminal colours. The caller removes them if the output is not a terminal.
-pub fn table(report: &Report) -> String {
+pub fn table(report: &HealthReport) -> String {
     text(report, Show { all: false, colour: true })
 }
 
 /// A table by group. Nodes that passed the same check share a line. Checks that did not pass, or passed with a hint, have their own.
-pub fn text(report: &Report, show: Show) -> String {
+pub fn text(report: &HealthReport, show: Show) -> String {
     let rows = rows(&report.checks, show);
     let id_width = rows.iter().map(|row| row.id.chars().count()).max().unwrap_or(0);
     let nodes_width = rows.iter().map(|row| row.nodes.chars().count()).max().unwrap_or(0);
@@ -58,7 +58,7 @@ pub fn text(report: &Report, show: Show) -> String {
 }
 
 /// Counts the checks by verdict, as in `1 failed, 96 passed`.
-fn totals(report: &Report) -> String {
+fn totals(report: &HealthReport) -> String {
     let mut totals = Vec::new();
     for (verdict, word) in [(Verdict::Fail, "failed"), (Verdict::Unknown, "unknown"), (Verdict::Pass, "passed")] {
         let count = report.count(verdict);
@@ -72,7 +72,7 @@ fn totals(report: &Report) -> String {
 /// One line of the table, which stands for one or more checks.
 struct Row<'a> {
     /// The first of those checks supplies the verdict, the evidence and the hint.
-    first: &'a Check,
+    first: &'a HealthCheck,
     id: Cow<'a, str>,
     nodes: String,
     summary: Cow<'a, str>,
@@ -83,12 +83,12 @@ const MIN_SAME_REASON: usize = 3;
 
 /// Arranges the checks in rows. Unless `show.all` is set, plain passes of the same check share a row, and so do many checks of one
 /// node that are unknown for the same reason.
-fn rows(checks: &[Check], show: Show) -> Vec<Row<'_>> {
+fn rows(checks: &[HealthCheck], show: Show) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     let mut shown_reasons: Vec<(&Option<NodeName>, &str)> = Vec::new();
     for (group, id) in ids_in_display_order(checks) {
         let with_this_id = checks.iter().filter(|check| check.group == group && check.id == id);
-        let (plain_passes, others): (Vec<&Check>, Vec<&Check>) =
+        let (plain_passes, others): (Vec<&HealthCheck>, Vec<&HealthCheck>) =
             with_this_id.partition(|check| check.verdict == Verdict::Pass && check.hint.is_none() && !show.all);
         rows.extend(shared_row(&plain_passes));
         for check in others {
@@ -106,7 +106,7 @@ fn rows(checks: &[Check], show: Show) -> Vec<Row<'_>> {
 }
 
 /// The distinct IDs, in the order of their groups, and then of their first appearance.
-fn ids_in_display_order(checks: &[Check]) -> Vec<(Group, &str)> {
+fn ids_in_display_order(checks: &[HealthCheck]) -> Vec<(Group, &str)> {
     let mut ids: Vec<(Group, &str)> = Vec::new();
     for check in checks {
         if !ids.contains(&(check.group, check.id.as_str())) {
@@ -118,7 +118,7 @@ fn ids_in_display_order(checks: &[Check]) -> Vec<(Group, &str)> {
 }
 
 /// One row for the passes of the same check. If their summaries differ in details, it shows the first one with its node.
-fn shared_row<'a>(passes: &[&'a Check]) -> Option<Row<'a>> {
+fn shared_row<'a>(passes: &[&'a HealthCheck]) -> Option<Row<'a>> {
     let first = *passes.first()?;
     if passes.iter().all(|check| check.summary == first.summary) {
         return Some(row(passes, &first.id, &first.summary));
@@ -127,12 +127,12 @@ fn shared_row<'a>(passes: &[&'a Check]) -> Option<Row<'a>> {
     Some(row(passes, &first.id, format!("{node}: {}; …", first.summary)))
 }
 
-fn row<'a>(checks: &[&'a Check], id: impl Into<Cow<'a, str>>, summary: impl Into<Cow<'a, str>>) -> Row<'a> {
+fn row<'a>(checks: &[&'a HealthCheck], id: impl Into<Cow<'a, str>>, summary: impl Into<Cow<'a, str>>) -> Row<'a> {
     Row { first: checks[0], id: id.into(), nodes: node_ranges(checks), summary: summary.into() }
 }
 
 /// If `check` is an unknown check of a node, counts the checks of that node that are unknown for the same reason. Otherwise returns 0.
-fn count_with_same_reason(checks: &[Check], check: &Check) -> usize {
+fn count_with_same_reason(checks: &[HealthCheck], check: &HealthCheck) -> usize {
     if check.verdict != Verdict::Unknown || check.node.is_none() {
         return 0;
     }
@@ -143,7 +143,7 @@ fn count_with_same_reason(checks: &[Check], check: &Check) -> usize {
 }
 
 /// Lists the nodes of the checks, with consecutive ones as a range: `controller-0…2, worker-0`.
-fn node_ranges(checks: &[&Check]) -> String {
+fn node_ranges(checks: &[&HealthCheck]) -> String {
     let nodes: Vec<&NodeName> = checks.iter().filter_map(|check| check.node.as_ref()).collect();
     let mut runs: Vec<(NodeName, u8)> = Vec::new();
     for node in nodes {

@@ -41,7 +41,8 @@ impl fmt::Display for Group {
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Check {
+#[schemars(rename = "Check")]
+pub struct HealthCheck {
     /// Stable name, such as `etcd.members`; the same on every node.
     pub id: String,
     /// The heading under which the check is shown.
@@ -63,18 +64,19 @@ pub struct Check {
 
 /// All checks of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Report {
+#[schemars(rename = "Report")]
+pub struct HealthReport {
     /// The name of the checked cluster.
     pub cluster: String,
     /// Every check of the run, including those that passed.
-    pub checks: Vec<Check>,
+    pub checks: Vec<HealthCheck>,
     /// How long the run took, in milliseconds.
     #[serde(rename = "elapsed_ms", with = "millis")]
     #[schemars(with = "u64")]
     pub elapsed: Duration,
 }
 
-impl Report {
+impl HealthReport {
     /// Returns `Fail` if any check failed, and `Pass` only if there are checks and all of them passed.
     pub fn verdict(&self) -> Verdict {
         verdict_of(self.checks.iter().map(|check| check.verdict))
@@ -84,7 +86,7 @@ impl Report {
         self.checks.iter().filter(|check| check.verdict == verdict).count()
     }
     /// The checks that did not pass, in display order.
-    pub fn problems(&self) -> impl Iterator<Item = &Check> {
+    pub fn problems(&self) -> impl Iterator<Item = &HealthCheck> {
         self.checks.iter().filter(|check| check.verdict != Verdict::Pass)
     }
     /// Whether the only problem is that some units have not run for long enough since a restart. A later run can then decide.
@@ -178,8 +180,8 @@ impl Finding {
         }
         self
     }
-    pub(crate) fn into_check(self, group: Group, id: impl Into<String>, node: Option<&NodeName>) -> Check {
-        Check {
+    pub(crate) fn into_check(self, group: Group, id: impl Into<String>, node: Option<&NodeName>) -> HealthCheck {
+        HealthCheck {
             id: id.into(),
             group,
             node: node.cloned(),
@@ -231,7 +233,7 @@ mod tests {
     fn a_run_is_too_early_only_if_it_has_no_other_problem() {
         let is_too_early = |findings: &[Finding]| {
             let checks = findings.iter().map(|finding| finding.clone().into_check(Group::Vms, "unit.etcd", None)).collect();
-            Report { cluster: "ktcw".to_owned(), checks, elapsed: Duration::ZERO }.is_too_early()
+            HealthReport { cluster: "ktcw".to_owned(), checks, elapsed: Duration::ZERO }.is_too_early()
         };
         let restarted = Finding::too_early("restarted 6 s ago");
         assert!(is_too_early(&[restarted.clone(), Finding::pass("active")]));
@@ -253,9 +255,9 @@ mod tests {
             "etcd.members",
             Some(&NodeName::controller(1)),
         );
-        let report = Report { cluster: "ktcw".to_owned(), checks: vec![check], elapsed: Duration::from_millis(1234) };
+        let report = HealthReport { cluster: "ktcw".to_owned(), checks: vec![check], elapsed: Duration::from_millis(1234) };
         let text = serde_json::to_string(&report).expect("serialises");
         assert!(text.contains(r#""elapsed_ms":1234"#) && text.contains(r#""verdict":"fail""#), "{text}");
-        assert_eq!(serde_json::from_str::<Report>(&text).expect("parses back"), report);
+        assert_eq!(serde_json::from_str::<HealthReport>(&text).expect("parses back"), report);
     }
 }

@@ -7,7 +7,7 @@ mod tls;
 
 use super::certs::{Trust, TrustProblem};
 use super::render::{self, Show};
-use super::{BatchReply, Exec, ExecResult, NodeHttp, Replies, Reply, Report, RequestBatch, Since, verify};
+use super::{BatchReply, Exec, ExecResult, HealthReport, NodeHttp, Replies, Reply, RequestBatch, Since, verify};
 use crate::vms::{self, may_be_crash_looping};
 use changes::{MEMBER_2, down, no_systemd, restarted, unreachable};
 use futures::future::BoxFuture;
@@ -164,7 +164,7 @@ impl Cluster {
         self.units.get_mut(&node(on)).expect(on).as_mut().expect("an answer").get_mut(name).expect(name)
     }
 
-    async fn report(&self) -> Report {
+    async fn report(&self) -> HealthReport {
         let now = self.now;
         let good = |_: &CertPlan, pem: &str, ca: &str| {
             if pem.contains("EXPIRED") {
@@ -180,7 +180,7 @@ impl Cluster {
     /// The checks that did not pass: `fail etcd.members`, `unknown clock.offset worker-0`, …
     async fn problems(&self) -> Vec<String> {
         let report = self.report().await;
-        let shown = |check: &super::Check| {
+        let shown = |check: &super::HealthCheck| {
             let node = check.node.as_ref().map(|node| format!(" {node}")).unwrap_or_default();
             let hint = check.hint.as_deref().unwrap_or_default();
             assert!(hint.starts_with("ktcw-vm "), "no hint: {check:?}");
@@ -303,7 +303,7 @@ fn worker_of(path: &str) -> &'static str {
 }
 
 /// Replaces the numbers that change from run to run, or when a file is added to the plan.
-fn normalize(report: &Report, text: &str) -> String {
+fn normalize(report: &HealthReport, text: &str) -> String {
     let files = |line: &str| {
         line.split(' ').map(|word| if word.parse::<u32>().is_ok() { "N" } else { word }).collect::<Vec<_>>().join(" ")
     };
@@ -412,7 +412,8 @@ async fn each_change_affects_exactly_the_expected_checks() {
 #[tokio::test(start_paused = true)]
 async fn truncated_probe_output_makes_checks_unknown() {
     let healthy = Cluster::healthy();
-    let ids = |report: &Report| report.checks.iter().map(|check| (check.id.clone(), check.node.clone())).collect::<Vec<_>>();
+    let ids =
+        |report: &HealthReport| report.checks.iter().map(|check| (check.id.clone(), check.node.clone())).collect::<Vec<_>>();
     let all = ids(&healthy.report().await);
     let text = healthy.framed("controller-1 probe");
     for end in (0..text.len()).step_by(401) {
@@ -508,9 +509,9 @@ async fn failures_are_shown_with_evidence_and_a_hint() {
     let report = cluster.report().await;
     insta::assert_snapshot!("failures", normalize(&report, &render::text(&report, Show::default())));
     assert!(render::text(&report, Show { all: true, colour: true }).contains("\u{1b}[31mfail"));
-    let json: Report = serde_json::from_str(&render::json(&report)).expect("parses back");
+    let json: HealthReport = serde_json::from_str(&render::json(&report)).expect("parses back");
     assert_eq!(json.checks, report.checks);
-    let schema = serde_json::to_string(&schemars::schema_for!(Report)).expect("a schema");
+    let schema = serde_json::to_string(&schemars::schema_for!(HealthReport)).expect("a schema");
     assert!(schema.contains("elapsed_ms") && schema.contains("unknown"), "{schema}");
 }
 

@@ -1,7 +1,7 @@
 //! Checks each node on its own: SSH host key, boot, systemd units, clock, and file permissions.
 
 use super::hint;
-use super::report::{Check, Finding, Group, Report, count, list};
+use super::report::{Finding, Group, HealthCheck, HealthReport, count, list};
 use super::sections::Sections;
 use crate::observed::{BOOTED, Observed, ObservedNode, SshLink, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
@@ -24,7 +24,7 @@ const RESTORE_SLACK_S: f64 = 5.0;
 /// `drivers/char/random.c`.
 const RESEED_INTERVAL_S: f64 = 120.0;
 
-pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     for node in &plan.nodes {
         let Some(observed) = seen.nodes.get(&node.name) else { continue };
@@ -36,7 +36,7 @@ pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
 
 /// Checks a node's operating system. A check whose data is missing is unknown. `restored` is the time of a recent restore from a memory
 /// image, after which the kernel must have reseeded its random numbers.
-fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Option<Timestamp>) -> Vec<Check> {
+fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Option<Timestamp>) -> Vec<HealthCheck> {
     let probe = seen.probe.as_ref().map_err(Clone::clone);
     let units = seen.units.as_ref().map_err(Clone::clone);
     let unknown = |why: String| Finding::unknown(why).hint(hint(plan, &format!("ssh {}", node.name)));
@@ -69,7 +69,7 @@ fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Op
 }
 
 /// Checks each systemd unit that the plan has for a node.
-fn unit_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> Vec<Check> {
+fn unit_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> Vec<HealthCheck> {
     let uptime_s = seen.probe.as_ref().map_err(Clone::clone).and_then(uptime);
     let mut checks = Vec::new();
     for name in &node.units {
@@ -107,7 +107,7 @@ pub fn explain_state(plan: &Plan, state: DomainState) -> Option<(&'static str, S
 
 /// Replaces the SSH error of unreachable nodes with the VM state from libvirt, if that explains it: a VM that is off or paused
 /// is not a network problem.
-pub fn explain_unreachable(report: &mut Report, plan: &Plan, states: &BTreeMap<NodeName, DomainState>) {
+pub fn explain_unreachable(report: &mut HealthReport, plan: &Plan, states: &BTreeMap<NodeName, DomainState>) {
     for check in report.checks.iter_mut().filter(|check| check.id == "ssh.reachable" && check.verdict == Verdict::Fail) {
         let state = check.node.as_ref().and_then(|node| states.get(node));
         let Some((why, next)) = state.and_then(|state| explain_state(plan, *state)) else { continue };

@@ -3,7 +3,7 @@
 
 use super::hint;
 use super::https::{BatchReply, Replies, Reply, body, read};
-use super::report::{Check, Finding, Group, count, list};
+use super::report::{Finding, Group, HealthCheck, count, list};
 use super::requests::{API, LOG, NAMESPACE, PAGE, WITNESS, WITNESS_NAME, apiservers_reach_pods, request_name};
 use crate::https::exec::ExecResult;
 use crate::observed::Observed;
@@ -226,7 +226,7 @@ fn is_running(pod: &Pod) -> bool {
 
 /// Checks the Node and the smoke-test pod of each worker, then that there are no other Nodes, and finally the optional add-ons.
 /// While all Nodes wait for a pod network of the user's own, a single passing check says so instead.
-pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
+pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     let workers: Vec<&NodePlan> = plan.kubelets().collect();
     if workers.is_empty() {
@@ -238,7 +238,7 @@ pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     {
         let finding = Finding::pass("all Nodes wait for a pod network (--cni none), so pods and add-ons were not checked");
         let hint = Some(format!("install a CNI plugin for {}", plan.network.pod_cidr));
-        return vec![Check { hint, ..finding.into_check(Group::Workers, "workers.cni", None) }];
+        return vec![HealthCheck { hint, ..finding.into_check(Group::Workers, "workers.cni", None) }];
     }
     let pods = first_answer::<Items<Pod>>(plan, seen, "pods");
     for worker in &workers {
@@ -404,7 +404,7 @@ fn node_of_tests(ran: &ExecResult) -> Option<String> {
 
 /// Checks a worker's smoke-test pod: its log, `exec`, the route from the API server, and what the pod reaches itself.
 /// All of these are unknown if the worker has no such pod.
-fn pod_checks(plan: &Plan, worker: &NodePlan, workers: &[&NodePlan], seen: &Observed) -> Vec<Check> {
+fn pod_checks(plan: &Plan, worker: &NodePlan, workers: &[&NodePlan], seen: &Observed) -> Vec<HealthCheck> {
     let pod = seen.pods.get(&worker.name).ok_or_else(|| "no running smoke-test pod: see pods.witness".to_owned());
     let pod_name = pod.as_ref().map_or(WITNESS, |pod| &pod.pod);
     let replies = pod.clone().and_then(|pod| pod.log.as_ref().map_err(Clone::clone));

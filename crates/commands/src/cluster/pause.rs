@@ -12,7 +12,7 @@ use ktcw_engine::power::state::{ClusterPower, Power, word};
 use ktcw_engine::power::{self, Shift};
 use ktcw_engine::preflight::resolve::dilation;
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
-use ktcw_health::{Report, Since};
+use ktcw_health::{HealthReport, Since};
 use ktcw_model::event::Events;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::Accel;
@@ -80,7 +80,7 @@ pub struct Resumed {
     /// The correction of each clock that was checked, or why it failed.
     pub clocks: Vec<(NodeName, Result<Shift, String>)>,
     /// The health checks. `None`: they were not requested, some VMs do not run, or nothing had to be done.
-    pub report: Option<Report>,
+    pub report: Option<HealthReport>,
     /// The state of all VMs afterwards.
     pub vms: ClusterPower,
 }

@@ -17,7 +17,7 @@ use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::{apply, power};
 use ktcw_health::vms::explain_unreachable;
-use ktcw_health::{Check, Group, Report};
+use ktcw_health::{Group, HealthCheck, HealthReport};
 use ktcw_model::event::Verdict;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::Plan;
@@ -36,7 +36,7 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// # Errors
 /// Only if the cluster [cannot be opened](crate#errors), or its journal or lab records cannot be read. `Ok` does not mean healthy: the
 /// report has the verdict.
-pub async fn verify(env: &Env) -> Result<Report, OpError> {
+pub async fn verify(env: &Env) -> Result<HealthReport, OpError> {
     let observer = Observer::open(env)?;
     let begin = host_time::now();
     let mut report = check_once(&observer, begin).await?;
@@ -57,7 +57,7 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
 
 /// Runs all checks once. The report's duration counts from `begin`, so that it includes earlier runs and the wait between them.
 /// If a check does not pass, problems of the host's network come first, because they may be the cause.
-async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Report, OpError> {
+async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<HealthReport, OpError> {
     let session = &observer.session;
     let cluster = &session.plan.cluster;
     let mut checks = interrupted_operations(session)?;
@@ -91,15 +91,16 @@ async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<Re
         checks.splice(0..0, conflict.map(|conflict| host_check("host.route", conflict.message, Some(conflict.hint))));
         checks.splice(0..0, routes::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     }
-    Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
+    Ok(HealthReport { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }
 
 /// Checks that nobody has edited the files on the nodes, and that the cluster's directory has their encryption keys.
-async fn file_checks(observer: &Observer) -> Vec<Check> {
+async fn file_checks(observer: &Observer) -> Vec<HealthCheck> {
     let Session { plan, keyring, .. } = &observer.session;
     let guests = &*observer.guests;
     let (edited, keys) = join(apply::edited_files(plan, guests, keyring), NodeKeys::read(plan, guests, |_| true)).await;
-    let mut checks: Vec<Check> = edited.into_iter().map(|(node, files)| files_as_planned(node, &files, &plan.cluster)).collect();
+    let mut checks: Vec<HealthCheck> =
+        edited.into_iter().map(|(node, files)| files_as_planned(node, &files, &plan.cluster)).collect();
     checks.extend((!keys.is_empty()).then(|| keys_are_stored(keys.ensure_stored(plan, keyring))));
     checks
 }
@@ -117,8 +118,8 @@ async fn unlabelled_nodes(api: &Api, plan: &Plan) -> Vec<addon_warnings::Warning
 }
 
 /// Turns warnings into checks that are shown, but pass.
-fn notices(id: &str, warnings: Vec<addon_warnings::Warning>) -> impl Iterator<Item = Check> {
-    warnings.into_iter().map(move |warning| Check {
+fn notices(id: &str, warnings: Vec<addon_warnings::Warning>) -> impl Iterator<Item = HealthCheck> {
+    warnings.into_iter().map(move |warning| HealthCheck {
         group: Group::Workers,
         verdict: Verdict::Pass,
         ..host_check(id, warning.summary, Some(warning.hint))
@@ -127,7 +128,7 @@ fn notices(id: &str, warnings: Vec<addon_warnings::Warning>) -> impl Iterator<It
 
 /// Answers of the VMs, or only libvirt's if no VM runs.
 enum Answers {
-    Vms(Report, Option<Power>),
+    Vms(HealthReport, Option<Power>),
     NoneRunning(Power),
 }
 
@@ -147,30 +148,31 @@ async fn collect_answers(observer: &Observer) -> Result<Answers, OpError> {
 }
 
 /// Fails if somebody has edited files on a node, because the next change of settings would overwrite them.
-fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &ClusterName) -> Check {
+fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &ClusterName) -> HealthCheck {
     let id = "files.planned";
     let Some(first) = edited.first() else {
         let summary = "all configuration files are as planned".to_owned();
-        return Check { node: Some(node), verdict: Verdict::Pass, ..host_check(id, summary, None) };
+        return HealthCheck { node: Some(node), verdict: Verdict::Pass, ..host_check(id, summary, None) };
     };
     let paths: Vec<&str> = edited.iter().map(String::as_str).collect();
     let hint =
         format!("to see the planned file: ktcw-vm plan -c {cluster} --show {node}:{first}; to change it for good: --config");
-    Check { node: Some(node), ..host_check(id, format!("edited on the node: {}", paths.join(", ")), Some(hint)) }
+    HealthCheck { node: Some(node), ..host_check(id, format!("edited on the node: {}", paths.join(", ")), Some(hint)) }
 }
 
-fn keys_are_stored(result: Result<(), OpError>) -> Check {
+fn keys_are_stored(result: Result<(), OpError>) -> HealthCheck {
     let id = "files.encryption";
     match result {
-        Ok(()) => {
-            Check { verdict: Verdict::Pass, ..host_check(id, "the cluster's directory has the nodes' keys".to_owned(), None) }
-        }
+        Ok(()) => HealthCheck {
+            verdict: Verdict::Pass,
+            ..host_check(id, "the cluster's directory has the nodes' keys".to_owned(), None)
+        },
         Err(error) => host_check(id, error.message, error.hint),
     }
 }
 
 /// A failed check for each host that has nodes and does not answer, even if its VMs do.
-fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
+fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<HealthCheck> {
     let unknown = plan.nodes.iter().filter(|node| power.get(&node.name) == Some(DomainState::Unknown));
     let hosts: BTreeSet<_> = unknown.filter_map(|node| node.domain.host.as_ref()).collect();
     hosts
@@ -180,8 +182,8 @@ fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
 }
 
 /// A failed check that belongs to no node.
-fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
-    Check {
+fn host_check(id: &str, summary: String, hint: Option<String>) -> HealthCheck {
+    HealthCheck {
         id: id.to_owned(),
         group: Group::Vms,
         node: None,
@@ -194,7 +196,7 @@ fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
 }
 
 /// Failed checks for an interrupted restore or `stop`, because these explain other failures.
-fn interrupted_operations(session: &Session) -> Result<Vec<Check>, OpError> {
+fn interrupted_operations(session: &Session) -> Result<Vec<HealthCheck>, OpError> {
     let history = session.dir.history()?;
     let cluster = session.plan.cluster.as_str();
     let mut checks = Vec::new();
@@ -204,7 +206,7 @@ fn interrupted_operations(session: &Session) -> Result<Vec<Check>, OpError> {
     }
     for node in power::interrupted_stops(&history) {
         let hint = format!("ktcw-vm start -c {cluster} --node {node}");
-        checks.push(Check { node: Some(node), ..host_check("vm.stopping", INTERRUPTED_STOP.to_owned(), Some(hint)) });
+        checks.push(HealthCheck { node: Some(node), ..host_check("vm.stopping", INTERRUPTED_STOP.to_owned(), Some(hint)) });
     }
     Ok(checks)
 }

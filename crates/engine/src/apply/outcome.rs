@@ -12,7 +12,7 @@ pub struct ApplyOutcome {
     /// Number of steps that changed or awaited something. After a restore of the golden snapshot, the number of nodes.
     pub changed: usize,
     /// The last round of health checks, passed or not. It is `None` if verification was skipped.
-    pub report: Option<ktcw_health::Report>,
+    pub report: Option<ktcw_health::HealthReport>,
     /// What happened to the golden snapshot, or `None` if it was neither used nor saved.
     pub golden: Option<Golden>,
     /// `false` if the cluster was restored from its golden snapshot and its members or clocks differ from the record.

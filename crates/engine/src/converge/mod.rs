@@ -196,7 +196,7 @@ pub(crate) struct Converged<'a> {
     events: &'a Events,
     vms: Vms,
     world: Arc<World>,
-    report: Option<ktcw_health::Report>,
+    report: Option<ktcw_health::HealthReport>,
 }
 
 impl Converged<'_> {

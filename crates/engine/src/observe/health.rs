@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use ktcw_adapters::ssh::Guest;
 use ktcw_health::certs::{Trust, TrustProblem};
 use ktcw_health::vms::FREE_DISK_SPACE;
-use ktcw_health::{Check, Group, ObservedMember, Report, Since, Tunnels};
+use ktcw_health::{Group, HealthCheck, HealthReport, ObservedMember, Since, Tunnels};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::host::DomainState;
@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Returns a failed check for each VM of a cluster that is not running. `golden_only` means that only `up` can start it.
-pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
+pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<HealthCheck> {
     let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
-    let checks = power.not_running().map(|(node, word)| Check {
+    let checks = power.not_running().map(|(node, word)| HealthCheck {
         id: "vm.running".to_owned(),
         is_too_early: false,
         group: Group::Vms,
@@ -48,7 +48,7 @@ pub(crate) fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
 }
 
 /// Runs all checks once.
-pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, events: &Events) -> Report {
+pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, events: &Events) -> HealthReport {
     run_checks_since(plan, keyring, guests, Since::default(), events).await
 }
 
@@ -59,7 +59,7 @@ pub(crate) async fn run_checks_since(
     guests: &dyn Guest,
     since: Since,
     events: &Events,
-) -> Report {
+) -> HealthReport {
     let now = Timestamp::now;
     let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<TrustProblem> {
         let findings = keyring.check_cert(cert, pem, now());
@@ -81,7 +81,7 @@ pub async fn await_healthy(
     guests: &dyn Guest,
     since: Since,
     events: &Events,
-) -> Result<Report, OpError> {
+) -> Result<HealthReport, OpError> {
     let timeout = Duration::from_secs(u64::from(plan.timers.probe_deadline_s * 2).max(120));
     let last_report = RefCell::new(None);
     let announce_retry = |status: &str| {
@@ -103,7 +103,7 @@ pub async fn await_healthy(
 }
 
 /// Lists the checks that have not passed, such as `pods.dns worker-0, pods.dns worker-1 and 3 more`.
-fn list_open_checks(report: &Report) -> String {
+fn list_open_checks(report: &HealthReport) -> String {
     const MAX_SHOWN: usize = 4;
     let open: Vec<String> = report
         .checks

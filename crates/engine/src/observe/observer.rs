@@ -21,7 +21,7 @@ use ktcw_adapters::ssh::Guest;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_health::observe::observe_system;
 use ktcw_health::observed::{ObservedNode, SshLink};
-use ktcw_health::{Report, Since};
+use ktcw_health::{HealthReport, Since};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::event::Events;
 use ktcw_model::host::ObservedHost;
@@ -178,7 +178,7 @@ impl Observer {
     ///
     /// # Errors
     /// `Kind::Failed` if the journal cannot be read. Failed checks and silent nodes are part of the report.
-    pub async fn health_checks(&self) -> Result<Report, OpError> {
+    pub async fn health_checks(&self) -> Result<HealthReport, OpError> {
         let Session { dir, plan, keyring, .. } = &self.session;
         let since = Since { leases: None, restored: last_restore(&dir.history()?) };
         Ok(health::run_checks_since(plan, keyring, &*self.guests, since, &Events::discard()).await)

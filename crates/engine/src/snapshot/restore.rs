@@ -57,7 +57,7 @@ pub struct Restored {
     /// Whether the clocks were corrected and the etcd members match the record.
     pub after: PostResumeState,
     /// The last round of health checks, passed or not. It is `None` if verification was not requested.
-    pub report: Option<ktcw_health::Report>,
+    pub report: Option<ktcw_health::HealthReport>,
     /// Real time for the whole restore, including verification.
     pub took: Duration,
 }

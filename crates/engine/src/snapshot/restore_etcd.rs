@@ -29,7 +29,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::Injector as _;
 use ktcw_fault::model::restore_limits::restorable;
-use ktcw_health::{Report, Since};
+use ktcw_health::{HealthReport, Since};
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -54,7 +54,7 @@ const LEFT_HALFWAY: &str = "API servers are stopped, and etcd members may have n
 ///
 /// A later `Kind::Failed` may leave the API servers stopped and members without data; another call finishes the restore. Failed health
 /// checks are no error: the caller must read the report.
-pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<Option<Report>, OpError> {
+pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<Option<HealthReport>, OpError> {
     restore_for(Command::RestoreEtcd, env, snapshot, verification).await
 }
 
@@ -67,7 +67,7 @@ pub async fn restore_for(
     env: &Env,
     snapshot: &EtcdSnapshot,
     verification: Verification,
-) -> Result<Option<Report>, OpError> {
+) -> Result<Option<HealthReport>, OpError> {
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let session = Session { plan: Arc::new(session.plan.without_lost_nodes()), ..session };

@@ -31,7 +31,7 @@ const SOURCES: [&str; 9] = [
 /// Number of checks that pass if SSH connections work, but nothing else does: one on each of five nodes.
 const SSH_ONLY: usize = 5;
 
-fn report(cluster: &Cluster) -> Report {
+fn report(cluster: &Cluster) -> HealthReport {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build().expect("a runtime");
     let now = cluster.now;

@@ -12,7 +12,7 @@ use ktcw_engine::observe::health::run_checks;
 use ktcw_engine::preflight::resolve;
 use ktcw_engine::provision::converge;
 use ktcw_engine::records::unfinished;
-use ktcw_health::{Check, Group, Report};
+use ktcw_health::{Group, HealthCheck, HealthReport};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::step::ClusterStep;
@@ -24,7 +24,7 @@ pub mod sign;
 pub mod user;
 
 /// Checks the CAs and client certificates in the cluster directory, with their keys.
-fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
+fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> HealthCheck {
     let local: Vec<CertPlan> = plan.certs.iter().filter(|cert| cert.node.is_none()).cloned().collect();
     let (warnings, wrong): (Vec<Finding>, Vec<Finding>) =
         keyring.check(&local, now).into_iter().partition(|finding| finding.problem.is_warning());
@@ -40,7 +40,7 @@ fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Ch
     };
     // For problems that a renewal does not solve, `up` creates missing files or explains the error.
     let verb = if wrong.iter().all(|finding| is_renewable(finding, &local)) { "certs renew" } else { "up" };
-    Check {
+    HealthCheck {
         id: "certs.here".to_owned(),
         is_too_early: false,
         group: Group::Certificates,
@@ -66,7 +66,7 @@ fn is_renewable(finding: &Finding, certs: &[CertPlan]) -> bool {
 ///
 /// # Errors
 /// Only if the cluster [cannot be opened](crate#errors). A bad certificate or a silent node is a result in the report.
-pub async fn compare(env: &Env) -> Result<Report, OpError> {
+pub async fn compare(env: &Env) -> Result<HealthReport, OpError> {
     let session = Session::open(env)?;
     let guests = session.guests()?;
     let mut report = run_checks(&session.plan, &session.keyring, &*guests, &Events::discard()).await;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     /// Loads the files again, like `certs check`.
-    fn local_check(dir: &Path, plan: &Plan, now: jiff::Timestamp) -> Check {
+    fn local_check(dir: &Path, plan: &Plan, now: jiff::Timestamp) -> HealthCheck {
         check_local_certs(&Keyring::load(dir, &plan.certs, &plan.kubeconfigs).expect("loaded"), plan, now)
     }
 

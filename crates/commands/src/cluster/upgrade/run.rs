@@ -42,7 +42,7 @@ pub struct Upgraded {
     /// The result of the report's checks, or `None` if no step was left to measure.
     pub measured: Option<DrillOutcome>,
     /// The health checks after the last step that ran.
-    pub health: ktcw_health::Report,
+    pub health: ktcw_health::HealthReport,
 }
 
 /// Performs the steps under load, and verifies the cluster.

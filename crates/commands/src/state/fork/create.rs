@@ -16,7 +16,7 @@ use ktcw_engine::power::clocks::sync_clocks_after_boot;
 use ktcw_engine::provision::teardown;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup::named;
-use ktcw_health::{Report, Since};
+use ktcw_health::{HealthReport, Since};
 use ktcw_model::event::Events;
 use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::step::ClusterStep;
@@ -47,7 +47,7 @@ pub struct Forked {
     /// Whether the VMs resumed from the snapshot's memory instead of booting.
     pub from_memory: bool,
     /// The health checks; `None` without [`ForkOptions::verify`].
-    pub report: Option<Report>,
+    pub report: Option<HealthReport>,
 }
 
 /// The names that consist of `prefix` and the numbers from 1 to `count`.
@@ -161,7 +161,7 @@ pub(super) async fn remove_leftover(env: &Env) -> Result<(), OpError> {
 
 /// Runs the copied VMs, corrects their clocks, gives them their own identities and the loaded images, and marks the fork as complete.
 /// Returns the health checks if they were requested. Must run in the fork's network namespace.
-async fn start(mut fork: LockedCluster, options: ForkOptions, startup: Startup) -> Result<Option<Report>, OpError> {
+async fn start(mut fork: LockedCluster, options: ForkOptions, startup: Startup) -> Result<Option<HealthReport>, OpError> {
     let env = fork.session.env.clone();
     let plan = fork.session.plan.clone();
     let verb = match startup {
