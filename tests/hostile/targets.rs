@@ -10,7 +10,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::{LabRecords, ResetFacts};
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
-use ktcw_health::observed::{HashRound, ObservedNode, SshLink};
+use ktcw_health::observed::{HashRound, NodeAnswers, SshLink};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;
@@ -246,7 +246,7 @@ fn probe(bytes: &[u8]) {
         let asked = jiff::Timestamp::UNIX_EPOCH;
         nodes.insert(
             node.name.clone(),
-            ObservedNode {
+            NodeAnswers {
                 link: SshLink::Up,
                 clock: Err("none".to_owned()),
                 probe,

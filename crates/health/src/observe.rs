@@ -7,7 +7,7 @@ use super::sections::Sections;
 use super::{election, etcd, requests, workers};
 use crate::Tunnels;
 use crate::observed::{
-    Answer, BOOTED, HashRound, Observed, ObservedNode, ObservedPod, RenewedLeases, Resumed, Since, SshLink, TIME_DAEMON,
+    Answer, BOOTED, HashRound, NodeAnswers, Observed, PodAnswers, RenewedLeases, Resumed, Since, SshLink, TIME_DAEMON,
 };
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
@@ -58,7 +58,7 @@ pub(crate) async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, 
 }
 
 /// The part of `observe` that reads one node's operating system. It sends no HTTPS request, so it does not depend on etcd.
-pub async fn observe_system(plan: &Plan, node: &NodePlan, guest: &dyn Guest, clock: Clock<'_>) -> ObservedNode {
+pub async fn observe_system(plan: &Plan, node: &NodePlan, guest: &dyn Guest, clock: Clock<'_>) -> NodeAnswers {
     let token = format!("{:x}", clock().as_nanosecond());
     Observation { plan, guest, web: &Tunnels::new(guest, []), clock, token: &token }.node(node, async { BTreeMap::new() }).await.1
 }
@@ -81,14 +81,14 @@ impl Observation<'_> {
         &self,
         node: &NodePlan,
         answers: impl Future<Output = BTreeMap<&'static str, BatchReply>>,
-    ) -> (NodeName, ObservedNode) {
+    ) -> (NodeName, NodeAnswers) {
         let seen = match self.guest.shell(&node.name, Deadlines::of(self.plan).script).await {
             Ok(mut shell) => {
                 // Read the clock first and alone: a busy connection makes the result less precise.
                 let clock = observe_clock(self.plan, &mut shell, self.clock).await;
                 let asked = (self.clock)();
                 let (probe, units, answers) = futures::join!(self.probe(node, shell), self.units(node), answers);
-                ObservedNode { link: SshLink::Up, clock, probe, units, asked, answers }
+                NodeAnswers { link: SshLink::Up, clock, probe, units, asked, answers }
             }
             Err(GuestError::HostKey { addr, seen, pinned, .. }) => {
                 self.unreachable(SshLink::HostKey { addr, seen, pinned }, "not checked: wrong host key")
@@ -99,8 +99,8 @@ impl Observation<'_> {
     }
 
     /// The observation of a node that SSH has not reached. `why` explains each missing answer.
-    fn unreachable(&self, link: SshLink, why: &str) -> ObservedNode {
-        ObservedNode {
+    fn unreachable(&self, link: SshLink, why: &str) -> NodeAnswers {
+        NodeAnswers {
             link,
             clock: Err("no SSH connection".to_owned()),
             probe: Err(why.to_owned()),
@@ -175,7 +175,7 @@ impl Observation<'_> {
     }
 
     /// Runs the tests in each smoke-test pod, spread over the API servers that answered.
-    async fn pods(&self, api: &BTreeMap<NodeName, BatchReply>) -> BTreeMap<NodeName, ObservedPod> {
+    async fn pods(&self, api: &BTreeMap<NodeName, BatchReply>) -> BTreeMap<NodeName, PodAnswers> {
         let Some(targets) = workers::targets(self.plan, api) else { return BTreeMap::new() };
         let servers = api.iter().filter(|(_, answer)| workers::is_usable(answer)).map(|(node, _)| node);
         let asked = targets.pods.iter().zip(servers.cycle()).map(|((worker, pod), via)| {
@@ -183,7 +183,7 @@ impl Observation<'_> {
             async move {
                 let log = self.web.ask(via, requests::log_and_page(self.plan, &pod.name));
                 let (log, exec) = futures::join!(log, self.web.exec(via, exec));
-                (worker.clone(), ObservedPod { via: via.clone(), pod: pod.name.clone(), log, exec })
+                (worker.clone(), PodAnswers { via: via.clone(), pod: pod.name.clone(), log, exec })
             }
         });
         stream::iter(asked).buffer_unordered(EXECS_AT_ONCE).collect().await
@@ -211,7 +211,7 @@ impl Observation<'_> {
     }
 
     /// Reads the hash of all etcd members at their lowest common revision. Retries if they disagree.
-    async fn hash_rounds(&self, nodes: &BTreeMap<NodeName, ObservedNode>) -> Vec<HashRound> {
+    async fn hash_rounds(&self, nodes: &BTreeMap<NodeName, NodeAnswers>) -> Vec<HashRound> {
         let pause = Deadlines::of(self.plan).grace / 10;
         let mut rounds = Vec::new();
         let first = nodes.iter().filter_map(|(name, seen)| Some((name, seen.answers.get(requests::ETCD)?)));

@@ -38,7 +38,7 @@ pub enum SshLink {
 
 /// The answers of one node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ObservedNode {
+pub struct NodeAnswers {
     /// Whether SSH has reached the node, which all other answers depend on.
     pub link: SshLink,
     /// The offset of its clock from the host's, or why it was not measured.
@@ -55,7 +55,7 @@ pub struct ObservedNode {
 
 /// The answers of a smoke-test pod.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ObservedPod {
+pub struct PodAnswers {
     /// The control plane node whose API server was used.
     pub via: NodeName,
     /// The pod's name, without its namespace.
@@ -81,11 +81,11 @@ pub struct Observed {
     /// A text that is unique for this run. It marks the sections of the probe output, and is the value written to etcd.
     pub token: String,
     /// The answers of each checked node, with an entry also for one that was not reached.
-    pub nodes: BTreeMap<NodeName, ObservedNode>,
+    pub nodes: BTreeMap<NodeName, NodeAnswers>,
     /// The attempts to compare the data of the etcd members. The last one counts.
     pub rounds: Vec<HashRound>,
     /// The answers of the smoke-test pods, by their worker.
-    pub pods: BTreeMap<NodeName, ObservedPod>,
+    pub pods: BTreeMap<NodeName, PodAnswers>,
     /// The leases after a resume. This is `None` if no VM was resumed.
     pub resumed: Option<Resumed>,
     /// When all VMs were restored from a memory image, if they were.

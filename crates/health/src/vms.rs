@@ -3,7 +3,7 @@
 use super::hint;
 use super::report::{Finding, Group, HealthCheck, HealthReport, count, list};
 use super::sections::Sections;
-use crate::observed::{BOOTED, Observed, ObservedNode, SshLink, TIME_DAEMON};
+use crate::observed::{BOOTED, NodeAnswers, Observed, SshLink, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::clock::ClockOffset;
@@ -36,7 +36,7 @@ pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
 
 /// Checks a node's operating system. A check whose data is missing is unknown. `restored` is the time of a recent restore from a memory
 /// image, after which the kernel must have reseeded its random numbers.
-fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Option<Timestamp>) -> Vec<HealthCheck> {
+fn system_checks(plan: &Plan, node: &NodePlan, seen: &NodeAnswers, restored: Option<Timestamp>) -> Vec<HealthCheck> {
     let probe = seen.probe.as_ref().map_err(Clone::clone);
     let units = seen.units.as_ref().map_err(Clone::clone);
     let unknown = |why: String| Finding::unknown(why).hint(hint(plan, &format!("ssh {}", node.name)));
@@ -69,7 +69,7 @@ fn system_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode, restored: Op
 }
 
 /// Checks each systemd unit that the plan has for a node.
-fn unit_checks(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> Vec<HealthCheck> {
+fn unit_checks(plan: &Plan, node: &NodePlan, seen: &NodeAnswers) -> Vec<HealthCheck> {
     let uptime_s = seen.probe.as_ref().map_err(Clone::clone).and_then(uptime);
     let mut checks = Vec::new();
     for name in &node.units {

@@ -20,7 +20,7 @@ use ktcw_adapters::libvirt::{Host, blocking};
 use ktcw_adapters::ssh::Guest;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_health::observe::observe_system;
-use ktcw_health::observed::{ObservedNode, SshLink};
+use ktcw_health::observed::{NodeAnswers, SshLink};
 use ktcw_health::{HealthReport, Since};
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::event::Events;
@@ -196,7 +196,7 @@ fn readiness(answer: Result<(), ApiError>) -> Option<bool> {
 
 impl System {
     /// Extracts the facts from a node's answer. Fails with a message for the user if the node is down or the answer is incomplete.
-    fn read(seen: ObservedNode, node: &NodePlan, vip: Ipv4Addr) -> Result<System, String> {
+    fn read(seen: NodeAnswers, node: &NodePlan, vip: Ipv4Addr) -> Result<System, String> {
         if let SshLink::Down(why) = seen.link {
             return Err(why);
         }
@@ -239,7 +239,7 @@ mod tests {
         let read = |output: &str| {
             let unit =
                 Unit { load: String::new(), active: "act\u{7}ive".to_owned(), sub: String::new(), since_us: 0, service: None };
-            let seen = ObservedNode {
+            let seen = NodeAnswers {
                 link: SshLink::Up,
                 clock: Err(String::new()),
                 probe: Ok(Sections::parse(output.as_bytes(), "t")),
