@@ -17,7 +17,7 @@ use ktcw_fault::kinds::restore::{SNAPSHOT, partial};
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::kube::probes::ApiProbes;
 use ktcw_fault::model::fault_log::FaultLog as _;
-use ktcw_fault::vms::Vms;
+use ktcw_fault::vms::TargetVms;
 use ktcw_model::plan::Plan;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
@@ -34,7 +34,7 @@ pub struct DrillContext {
     /// The plan of the session that this context was created from.
     pub plan: Arc<Plan>,
     /// Performs the actions of faults through libvirt and SSH.
-    pub vms: Vms,
+    pub vms: TargetVms,
     /// Access to the etcd members. Its host load is that at creation; [`Self::current_etcd_cluster`] has the current one.
     pub etcd_cluster: EtcdCluster,
     /// Records faults in the journal, so that they can be repaired after a crash.
@@ -75,7 +75,7 @@ impl DrillContext {
         let (journal, _) = session.dir.journal(lock, ktcw_state::random_id(), verb)?;
         let log = JournalLog { journal: Arc::new(journal), path: session.dir.journal_path() };
         let clock = Timestamp::now;
-        let vms = Vms {
+        let vms = TargetVms {
             plan: plan.clone(),
             host,
             guest: guest.clone(),

@@ -40,7 +40,7 @@ pub(crate) const OVERRIDE: &str = "/run/containers/systemd/etcd.container";
 pub(crate) const DEFINITION: &str = "/etc/containers/systemd/etcd.container";
 
 /// The VMs of a cluster, as targets of faults.
-pub struct Vms {
+pub struct TargetVms {
     /// The plan provides the nodes, their addresses, and the timers from which timeouts derive.
     pub plan: Arc<Plan>,
     /// The connection to libvirt, to suspend VMs and to switch them off and on.
@@ -65,7 +65,7 @@ pub struct Vms {
     pub for_real: bool,
 }
 
-impl Vms {
+impl TargetVms {
     pub(crate) fn node(&self, name: &NodeName) -> Result<&NodePlan, FaultError> {
         self.plan.node(name).ok_or_else(|| FaultError::ours(format!("the cluster has no node {name}")))
     }

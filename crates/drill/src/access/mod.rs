@@ -46,7 +46,7 @@ use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
-use ktcw_fault::vms::Vms;
+use ktcw_fault::vms::TargetVms;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -108,7 +108,7 @@ impl Access {
     /// command of a setup may still create it.
     pub async fn open(
         drill: &Drill,
-        vms: &Vms,
+        vms: &TargetVms,
         api: &Api,
         shell: Shell,
         files: Arc<UserFiles>,

@@ -13,7 +13,7 @@ use crate::model::error::FaultError;
 use crate::model::injector::{Injector, Proof};
 use crate::model::packets::networks_of;
 use crate::model::target::TargetPod;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
@@ -50,8 +50,8 @@ pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &
 
 /// Performs an act on a VM, on its host, or through the Kubernetes API. Refuses requests to etcd, which [`perform`] sends itself.
 ///
-/// `Vms::change` runs a script on a node and stops at its first error. `Vms::within` runs one with a timeout of its own.
-pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultError> {
+/// `TargetVms::change` runs a script on a node and stops at its first error. `TargetVms::within` runs one with a timeout of its own.
+pub(super) async fn perform_on_vms(vms: &TargetVms, act: &Act) -> Result<(), FaultError> {
     match act {
         Act::Down { node, process, graceful } => {
             vms.change(node, if *graceful { kill::stop(*process) } else { kill::kill(*process) }).await
@@ -145,7 +145,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
 }
 
 /// Checks once whether a claim is true now. Refuses the claims that the judge checks after the run, in the samples of etcd.
-pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, FaultError> {
+pub(super) async fn prove(vms: &TargetVms, claim: &Claim) -> Result<Proof, FaultError> {
     match claim {
         Claim::Down { node, process } => kill::prove_down(vms, node, *process).await,
         Claim::Running { node, process } => kill::prove_running(vms, node, *process).await,

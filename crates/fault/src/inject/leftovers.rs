@@ -11,7 +11,7 @@ use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::{Leftover, Scope};
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use futures::future::join_all;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_adapters::ssh::{Cmd, clock};
@@ -179,7 +179,7 @@ enum Inspection {
     Stopped(Leftover),
 }
 
-impl Vms {
+impl TargetVms {
     /// Finds the VMs that do not run, and then the leftovers inside those that run and are in `scope`.
     pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, FaultError> {
         let states = self.states().await?;

@@ -16,7 +16,7 @@ use crate::model::fault::Process;
 use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, Scope};
 use crate::model::target::TargetPod;
 use crate::model::view::HostView;
-use crate::vms::{Vms, single_spaced};
+use crate::vms::{TargetVms, single_spaced};
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, TryFutureExt};
 use ktcw_model::cluster_time::{Instant, sleep, timeout};
@@ -63,7 +63,7 @@ pub async fn stall_for(
 }
 
 /// Each method adds to its errors what was being attempted.
-impl Injector for Vms {
+impl Injector for TargetVms {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         dispatch::perform_on_vms(self, act).map_err(move |error| error.performing(act)).boxed()
     }
@@ -126,7 +126,7 @@ impl Injector for Vms {
     }
 }
 
-impl Vms {
+impl TargetVms {
     /// Starts timers on each node that can perform some of the acts in `undo` by itself.
     async fn start_timers(&self, undo: &[Act], after: Duration) -> Result<(), FaultError> {
         let mut calls = Vec::new();

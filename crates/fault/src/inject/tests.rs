@@ -1,4 +1,4 @@
-//! Tests of `Vms` with a fake host and fake guests.
+//! Tests of `TargetVms` with a fake host and fake guests.
 
 mod killed;
 mod overtaken;
@@ -15,7 +15,7 @@ use crate::model::fault_log::{FaultLog, MemoryLog, Pending};
 use crate::model::injector::{Injector, Leftover, Scope};
 use crate::model::script::Script;
 use crate::model::time_bounds::Timing;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::fake::FakeHost;
 use ktcw_adapters::libvirt::{Domains, Host, Networks, Volumes};
@@ -37,7 +37,7 @@ fn now() -> Timestamp {
 }
 
 /// The VMs of a cluster, all running, with correct clocks. `guests` defines the other replies.
-fn vms(guests: FakeGuests) -> (Vms, Arc<FakeHost>) {
+fn vms(guests: FakeGuests) -> (TargetVms, Arc<FakeHost>) {
     let plan = Arc::new(ha3());
     let owner = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state".to_owned() };
     let host = Arc::new(FakeHost::new());
@@ -61,7 +61,7 @@ fn vms(guests: FakeGuests) -> (Vms, Arc<FakeHost>) {
         Arc::new(made.expect("keys").0)
     });
     let guests = guests.on(TIME_COMMAND, "1800000000.000000000\n");
-    let vms = Vms {
+    let vms = TargetVms {
         plan,
         host: host.clone(),
         guest: Arc::new(guests),
@@ -508,7 +508,7 @@ async fn a_certificate_has_expired_only_if_the_clock_of_the_host_says_so() {
     for (clock, held) in [(now as fn() -> Timestamp, false), (in_years, true)] {
         // Use the same keyring, because the certificate must match its CA.
         let (other, _) = self::vms(FakeGuests::new().on("cat ", pem.as_str()));
-        let other = Vms { keyring: vms.keyring.clone(), clock, ..other };
+        let other = TargetVms { keyring: vms.keyring.clone(), clock, ..other };
         let proof = other.prove(&Claim::CertExpired { node: node.clone() }).await.expect("a look");
         assert_eq!(proof.held, held, "{}", proof.evidence);
     }

@@ -19,7 +19,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use futures::future::join_all;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
@@ -118,7 +118,7 @@ fn call(functions: &str) -> String {
 }
 
 /// Crashes the volumes of all these nodes.
-pub(crate) async fn crash(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {
+pub(crate) async fn crash(vms: &TargetVms, nodes: &[NodeName]) -> Result<(), FaultError> {
     let pod_cgroups = run_on_all(vms, nodes, &format!("{}prepare\n", include_str!("crash.sh"))).await?;
     if pod_cgroups.is_empty() {
         run_on_all(vms, nodes, &format!("rm -r {STATE}\n")).await?;
@@ -135,21 +135,21 @@ pub(crate) async fn crash(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultErro
 }
 
 /// Runs a script on all nodes at once, and returns their outputs one after another.
-async fn run_on_all(vms: &Vms, nodes: &[NodeName], script: &str) -> Result<String, FaultError> {
+async fn run_on_all(vms: &TargetVms, nodes: &[NodeName], script: &str) -> Result<String, FaultError> {
     let script = format!("set -e\n{script}");
     let outputs = join_all(nodes.iter().map(|node| vms.within(TIMEOUT, node, script.clone()))).await;
     outputs.into_iter().map(|output| Ok(output?.stdout_text())).collect()
 }
 
 /// Checks that the kernel has dropped the old file system, and with it all unflushed data.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName) -> Result<Proof, FaultError> {
     let held = vms.output(node, call("! is_discarded || echo discarded")).await?.trim() == "discarded";
     let evidence = if held { "nothing has its device open" } else { "something still uses it" };
     Ok(Proof { held, evidence: evidence.to_owned() })
 }
 
 /// The IDs of the containers that the current crash has killed.
-pub(crate) async fn killed_containers(vms: &Vms, node: &NodeName) -> Result<Vec<String>, FaultError> {
+pub(crate) async fn killed_containers(vms: &TargetVms, node: &NodeName) -> Result<Vec<String>, FaultError> {
     Ok(vms.on(node, format!("cat {STATE}/containers\n")).await?.stdout_text().lines().map(str::to_owned).collect())
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn remount_in_guest() -> String {
 }
 
 /// Repairs a crash. Cuts the node's power if something still uses the old file system, and starts a node that is off.
-pub(crate) async fn remount(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+pub(crate) async fn remount(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     if vms.states().await?.get(node) == Some(&DomainState::Running) {
         if !vms.within(TIMEOUT, node, remount_script("")).await?.stdout_text().contains("held") {
             return Ok(());

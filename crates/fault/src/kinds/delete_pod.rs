@@ -12,7 +12,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget, TargetPod};
 use crate::model::view::{ClusterView, PodView};
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use ktcw_adapters::kube::objects::grace_period;
 use ktcw_model::wait::retry;
@@ -65,11 +65,11 @@ impl FaultKind for DeletePod {
     }
 }
 
-pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, pod: &TargetPod) -> Result<Proof, FaultError> {
     Ok(Proof { held: vms.find_pod(pod).await?.is_none(), evidence: format!("asked the API for UID {}", pod.uid) })
 }
 
-impl Vms {
+impl TargetVms {
     /// Deletes a pod with its grace period, and returns when it has ended.
     pub(crate) async fn delete_pod(&self, pod: &TargetPod) -> Result<(), FaultError> {
         let Some(terminating) = self.begin_deletion(pod).await? else { return Ok(()) };

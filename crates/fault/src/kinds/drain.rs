@@ -12,7 +12,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::objects::{full_name, is_serving};
 use ktcw_adapters::kube::{self, Api, Budgets, Pods, RefusedEviction, Remaining};
@@ -74,12 +74,12 @@ impl FaultKind for Drain {
     }
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName) -> Result<Proof, FaultError> {
     let left = vms.api()?.pods_older_than_cordon(node).await.map_err(FaultError::ours)?.len();
     Ok(Proof { held: left == 0, evidence: format!("{left} of its pods are left, apart from DaemonSets") })
 }
 
-impl Vms {
+impl TargetVms {
     pub(crate) async fn uncordon(&self, node: &NodeName) -> Result<(), FaultError> {
         let api = self.api()?;
         retry("the API", self.deadline(), || api.uncordon(node)).await.map_err(FaultError::ours)

@@ -13,7 +13,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_adapters::ssh::{KEEP_EDITS, put, quote};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
@@ -66,7 +66,7 @@ impl FaultKind for ExpireCert {
 }
 
 /// Reads the member's certificate, and checks by the host's clock that it has expired.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName) -> Result<Proof, FaultError> {
     let plan = vms.server_cert(node)?;
     let pem = vms.output(node, format!("cat {SERVER_CERT}.pem\n")).await?;
     let findings = vms.keyring.check_cert(plan, &pem, (vms.clock)());
@@ -79,7 +79,7 @@ pub(crate) fn restore_cert() -> String {
     format!("keep_edits() {{ {KEEP_EDITS} --report-later; }}\n{}", include_str!("restore_cert.sh"))
 }
 
-impl Vms {
+impl TargetVms {
     /// The planned server certificate of a member.
     pub(crate) fn server_cert(&self, node: &NodeName) -> Result<&CertPlan, FaultError> {
         let found =

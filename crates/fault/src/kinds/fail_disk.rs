@@ -15,7 +15,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
 
@@ -66,7 +66,7 @@ pub(crate) fn fail(disk: DataDisk) -> String {
 
 /// Cuts the power of a node whose disk fails writes, and starts the node again. It looks at the disk first, because a repair may be
 /// repeated, or follow an injection that never happened.
-pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<(), FaultError> {
+pub(crate) async fn recover(vms: &TargetVms, node: &NodeName, disk: DataDisk) -> Result<(), FaultError> {
     if vms.states().await?.get(node) == Some(&DomainState::Running) {
         if !vms.output(node, format!("dmsetup table {}\n", disk.name())).await?.contains("flakey") {
             return Ok(());
@@ -78,7 +78,7 @@ pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Resul
 
 /// Checks that a direct write fails. It does not flush: that would abort the journal, and the application should be the one to meet the
 /// error.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
     let file = format!("/var/lib/{}/.ktcw-drill", disk.name());
     let output =
         vms.output(node, format!("LC_ALL=C dd if=/dev/zero of={file} bs=4k count=1 oflag=direct 2>&1\nrm -f {file}\n")).await?;

@@ -14,7 +14,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::plan::VOLUMES_DIR;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -106,7 +106,7 @@ pub(crate) fn free(disk: FilledDisk) -> String {
 }
 
 /// Checks that another MiB cannot be allocated.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: FilledDisk) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, disk: FilledDisk) -> Result<Proof, FaultError> {
     let filler = if disk == FilledDisk::System { SYSTEM_FILLER } else { VOLUME_FILLER };
     // A write would make ext4 flush other files in search of space.
     let script = format!("LC_ALL=C fallocate --keep-size --offset 1T --length 1M {filler} 2>&1 && echo 'there is free space'\n");

@@ -8,7 +8,7 @@ use crate::model::error::FaultError;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::spec::NodeName;
 
 pub(super) struct Freeze;
@@ -35,12 +35,12 @@ impl FaultKind for Freeze {
     }
 }
 
-pub(crate) async fn suspend(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+pub(crate) async fn suspend(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.suspend(domain, owner)).await
 }
 
 /// Lets a suspended VM run again, and corrects its clock, which has stood still.
-pub(crate) async fn resume(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+pub(crate) async fn resume(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.resume(domain, owner)).await?;
     super::skew_clock::set_clock(vms, node, 0).await
 }

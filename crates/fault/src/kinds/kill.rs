@@ -10,7 +10,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::spec::NodeName;
 
 /// Defines the shell function `processes`.
@@ -73,14 +73,14 @@ pub(crate) fn start(process: Process) -> String {
 }
 
 /// Checks that the unit is inactive or has failed, and that no process of it is left.
-pub(crate) async fn prove_down(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
+pub(crate) async fn prove_down(vms: &TargetVms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
     let unit = ObservedUnit::read(vms, node, process).await?;
     let held = matches!(unit.state.as_str(), "inactive" | "failed") && unit.processes == 0;
     Ok(Proof { held, evidence: unit.describe() })
 }
 
 /// Checks that the unit is active and has a process.
-pub(crate) async fn prove_running(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
+pub(crate) async fn prove_running(vms: &TargetVms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
     let unit = ObservedUnit::read(vms, node, process).await?;
     Ok(Proof { held: unit.state == "active" && unit.processes > 0, evidence: unit.describe() })
 }
@@ -93,7 +93,7 @@ struct ObservedUnit {
 }
 
 impl ObservedUnit {
-    async fn read(vms: &Vms, node: &NodeName, process: Process) -> Result<ObservedUnit, FaultError> {
+    async fn read(vms: &TargetVms, node: &NodeName, process: Process) -> Result<ObservedUnit, FaultError> {
         let output =
             vms.output(node, format!("{PROCESSES}systemctl show -P ActiveState {process}\nprocesses {process}\n")).await?;
         let (state, processes) = output.split_once('\n').unwrap_or((&output, ""));

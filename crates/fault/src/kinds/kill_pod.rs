@@ -10,7 +10,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 
 pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod {});
 
@@ -38,10 +38,10 @@ impl FaultKind for KillPod {
     }
 }
 
-/// The command for [`Vms::change_containers`] that kills all processes of a container.
+/// The command for [`TargetVms::change_containers`] that kills all processes of a container.
 pub(crate) const KILL: &str = "echo 1 >$group/cgroup.kill";
 
-pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, pod: &TargetPod) -> Result<Proof, FaultError> {
     let alive = vms.count_containers(pod, "grep -qsx 'populated 1' $group/cgroup.events").await?;
     Ok(Proof { held: alive == 0, evidence: format!("{alive} of {} containers have processes", pod.containers.len()) })
 }

@@ -12,7 +12,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::{ClusterView, PodView};
-use crate::vms::{Vms, load_rules};
+use crate::vms::{TargetVms, load_rules};
 use futures::future::join_all;
 use ktcw_model::cluster_time::timeout;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -236,7 +236,7 @@ pub(crate) fn reconnect(from: Side) -> String {
 }
 
 /// Checks that the rules have dropped packets. It tries to connect across the barrier first, because the application may send nothing.
-pub(crate) async fn prove(vms: &Vms, barrier @ Barrier { node, from, .. }: &Barrier) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, barrier @ Barrier { node, from, .. }: &Barrier) -> Result<Proof, FaultError> {
     let script = match (from, barrier.direction) {
         (Side::Api, _) => try_to_connect(vms.plan.network.vip, API_PORT) + &list_chain(*from, "postrouting"),
         // Only incoming connections are blocked, so the peers must try.

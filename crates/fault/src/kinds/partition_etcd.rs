@@ -12,7 +12,7 @@ use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::model::view::HostView;
-use crate::vms::{Vms, load_rules};
+use crate::vms::{TargetVms, load_rules};
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeSet;
 
@@ -112,7 +112,7 @@ pub(crate) fn remove_partition() -> String {
 }
 
 /// Replaces the packet rules on a node.
-pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result<(), FaultError> {
+pub(crate) async fn inject(vms: &TargetVms, node: &NodeName, rules: &[Rule]) -> Result<(), FaultError> {
     let ruleset = if rules.iter().any(|rule| rule.ports == Ports::All) {
         let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
         ruleset_for_all_ports(&vms.plans_of(peers.into_iter())?)
@@ -123,7 +123,7 @@ pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result
 }
 
 /// Checks that the rules on a node have dropped packets.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName) -> Result<Proof, FaultError> {
     let packets = dropped(&vms.output(node, format!("nft list table {TABLE} 2>/dev/null\n")).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
 }

@@ -11,7 +11,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{Vms, one_line_or};
+use crate::vms::{TargetVms, one_line_or};
 use ktcw_model::spec::NodeName;
 
 pub(super) struct Pause {
@@ -55,7 +55,7 @@ pub(crate) fn resume(process: Process) -> String {
 }
 
 /// Checks that the unit has processes, and that all are in the kernel's state `T`, which means stopped by a signal.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("{PROCESSES}processes {process}\n")).await?;
     let states: Vec<&str> = seen.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     let held = !states.is_empty() && states.iter().all(|state| *state == "T");

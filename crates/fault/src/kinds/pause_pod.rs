@@ -13,7 +13,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
-use crate::vms::{Vms, for_containers};
+use crate::vms::{TargetVms, for_containers};
 
 pub(super) const PRESET: Preset = ("pause-pod", Fault::PausePod {});
 
@@ -48,7 +48,7 @@ impl FaultKind for PausePod {
 /// A shell expression that lists the processes of the container `$group`.
 const PIDS: &str = "$(find $group -name cgroup.procs -exec cat {} +)";
 
-/// The command for [`Vms::change_containers`] that stops all processes of a container. The freezer keeps them from forking while they
+/// The command for [`TargetVms::change_containers`] that stops all processes of a container. The freezer keeps them from forking while they
 /// get their signals. The runtime's own process is spared, because containerd waits for it while it starts a probe.
 pub(crate) fn pause() -> String {
     format!(
@@ -63,7 +63,7 @@ pub(crate) fn resume(pod: &TargetPod) -> String {
     for_containers(pod, &format!("echo 0 >$group/cgroup.freeze && kill -CONT {PIDS} || true"))
 }
 
-pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, pod: &TargetPod) -> Result<Proof, FaultError> {
     let is_stopped = format!("grep -qs '^State:.T' $(printf '/proc/%s/status ' {PIDS})");
     let stopped = vms.count_containers(pod, &is_stopped).await?;
     let all = pod.containers.len();

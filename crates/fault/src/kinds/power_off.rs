@@ -13,7 +13,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::{ClusterView, HostView};
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use futures::future::{join_all, try_join_all};
 use ktcw_adapters::hosts::Shell;
 use ktcw_adapters::libvirt::fleet::Member;
@@ -94,7 +94,7 @@ pub(super) fn stall_problem(stall_ms: u32) -> Option<String> {
 }
 
 /// Switches these VMs off, at what is one instant for them.
-pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {
+pub(crate) async fn cut_power(vms: &TargetVms, nodes: &[NodeName]) -> Result<(), FaultError> {
     // All are suspended first. Ending QEMU takes so long that a VM would see the others die, and react.
     if nodes.len() > 1 {
         try_join_all(nodes.iter().map(|node| super::freeze::suspend(vms, node))).await?;
@@ -102,7 +102,7 @@ pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), Fault
     join_all(nodes.iter().map(|node| switch_off(vms, node))).await.into_iter().collect()
 }
 
-async fn switch_off(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+async fn switch_off(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.power_off(domain, owner)).await?;
     // An existing connection would only notice by a timeout.
     vms.guest.forget(node).await;
@@ -110,7 +110,7 @@ async fn switch_off(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
 }
 
 /// Starts a VM without waiting for its boot, and remembers that its clock must be set.
-pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+pub(crate) async fn power_on(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     vms.guest.forget(node).await;
     let plan = vms.plan.clone();
     let name = node.clone();
@@ -131,7 +131,7 @@ fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeNa
     }
 }
 
-impl Vms {
+impl TargetVms {
     /// Runs the user's command that cuts the power of a host, and waits until the host no longer answers.
     pub(crate) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName]) -> Result<(), FaultError> {
         let member = self.member(host)?;

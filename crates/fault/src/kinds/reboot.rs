@@ -12,7 +12,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_adapters::kube::objects::grace_period;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::{NodeName, Role};
@@ -66,7 +66,7 @@ impl FaultKind for Reboot {
 }
 
 /// Shuts a worker down in order, and returns when its VM is off. Refuses if its kubelet would not delay the shutdown to end the pods.
-pub(crate) async fn shut_down(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
+pub(crate) async fn shut_down(vms: &TargetVms, node: &NodeName) -> Result<(), FaultError> {
     let pods = vms.api()?.pods_on(node).await.map_err(FaultError::ours)?;
     if !vms.output(node, "systemd-inhibit --list --no-pager\n".to_owned()).await?.contains("kubelet") {
         return Err(FaultError::not_applicable(format!(

@@ -11,7 +11,7 @@ use crate::model::injector::{Injector, Proof};
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{DATA_DIR, Vms, WIPED_MARKER, override_unit};
+use crate::vms::{DATA_DIR, TargetVms, WIPED_MARKER, override_unit};
 use etcd_client::MemberAddOptions;
 use ktcw_adapters::etcd::link::Link;
 use ktcw_adapters::etcd::{Id, Member};
@@ -70,7 +70,7 @@ pub(crate) fn start_joining() -> String {
     )
 }
 
-pub(crate) async fn prove_wiped(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
+pub(crate) async fn prove_wiped(vms: &TargetVms, node: &NodeName) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("if [ -e {DATA_DIR} ]; then echo data; else echo none; fi\n")).await?;
     Ok(Proof { held: seen.trim() == "none", evidence: format!("{DATA_DIR}: {}", seen.trim()) })
 }

@@ -16,7 +16,7 @@ use crate::model::restore_limits::{restorable, restore_timeout};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, NoTarget};
 use crate::model::view::leader_among;
-use crate::vms::{DATA_DIR, ETCD_DIR, HAS_DATA, Vms, WIPED_MARKER};
+use crate::vms::{DATA_DIR, ETCD_DIR, HAS_DATA, TargetVms, WIPED_MARKER};
 use ktcw_adapters::ssh::put;
 use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -121,7 +121,7 @@ impl RestoredCluster {
     }
 }
 
-impl Vms {
+impl TargetVms {
     /// The bytes that a restore can use on one node.
     pub(crate) async fn restore_space_on(&self, node: &NodeName) -> Result<u64, FaultError> {
         let text = self.on(node, RESTORE_SPACE.to_owned()).await?.stdout_text();

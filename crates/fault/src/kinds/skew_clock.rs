@@ -10,7 +10,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_adapters::ssh::clock;
 use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
@@ -71,7 +71,7 @@ impl FaultKind for SkewClock {
 }
 
 /// Sets a guest's clock this far ahead of the host's. 0 ends the fault.
-pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Result<(), FaultError> {
+pub(crate) async fn set_clock(vms: &TargetVms, node: &NodeName, seconds: i32) -> Result<(), FaultError> {
     if seconds != 0 {
         vms.change(node, before_skew()).await?;
     }
@@ -84,7 +84,7 @@ pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Resul
 }
 
 /// Checks that a guest's clock is this far ahead of the host's.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, seconds: i32) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, seconds: i32) -> Result<Proof, FaultError> {
     let seen = vms.clock_of(node).await?;
     let tolerance = f64::from(CLOCK_TOLERANCE_SECONDS);
     let is_as_planned = (seen.ahead_s - f64::from(seconds)).abs() < tolerance + seen.uncertain_s;
@@ -100,7 +100,7 @@ pub(crate) fn clock_limit_s() -> f64 {
     0.75 + cluster_time::dilation().wall_clock_error_s()
 }
 
-impl Vms {
+impl TargetVms {
     /// The offset of a guest's clock from the host's, with its uncertainty.
     pub(crate) async fn clock_of(&self, node: &NodeName) -> Result<clock::ClockOffset, FaultError> {
         let now = self.clock;

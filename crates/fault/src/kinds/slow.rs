@@ -10,7 +10,7 @@ use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
-use crate::vms::{Vms, one_line_or};
+use crate::vms::{TargetVms, one_line_or};
 use ktcw_model::spec::NodeName;
 
 /// A shell condition: `slow` or `slow_link` is in effect.
@@ -112,7 +112,7 @@ fn netem(Slow { delay_ms, jitter_ms, loss_percent }: Slow) -> String {
 }
 
 /// Checks that netem has these settings on a node, and that packets have passed through it.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, settings: Slow) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, settings: Slow) -> Result<Proof, FaultError> {
     let listing = vms.output(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
     Ok(Proof { held: is_slowed(&listing, settings), evidence: one_line_or(&listing, "no queue discipline") })
 }

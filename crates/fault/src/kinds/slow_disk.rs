@@ -13,7 +13,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::spec::NodeName;
 
 /// By how much a flush may seem shorter than the delay. `/proc/uptime` counts in steps of 10 ms, and the kernel's timers in steps of 4 ms.
@@ -70,7 +70,7 @@ pub(crate) fn slow_down(disk: DataDisk, delay_ms: u32) -> String {
 }
 
 /// Times a flush of the device, which leaves the files' data in memory. A busy node is slow anyway, so the mapping must agree.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk, delay_ms: u32) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, disk: DataDisk, delay_ms: u32) -> Result<Proof, FaultError> {
     let script = format!("{}disk={}\n{}", read_mapping(disk), disk.name(), include_str!("time_flush.sh"));
     let output = vms.output(node, script).await?;
     Ok(match output.trim().strip_prefix(&format!("delay {delay_ms} ")).and_then(|ms| ms.parse::<u32>().ok()) {

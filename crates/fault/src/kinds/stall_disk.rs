@@ -13,7 +13,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_model::spec::NodeName;
 
 pub(super) const PRESET: Preset = ("stall-disk", Fault::StallDisk { disk: Some(DataDisk::Volumes) });
@@ -59,7 +59,7 @@ pub(crate) fn stall(disk: DataDisk) -> String {
 }
 
 /// Asks the kernel about the device below the mount point. A write of our own would hang with locks of the file system.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
+pub(crate) async fn prove(vms: &TargetVms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
     let script = format!("cat /sys/dev/block/$(mountpoint --fs-devno /var/lib/{})/dm/suspended\n", disk.name());
     let held = vms.output(node, script).await?.trim() == "1";
     Ok(Proof { held, evidence: if held { "its device is suspended" } else { "its device is not suspended" }.to_owned() })

@@ -4,7 +4,7 @@
 use crate::model::disk::{DiskSample, PodFile};
 use crate::model::error::FaultError;
 use crate::model::target::TargetPod;
-use crate::vms::Vms;
+use crate::vms::TargetVms;
 use ktcw_adapters::ssh::quote;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -18,7 +18,12 @@ const RETURN: Duration = Duration::from_millis(400);
 const MAX_FILES: usize = 20;
 
 /// Samples the files of these pods shortly before the end of a stall that will last for another `length`.
-pub(crate) async fn sample(vms: &Vms, node: &NodeName, pods: &[TargetPod], length: Duration) -> Result<DiskSample, FaultError> {
+pub(crate) async fn sample(
+    vms: &TargetVms,
+    node: &NodeName,
+    pods: &[TargetPod],
+    length: Duration,
+) -> Result<DiskSample, FaultError> {
     let due = length.saturating_sub(LEAD).as_secs_f64();
     let end = length.saturating_sub(RETURN).as_secs_f64();
     let containers: Vec<String> = pods.iter().flat_map(|pod| &pod.containers).map(|id| quote(id)).collect();

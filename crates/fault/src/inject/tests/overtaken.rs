@@ -23,7 +23,7 @@ async fn power_on_waits_for_an_abandoned_power_off() {
         }),
     );
     let host = Arc::new(slow.expect("the same state"));
-    let vms = Vms { host: host.clone(), ..vms };
+    let vms = TargetVms { host: host.clone(), ..vms };
     let off = Act::CutPower { nodes: vec![node.clone()] };
     let on = Act::PowerOn { node };
     tokio::select! {
