@@ -9,7 +9,7 @@ use h2::server::SendResponse;
 use h2::{RecvStream, server};
 use http::{HeaderMap, Request, Response};
 use ktcw_fault::etcd::{EtcdCluster, MemberUrls};
-use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod, ProbeConnection, ProbeRequest};
+use ktcw_fault::kube::{ApiEndpoint, ApiProbeRequest, Kube, KubeSample, KubeView, ObservedPod, ProbeConnection};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::environment::Environment;
@@ -257,7 +257,7 @@ impl Kube for Kubernetes {
     fn endpoints(&self) -> Vec<ApiEndpoint> {
         vec![]
     }
-    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: ProbeConnection, _: ProbeRequest) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: ProbeConnection, _: ApiProbeRequest) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>> {

@@ -2,7 +2,7 @@
 
 use super::lock;
 use crate::history::kube::{ApiProbe, KubeRecord};
-use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, ObservedPod, ProbeConnection, ProbeRequest};
+use ktcw_fault::kube::{ApiEndpoint, ApiProbeRequest, Kube, KubeSample, ObservedPod, ProbeConnection};
 use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::{cluster_time, wait};
 use std::sync::{Arc, Mutex};
@@ -52,8 +52,8 @@ impl ProbeKind {
         if self.is_fresh() { ProbeConnection::Fresh } else { ProbeConnection::Kept }
     }
 
-    fn request(self) -> ProbeRequest {
-        if self.is_write() { ProbeRequest::Write } else { ProbeRequest::Read }
+    fn request(self) -> ApiProbeRequest {
+        if self.is_write() { ApiProbeRequest::Write } else { ApiProbeRequest::Read }
     }
 
     fn describes(self, probe: &ApiProbe) -> bool {

@@ -101,7 +101,7 @@ pub enum ProbeConnection {
 
 /// What a probe asks of the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProbeRequest {
+pub enum ApiProbeRequest {
     /// It asks whether the server is ready.
     Read,
     /// It updates a ConfigMap.
@@ -121,7 +121,7 @@ pub trait Kube: Send + Sync {
         &'a self,
         endpoint: &'a ApiEndpoint,
         connection: ProbeConnection,
-        request: ProbeRequest,
+        request: ApiProbeRequest,
     ) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Watches the object that write probes update through the virtual address, until the watch ends. Calls `on_event` for each event.
     fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {

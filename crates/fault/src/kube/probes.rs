@@ -1,7 +1,7 @@
 //! Observes Kubernetes during drills: API servers, leases, nodes, pods and the holder of the VIP.
 
 use super::load_balancer;
-use crate::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod, ProbeConnection, ProbeRequest};
+use crate::kube::{ApiEndpoint, ApiProbeRequest, Kube, KubeSample, KubeView, Lease, ObservedPod, ProbeConnection};
 use crate::model::error::FaultError;
 use crate::model::target::LOAD_BALANCER;
 use crate::model::view::WorkerView;
@@ -175,7 +175,7 @@ impl Kube for ApiProbes {
         &'a self,
         endpoint: &'a ApiEndpoint,
         connection: ProbeConnection,
-        request: ProbeRequest,
+        request: ApiProbeRequest,
     ) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             let address = self.address(endpoint).ok_or_else(|| FaultError::ours("the cluster has no such node"))?;
@@ -185,8 +185,8 @@ impl Kube for ApiProbes {
             };
             let api = client.at(address).within(self.timeout());
             let asked = match request {
-                ProbeRequest::Read => api.ready(address).await,
-                ProbeRequest::Write => api.force_apply(&config_map(endpoint, (self.clock)())).await,
+                ApiProbeRequest::Read => api.ready(address).await,
+                ApiProbeRequest::Write => api.force_apply(&config_map(endpoint, (self.clock)())).await,
             };
             asked.map_err(FaultError::unhealthy)
         }
