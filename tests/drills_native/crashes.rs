@@ -13,7 +13,7 @@ use ktcw_drill::run::run;
 use ktcw_fault::etcd::await_healthy;
 use ktcw_fault::model::fault::{Fault, Process};
 use ktcw_fault::model::fault_log::FaultLog;
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::Arc;
@@ -209,7 +209,7 @@ fn residue(cluster: &Arc<Cluster>) -> Vec<String> {
     add_if(format!("{} keys", keys.split_whitespace().count()), !keys.trim().is_empty());
     add_if("an open fault in the journal".to_owned(), !journal(cluster).pending().expect("pending faults").is_empty());
     let native = Native::new(cluster.clone());
-    let engine = cluster.block_on(async || native.leftovers(&Scope::AllNodes).await.expect("leftovers"));
+    let engine = cluster.block_on(async || native.leftovers(&RepairScope::AllNodes).await.expect("leftovers"));
     add_if(format!("leftovers found by the engine: {engine:?}"), !engine.is_empty());
     left
 }

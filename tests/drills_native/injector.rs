@@ -9,7 +9,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
 use ktcw_fault::model::packets::{TABLE, dropped, ruleset};
 use ktcw_model::spec::NodeName;
 use nix::sys::signal::Signal;
@@ -225,7 +225,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.cluster.stop_timers();
             Ok(())
@@ -233,7 +233,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         async move {
             let mut all = Vec::new();
             for (i, member) in self.cluster.members.iter().enumerate().filter(|(_, member)| scope.includes(&member.node)) {

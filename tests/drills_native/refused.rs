@@ -10,7 +10,7 @@ use ktcw_fault::inject::repair::repair;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::fault_log::{FaultLog, MemoryLog, Pending};
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use ktcw_fault::model::target::NoTarget;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn refused_drills_change_nothing() {
         // An unhealthy cluster. A stopped member counts as a leftover, which a repair starts again.
         let node = etcd_cluster.members[2].node.clone();
         native.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await.expect("down");
-        let found = native.leftovers(&Scope::AllNodes).await.expect("leftovers");
+        let found = native.leftovers(&RepairScope::AllNodes).await.expect("leftovers");
         let [stopped] = &found[..] else { panic!("{found:?}") };
         assert_eq!(stopped.undo, Act::Start { node, process: Process::Etcd });
         let error = refused("leader-kill", &log).await;

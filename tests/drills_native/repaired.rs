@@ -8,7 +8,7 @@ use ktcw_drill::run::run;
 use ktcw_fault::etcd::await_healthy;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault_log::{FaultLog, MemoryLog};
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         };
         let (result, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
         assert!(matches!(result, Err(RunError::Interrupted)), "{:?}", result.map(|_| ()));
-        assert_eq!(native.leftovers(&Scope::AllNodes).await.expect("leftovers"), []);
+        assert_eq!(native.leftovers(&RepairScope::AllNodes).await.expect("leftovers"), []);
         assert!(log.pending().expect("pending faults").is_empty());
 
         let node = etcd_cluster.members[0].node.clone();
@@ -51,7 +51,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
             other => panic!("{other}"),
         };
         native.perform(&Act::Cut { node, rules }).await.expect("cut");
-        assert_eq!(native.leftovers(&Scope::AllNodes).await.expect("leftovers").len(), 1);
+        assert_eq!(native.leftovers(&RepairScope::AllNodes).await.expect("leftovers").len(), 1);
         native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
         await_fault(&native, false).await;
     });
@@ -60,7 +60,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
 /// Waits until a fault is active, or until none is.
 async fn await_fault(native: &Native, is_active: bool) {
     let probe = || async {
-        let found = native.leftovers(&Scope::AllNodes).await.expect("leftovers");
+        let found = native.leftovers(&RepairScope::AllNodes).await.expect("leftovers");
         if found.is_empty() == is_active { Readiness::NotYet(format!("{found:?}")) } else { Readiness::Ready(()) }
     };
     let what = if is_active { "a fault" } else { "the end of the fault" };

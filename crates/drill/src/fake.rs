@@ -14,7 +14,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::environment::Environment;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
@@ -183,7 +183,7 @@ pub(crate) struct Vms {
     /// The delay of the timers, if armed.
     armed: Mutex<Option<Duration>>,
     /// The scope of each search for leftovers.
-    pub searched: Mutex<Vec<Scope>>,
+    pub searched: Mutex<Vec<RepairScope>>,
 }
 
 impl Vms {
@@ -219,11 +219,11 @@ impl Injector for Vms {
         *self.armed.lock().expect("free") = Some(after);
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         self.note("disarm".to_owned());
         async { Ok(()) }.boxed()
     }
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         self.searched.lock().expect("free").push(scope.clone());
         if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
     }

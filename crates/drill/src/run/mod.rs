@@ -41,7 +41,7 @@ use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::undo_leftovers;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault_log::FaultLog;
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use std::panic::AssertUnwindSafe;
 
 /// Runs one drill. Also returns a record if the run ended early.
@@ -81,7 +81,7 @@ pub async fn run(
     let mut repaired = repaired.and(cleaned);
     if repaired.is_ok() && !record.is_control {
         // A node that hangs for another reason must not be blamed on the application.
-        repaired = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut Vec::new()).await;
+        repaired = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &[], &mut Vec::new()).await;
     }
     if let Err(error) = repaired {
         return Err(not_repaired(error, record));

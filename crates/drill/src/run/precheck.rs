@@ -20,7 +20,7 @@ use ktcw_fault::kinds::restore::ensure_restorable;
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::view::{ClusterView, MemberView, PodView, etcd_problem};
 use ktcw_model::cluster_time::{describe, sleep};
@@ -94,7 +94,7 @@ impl Precheck<'_> {
             return Ok(());
         }
         (self.options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
-        match self.injector.leftovers(&Scope::AllNodes).await?.first() {
+        match self.injector.leftovers(&RepairScope::AllNodes).await?.first() {
             Some(leftover) => Err(RunError::Leftovers(leftover.to_string())),
             None => Ok(()),
         }

@@ -16,7 +16,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::environment::Environment;
 use ktcw_fault::model::fault_log::{MemoryLog, Pending};
-use ktcw_fault::model::injector::{Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Leftover, Proof, RepairScope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::time_bounds::Timing;
@@ -60,14 +60,14 @@ impl Injector for Node {
         async { Ok(()) }.boxed()
     }
     /// The node responds again at this point, so disarming after a failed repair would remove the timer.
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.armed.store(false, Ordering::SeqCst);
             Ok(())
         }
         .boxed()
     }
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let rules = Leftover { node: node(), what: "packet rules".to_owned(), undo: Act::Uncut { node: node() } };
         async move { Ok(if is(&self.cut) { vec![rules] } else { vec![] }) }.boxed()
     }

@@ -13,7 +13,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::fault_log::{FaultLog, FaultLogError, MemoryLog, Pending};
-use ktcw_fault::model::injector::Scope;
+use ktcw_fault::model::injector::RepairScope;
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -109,8 +109,8 @@ async fn healthy_members_are_searched_for_leftovers_only_before_and_after_the_me
     let etcd_cluster = Cluster::new(Some(PUT)).etcd_cluster().await;
     let vms = Vms::default();
     run(&leader_kill(), &etcd_cluster, &vms, &MemoryLog::default(), &options(|_| ())).await.expect("a record");
-    let target = Scope::Only([NodeName::controller(0)].into());
-    assert_eq!(*vms.searched.lock().expect("free"), [Scope::AllNodes, target, Scope::AllNodes]);
+    let target = RepairScope::Only([NodeName::controller(0)].into());
+    assert_eq!(*vms.searched.lock().expect("free"), [RepairScope::AllNodes, target, RepairScope::AllNodes]);
 }
 
 /// On a busy host, leadership can move between the choice of the target and the fault.

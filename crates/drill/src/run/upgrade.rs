@@ -16,7 +16,7 @@ use ktcw_fault::inject::repair::leftovers;
 use ktcw_fault::kube::Kube;
 use ktcw_fault::model::clock::{At, Clock, Gap};
 use ktcw_fault::model::fault_log::MemoryLog;
-use ktcw_fault::model::injector::{Injector, Scope};
+use ktcw_fault::model::injector::{Injector, RepairScope};
 use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub async fn measure<S: Display>(
         mark_as_over(&mut state.record, &drill.name, state.clock.now());
         state.record.aborted = result.clone().err();
         state.settle(if result.is_err() { Patience::Brief } else { Patience::Full }).await;
-        state.record.after.leftovers = leftovers(injector, &Scope::AllNodes, &[]).await.map_err(|error| error.to_string());
+        state.record.after.leftovers = leftovers(injector, &RepairScope::AllNodes, &[]).await.map_err(|error| error.to_string());
     }
     drop(watcher);
     state.record.upgrade =

@@ -13,7 +13,7 @@ use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
-use ktcw_fault::model::injector::{Injector as _, Scope};
+use ktcw_fault::model::injector::{Injector as _, RepairScope};
 use std::time::Duration;
 
 /// How long a node may take to write its cache to its disks.
@@ -62,7 +62,8 @@ impl Runner<'_> {
     pub(crate) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
         let session = &self.cluster.session;
         let context = self.context()?;
-        let leftovers = context.vms.leftovers(&Scope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?;
+        let leftovers =
+            context.vms.leftovers(&RepairScope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?;
         if let Some(leftover) = leftovers.first() {
             return Err(explain(&context.plan, RunError::Leftovers(leftover.to_string())));
         }

@@ -15,7 +15,7 @@ use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::{Fault, Side};
-use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
 use ktcw_fault::model::packets::Barrier;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
@@ -214,11 +214,11 @@ impl Injector for Quorum {
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
     /// Like the real one, it waits for nodes that boot.
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let last_start = self.state().replicas.iter().map(|replica| replica.runs_from).max().unwrap_or_default();
         sleep(last_start.since(self.clock.now()).min(BOOT)).map(|()| Ok(Vec::new())).boxed()
     }

@@ -23,7 +23,7 @@ use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::{Instant, sleep};
@@ -282,11 +282,11 @@ impl Injector for Servers {
         async { Ok(()) }.boxed()
     }
 
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         async { Ok(Vec::new()) }.boxed()
     }
 

@@ -19,7 +19,7 @@ use ktcw_fault::model::clock::{At, Clock, Gap};
 use ktcw_fault::model::disk::{DiskSample, PodFile, Volume};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
 use ktcw_fault::model::target::{Chosen, TargetPod};
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
@@ -439,10 +439,10 @@ impl Injector for World {
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let node = self.node_of_replica();
         let off = self.state().is_off.then(|| Leftover {
             node: node.clone(),

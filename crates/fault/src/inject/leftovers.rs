@@ -10,7 +10,7 @@ use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
-use crate::model::injector::{Leftover, Scope};
+use crate::model::injector::{Leftover, RepairScope};
 use crate::vms::TargetVms;
 use futures::future::join_all;
 use ktcw_adapters::ssh::clock::ClockOffset;
@@ -181,7 +181,7 @@ enum Inspection {
 
 impl TargetVms {
     /// Finds the VMs that do not run, and then the leftovers inside those that run and are in `scope`.
-    pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, FaultError> {
+    pub(super) async fn leftovers_in(&self, scope: &RepairScope) -> Result<Vec<Leftover>, FaultError> {
         let states = self.states().await?;
         let mut all = Vec::new();
         let mut running = Vec::new();

@@ -13,7 +13,7 @@ use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, DiskSample};
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
-use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, Scope};
+use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, RepairScope};
 use crate::model::target::TargetPod;
 use crate::model::view::HostView;
 use crate::vms::{TargetVms, single_spaced};
@@ -95,11 +95,11 @@ impl Injector for TargetVms {
         self.start_timers(undo, after).map_err(|error| error.performing("start the timers that undo the fault")).boxed()
     }
 
-    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         self.stop_timers(scope).map_err(|error| error.performing("remove the timers that undo the fault")).boxed()
     }
 
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         self.leftovers_in(scope).map_err(|error| error.checking("earlier faults left anything behind")).boxed()
     }
 
@@ -138,7 +138,7 @@ impl TargetVms {
         await_all(calls).await.map(drop)
     }
 
-    async fn stop_timers(&self, scope: &Scope) -> Result<(), FaultError> {
+    async fn stop_timers(&self, scope: &RepairScope) -> Result<(), FaultError> {
         let nodes = self.plan.nodes.iter().filter(|node| scope.includes(&node.name));
         let calls = nodes.map(|node| self.on(&node.name, shell::disarm())).collect();
         await_all(calls).await.map(drop)

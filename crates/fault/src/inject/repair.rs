@@ -7,7 +7,7 @@ use crate::inject::perform;
 use crate::model::act::Act;
 use crate::model::error::FaultError;
 use crate::model::fault_log::{FaultLog, FaultLogError, Pending};
-use crate::model::injector::{Injector, Leftover, Scope};
+use crate::model::injector::{Injector, Leftover, RepairScope};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
     // The scripts in the journal undo things in the right order, so their acts are left to them.
     let journaled: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
     let mut done = Vec::new();
-    let first_pass = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &journaled, &mut done).await;
+    let first_pass = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &journaled, &mut done).await;
     if pending.is_empty() {
         disarm_all_if_repaired(injector, first_pass).await?;
         delete_keys_of_drills(etcd_cluster, &mut done).await;
@@ -81,7 +81,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
             }
         }
     }
-    let last_pass = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut done).await;
+    let last_pass = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &[], &mut done).await;
     let outcome = disarm_all_if_repaired(injector, first_error.map_or(last_pass, Err)).await;
 
     // Clear the journal last: if this process dies earlier, the journal still shows that timers may be armed. If another fault
@@ -125,7 +125,7 @@ async fn delete_keys_of_drills(etcd_cluster: &EtcdCluster, done: &mut Vec<String
 
 /// Does [`disarm_if_repaired`] for the whole cluster.
 async fn disarm_all_if_repaired(injector: &dyn Injector, undone: Result<(), FaultError>) -> Result<(), RepairError> {
-    let disarmed = disarm_if_repaired(injector, &Scope::AllNodes, undone).await;
+    let disarmed = disarm_if_repaired(injector, &RepairScope::AllNodes, undone).await;
     disarmed.map_err(|error| RepairError::NotRepaired(error.message))
 }
 
@@ -136,7 +136,7 @@ async fn disarm_all_if_repaired(injector: &dyn Injector, undone: Result<(), Faul
 /// The error in `undone`, or else that of [`Injector::disarm`], after which some timers may still be armed.
 pub async fn disarm_if_repaired(
     injector: &dyn Injector,
-    scope: &Scope,
+    scope: &RepairScope,
     undone: Result<(), FaultError>,
 ) -> Result<(), FaultError> {
     undone?;
@@ -150,7 +150,7 @@ async fn repair_from_journal(
     fault: &Pending,
     done: &mut Vec<String>,
 ) -> Result<(), FaultError> {
-    undo(etcd_cluster, injector, &Scope::AllNodes, &fault.repair, &fault.tidy, done, &|_| ()).await?;
+    undo(etcd_cluster, injector, &RepairScope::AllNodes, &fault.repair, &fault.tidy, done, &|_| ()).await?;
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
     perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|failed| failed.first_error)?;
     delete_keys_of_drills(etcd_cluster, done).await;
@@ -165,7 +165,7 @@ async fn repair_from_journal(
 pub async fn undo(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
-    scope: &Scope,
+    scope: &RepairScope,
     acts: &[Act],
     tidy: &[Act],
     done: &mut Vec<String>,
@@ -200,7 +200,7 @@ pub async fn perform_each(
 ///
 /// # Errors
 /// The nodes could not be inspected, so a fault may still be active.
-pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, FaultError> {
+pub async fn leftovers(injector: &dyn Injector, scope: &RepairScope, later: &[Act]) -> Result<Vec<Leftover>, FaultError> {
     let mut all = injector.leftovers(scope).await?;
     all.retain(|left| !later.contains(&left.undo));
     Ok(all)
@@ -214,7 +214,7 @@ pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) ->
 pub async fn undo_leftovers(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
-    scope: &Scope,
+    scope: &RepairScope,
     later: &[Act],
     done: &mut Vec<String>,
 ) -> Result<(), FaultError> {

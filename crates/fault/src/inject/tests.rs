@@ -12,7 +12,7 @@ use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::environment::Environment;
 use crate::model::fault::Process;
 use crate::model::fault_log::{FaultLog, MemoryLog, Pending};
-use crate::model::injector::{Injector, Leftover, Scope};
+use crate::model::injector::{Injector, Leftover, RepairScope};
 use crate::model::script::Script;
 use crate::model::time_bounds::Timing;
 use crate::vms::TargetVms;
@@ -120,13 +120,13 @@ fn broken_guests(node: NodeName) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
 async fn nodes_outside_the_scope_run_no_script_but_must_be_on() {
     let target = NodeName::controller(1);
     let fault = Script::new(Vec::new(), Vec::new(), vec![Act::Uncut { node: target.clone() }]);
-    assert_eq!(Scope::of([&fault, &Script::default()]), Scope::AllNodes, "a command has an empty script");
+    assert_eq!(RepairScope::of([&fault, &Script::default()]), RepairScope::AllNodes, "a command has an empty script");
 
     let (vms, host) = vms(FakeGuests::new().with("systemctl", move |node, _| {
         assert_eq!(*node, target);
         Reply::ok("rules\nend\n")
     }));
-    let scope = Scope::of([&fault]);
+    let scope = RepairScope::of([&fault]);
     assert_eq!(undos(&vms.leftovers(&scope).await.expect("a look")), fault.repair);
     vms.disarm(&scope).await.expect("disarmed");
 
@@ -142,7 +142,7 @@ async fn a_repair_undoes_all_leftovers_and_a_second_one_does_nothing() {
     let (vms, host) = vms(guests);
     let domain = |name: &NodeName| vms.plan.node(name).expect("planned").domain.name.clone();
     host.set_state(&domain(&NodeName::controller(0)), DomainState::Paused).expect("paused");
-    let found = vms.leftovers(&Scope::AllNodes).await.expect("a look");
+    let found = vms.leftovers(&RepairScope::AllNodes).await.expect("a look");
     let expected = [
         Act::Resume { node: NodeName::controller(0) },
         Act::Uncut { node: broken.clone() },
@@ -169,7 +169,7 @@ async fn a_vm_paused_after_a_disk_error_is_not_called_suspended() {
     let (vms, host) = vms(guests);
     let full = &vms.plan.node(&NodeName::controller(0)).expect("planned").domain.name;
     host.set_state(full, DomainState::PausedIoError).expect("paused");
-    let found = vms.leftovers(&Scope::AllNodes).await.expect("a look");
+    let found = vms.leftovers(&RepairScope::AllNodes).await.expect("a look");
     assert_eq!(undos(&found), [Act::Resume { node: NodeName::controller(0) }]);
     insta::assert_snapshot!(found[0].to_string());
 }
@@ -215,7 +215,7 @@ async fn an_unreachable_vm_is_an_error_that_names_it() {
     let silent = NodeName::worker(1);
     let guests = FakeGuests::new().on_node(&silent, "", Reply::unreachable(&silent)).on("echo end", "end\n");
     let (vms, _) = vms(guests);
-    let error = vms.leftovers(&Scope::AllNodes).await.expect_err("unknown").to_string();
+    let error = vms.leftovers(&RepairScope::AllNodes).await.expect_err("unknown").to_string();
     assert!(error.contains("worker-1") && error.contains("Connection refused"), "{error}");
 }
 
@@ -223,7 +223,7 @@ async fn an_unreachable_vm_is_an_error_that_names_it() {
 async fn incomplete_output_is_retried() {
     let cut = [Reply::ok(""), Reply::exit(143, "unit kubelet act", "Terminated")];
     let (vms, _) = vms(FakeGuests::new().then("echo end", cut).on("echo end", "end\n"));
-    assert_eq!(vms.leftovers(&Scope::AllNodes).await.expect("a look"), []);
+    assert_eq!(vms.leftovers(&RepairScope::AllNodes).await.expect("a look"), []);
 }
 
 #[tokio::test]
@@ -334,13 +334,13 @@ async fn vms_are_started_before_the_repair_script_needs_ssh() {
         host.set_state(&node.domain.name, DomainState::ShutOff).expect("off");
     }
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
-    let found = vms.leftovers(&Scope::AllNodes).await.expect("a look");
+    let found = vms.leftovers(&RepairScope::AllNodes).await.expect("a look");
     let off = found.iter().find(|left| left.undo == Act::PowerOn { node: hit.clone() }).expect("it is off");
     let done = repair(&etcd_cluster(&vms.plan), &vms, &log).await.expect("repaired");
     assert!(done.contains(&off.to_string()), "{done:?}");
     insta::assert_snapshot!(done.last().expect("the fault itself"));
     assert!(log.pending().expect("a list").is_empty());
-    assert_eq!(vms.leftovers(&Scope::AllNodes).await.expect("a look"), []);
+    assert_eq!(vms.leftovers(&RepairScope::AllNodes).await.expect("a look"), []);
     // If a suspended VM has since been powered off, the repair must succeed although it cannot resume the VM.
     host.set_state(&vms.plan.node(&hit).expect("planned").domain.name, DomainState::ShutOff).expect("off");
     log.record(&pending("s", vec![Act::Resume { node: hit.clone() }, Act::SetClock { node: hit }])).expect("recorded");
@@ -356,7 +356,7 @@ async fn a_clock_that_is_right_after_a_power_on_need_not_be_set() {
     let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host);
     vms.switched_on().insert(hit);
-    vms.leftovers(&Scope::AllNodes).await.expect("a look");
+    vms.leftovers(&RepairScope::AllNodes).await.expect("a look");
     assert!(vms.switched_on().is_empty());
 }
 

@@ -56,32 +56,32 @@ pub struct ObservedProcess {
 
 /// The nodes on which a repair runs its scripts. Scripts on all nodes at once can stall etcd for longer than a drill's limits allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Scope {
+pub enum RepairScope {
     /// The whole cluster, for when any node may have been changed.
     AllNodes,
     /// These nodes. The set is empty if no fault needs a repair.
     Only(BTreeSet<NodeName>),
 }
 
-impl Scope {
+impl RepairScope {
     /// The nodes on which these scripts have something to repair. A step that names no node, such as a user's command, can
     /// have changed any.
-    pub fn of<'a>(scripts: impl IntoIterator<Item = &'a Script>) -> Scope {
+    pub fn of<'a>(scripts: impl IntoIterator<Item = &'a Script>) -> RepairScope {
         let mut nodes = BTreeSet::new();
         for script in scripts {
             if script.touches().is_empty() {
-                return Scope::AllNodes;
+                return RepairScope::AllNodes;
             }
             nodes.extend(script.repair.iter().flat_map(Act::nodes).cloned());
         }
-        Scope::Only(nodes)
+        RepairScope::Only(nodes)
     }
 
     /// Whether a repair may run scripts on this node.
     pub fn includes(&self, node: &NodeName) -> bool {
         match self {
-            Scope::AllNodes => true,
-            Scope::Only(nodes) => nodes.contains(node),
+            RepairScope::AllNodes => true,
+            RepairScope::Only(nodes) => nodes.contains(node),
         }
     }
 }
@@ -116,9 +116,9 @@ pub trait Injector: Send + Sync {
     /// Starts timers on the targets that perform `undo` after a while, in case ktcw-vm dies. Acts that need the host are skipped.
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Removes those timers.
-    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>>;
+    fn disarm<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Finds all effects of faults that are still present, from any drill. Outside of `scope`, it finds only VMs that do not run.
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>>;
+    fn leftovers<'a>(&'a self, scope: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>>;
     /// Marks the start of a run, from which on `alarming_logs` reads the logs.
     fn begin(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async { Ok(()) }.boxed()

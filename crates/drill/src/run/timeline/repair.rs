@@ -15,7 +15,7 @@ use ktcw_fault::inject::PROOF_TIMEOUT;
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::injector::{Leftover, Scope};
+use ktcw_fault::model::injector::{Leftover, RepairScope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use std::panic::AssertUnwindSafe;
@@ -121,7 +121,7 @@ impl Timeline<'_> {
     }
 
     /// Performs these acts, and then undoes any other effect that the nodes in `scope` show. The preparations of the run stay.
-    pub(super) async fn undo(&self, scope: &Scope, acts: &[Act]) -> Result<(), FaultError> {
+    pub(super) async fn undo(&self, scope: &RepairScope, acts: &[Act]) -> Result<(), FaultError> {
         let RunState { etcd_cluster, injector, .. } = self.state;
         let cleanup = self.state.cleanup_acts();
         undo(etcd_cluster, *injector, scope, acts, &cleanup, &mut Vec::new(), &|act| self.state.report_act(act)).await

@@ -6,7 +6,7 @@ use crate::history::marks::Marks;
 use crate::history::record::Record;
 use crate::run::state::RunState;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::Scope;
+use ktcw_fault::model::injector::RepairScope;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::DurationExpr;
 use rand::rngs::StdRng;
@@ -51,7 +51,7 @@ impl Timeline<'_> {
         if failed_acts.is_empty() && !script.repair.iter().any(|act| act.starts_vms() || act.stops_vms()) {
             return Ok(());
         }
-        self.undo(&Scope::of([&script]), &failed_acts).await?;
+        self.undo(&RepairScope::of([&script]), &failed_acts).await?;
         self.outstanding.clear();
         round.end();
         self.avoid_disturbed_nodes();

@@ -8,7 +8,7 @@ use ktcw_fault::active::is_needless_after_power_cut;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::injector::Scope;
+use ktcw_fault::model::injector::RepairScope;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::view::ClusterView;
 use ktcw_model::spec::NodeName;
@@ -95,8 +95,8 @@ impl StepLog {
     }
 
     /// Returns the nodes on which the steps may have left something behind.
-    pub(super) fn scope(&self) -> Scope {
-        self.read(|steps| Scope::of(steps.iter().map(|step| &step.script)))
+    pub(super) fn scope(&self) -> RepairScope {
+        self.read(|steps| RepairScope::of(steps.iter().map(|step| &step.script)))
     }
 
     /// Notes that the repair starts now for each step that has begun and is still active.

@@ -9,7 +9,7 @@ use crate::inject::repair::{perform_each, undo};
 use crate::journal::JournalLog;
 use crate::kinds::script;
 use crate::model::error::FaultError;
-use crate::model::injector::{Leftover, Proof, Scope};
+use crate::model::injector::{Leftover, Proof, RepairScope};
 use crate::model::script::Script;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -111,7 +111,7 @@ impl Injector for FakeProcess {
         }
         .boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn disarm<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.point().await;
             self.armed.lock().expect("free").clear();
@@ -121,7 +121,7 @@ impl Injector for FakeProcess {
         .boxed()
     }
     /// A VM that is off or suspended hides all other leftovers.
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+    fn leftovers<'a>(&'a self, _: &'a RepairScope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let faults = self.faults.lock().expect("free").clone();
         let silent = |node: &NodeName| ["suspended", "off"].map(|state| (node.clone(), state.to_owned()));
         let seen = |((node, what), undo): (&(NodeName, String), &Act)| {
@@ -151,10 +151,10 @@ async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog
     for act in &script.inject {
         crate::inject::perform(etcd_cluster, process, act).await.expect("done");
     }
-    undo(etcd_cluster, process, &Scope::AllNodes, &script.repair, &script.tidy, &mut Vec::new(), &|_| ())
+    undo(etcd_cluster, process, &RepairScope::AllNodes, &script.repair, &script.tidy, &mut Vec::new(), &|_| ())
         .await
         .expect("repaired");
-    process.disarm(&Scope::AllNodes).await.expect("disarmed");
+    process.disarm(&RepairScope::AllNodes).await.expect("disarmed");
     perform_each(etcd_cluster, process, &script.tidy, &|_| ()).await.expect("tidied");
     log.clear("r").expect("cleared");
 }

@@ -58,7 +58,7 @@ async fn a_vm_that_goes_off_during_the_check_is_reported_as_off() {
     let (vms, host) = vms(guests);
     *its_host.lock().expect("host") = Some(host);
     let begin = tokio::time::Instant::now();
-    let found = vms.leftovers(&Scope::AllNodes).await.expect("a look");
+    let found = vms.leftovers(&RepairScope::AllNodes).await.expect("a look");
     assert_eq!(undos(&found), [Act::PowerOn { node: NodeName::controller(1) }]);
     insta::assert_snapshot!(found[0].to_string());
     assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", begin.elapsed());
