@@ -1,7 +1,7 @@
 //! Runs shell scripts as root, on another host or on this computer. Scripts are arguments, so they must not contain secrets.
 
 use crate::ssh::quote;
-use ktcw_model::host::{Cause, HostError};
+use ktcw_model::host::{HostError, OutageCause};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::HostName;
 use nix::sys::signal::{Signal, kill};
@@ -118,7 +118,7 @@ impl Shell {
         let message = String::from_utf8_lossy(&output.stderr);
         match (self, output.status.code()) {
             (_, Some(0)) => Ok(output.stdout),
-            (Shell::Remote { host, .. }, Some(SSH_FAILED)) => Err(Cause::classify(host, &message)),
+            (Shell::Remote { host, .. }, Some(SSH_FAILED)) => Err(OutageCause::classify(host, &message)),
             _ if message.trim().is_empty() => Err(self.error(action, output.status)),
             _ => Err(self.error(action, one_line(message.trim()))),
         }

@@ -6,7 +6,7 @@ use super::{HostEntry, Shell};
 use crate::ssh::quote;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use ktcw_model::host::{Cause, HostError};
+use ktcw_model::host::{HostError, OutageCause};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::HostName;
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ impl SshUri {
         };
         let line = std::fs::read_to_string(known_hosts).unwrap_or_default();
         let key = line.split_once(' ').and_then(|(_, key)| HostKey::try_from(key.trim().to_owned()).ok());
-        key.ok_or(HostError::HostUnreachable { host: name.clone(), cause: Cause::NoAnswer, detail })
+        key.ok_or(HostError::HostUnreachable { host: name.clone(), cause: OutageCause::NoAnswer, detail })
     }
 }
 
@@ -225,18 +225,24 @@ mod tests {
 
     #[test]
     fn the_cause_is_read_from_the_output_of_ssh() {
-        let cause = |message| match Cause::classify(&host("a"), message) {
+        let cause = |message| match OutageCause::classify(&host("a"), message) {
             HostError::HostUnreachable { cause, .. } => cause,
             other => panic!("{other}"),
         };
         assert_eq!(
             cause("Cannot recv data: ssh: connect to host a port 22: No route to host: Connection reset by peer"),
-            Cause::NoAnswer
+            OutageCause::NoAnswer
         );
-        assert_eq!(cause("ssh: connect to host nuc1 port 22: Connection refused"), Cause::Refused);
-        assert_eq!(cause(""), Cause::NoAnswer, "ssh is silent when its keepalives fail");
-        assert_eq!(cause("Cannot recv data: Host key verification failed.: Connection reset by peer"), Cause::HostKey);
-        assert_eq!(cause("Cannot recv data: root@a: Permission denied (publickey).: Connection reset by peer"), Cause::Login);
-        assert_eq!(cause("End of file while reading data: virt-ssh-helper: cannot connect: Input/output error"), Cause::Libvirt);
+        assert_eq!(cause("ssh: connect to host nuc1 port 22: Connection refused"), OutageCause::Refused);
+        assert_eq!(cause(""), OutageCause::NoAnswer, "ssh is silent when its keepalives fail");
+        assert_eq!(cause("Cannot recv data: Host key verification failed.: Connection reset by peer"), OutageCause::HostKey);
+        assert_eq!(
+            cause("Cannot recv data: root@a: Permission denied (publickey).: Connection reset by peer"),
+            OutageCause::Login
+        );
+        assert_eq!(
+            cause("End of file while reading data: virt-ssh-helper: cannot connect: Input/output error"),
+            OutageCause::Libvirt
+        );
     }
 }

@@ -9,7 +9,7 @@ use ktcw_adapters::ssh::GuestError;
 use ktcw_image::bundle::BundleError;
 use ktcw_image::distro::Init;
 use ktcw_image::{ImageError, distro};
-use ktcw_model::host::{Cause, HostError};
+use ktcw_model::host::{HostError, OutageCause};
 use ktcw_model::sanitize::chain;
 use ktcw_model::wait::TimedOut;
 use ktcw_pki::PkiError;
@@ -171,7 +171,7 @@ impl From<HostError> for OpError {
             }
             HostError::TimedOut { .. } => OpError::host(&error).reason(Reason::Unreachable).with_hint(error.hint()),
             HostError::HostUnreachable { cause, .. } => {
-                let reason = if *cause == Cause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
+                let reason = if *cause == OutageCause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
                 OpError::host(&error).reason(reason).with_hint(error.hint())
             }
             HostError::Address { .. } => OpError::usage(error.to_string()).with_hint(error.hint()),

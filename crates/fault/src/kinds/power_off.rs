@@ -19,7 +19,7 @@ use ktcw_adapters::hosts::Shell;
 use ktcw_adapters::libvirt::fleet::Member;
 use ktcw_adapters::libvirt::{Host, blocking, ensure_pools_and_network};
 use ktcw_adapters::ssh::quote;
-use ktcw_model::host::{Cause, Done, HostError, Owner};
+use ktcw_model::host::{Done, HostError, OutageCause, Owner};
 use ktcw_model::plan::{DomainPlan, Plan};
 use ktcw_model::spec::{HostName, NodeName, Role};
 use ktcw_model::wait::{Readiness, until};
@@ -208,7 +208,7 @@ async fn probe(member: &Arc<Member>) -> HostState {
     });
     let Err(error) = connected.await else { return HostState::Up };
     match error.outage() {
-        Some(outage) if outage.cause == Cause::NoAnswer => HostState::Down(outage.detail),
+        Some(outage) if outage.cause == OutageCause::NoAnswer => HostState::Down(outage.detail),
         Some(outage) => HostState::Unusable(outage.detail),
         None => HostState::Unusable(error.to_string()),
     }

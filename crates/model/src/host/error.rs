@@ -115,7 +115,7 @@ pub enum HostError {
         /// The host's name, as given to `host add`.
         host: HostName,
         /// The kind of failure, from which the hint is chosen.
-        cause: Cause,
+        cause: OutageCause,
         /// One line for the user, such as the error of `ssh`.
         detail: String,
     },
@@ -159,9 +159,9 @@ impl HostError {
     /// Adds the name of the host on which the call failed. `Missing` stays as it is, because callers react to it.
     pub fn on_host(self, host: &HostName) -> HostError {
         match self {
-            HostError::Unreachable { reason, .. } => Cause::classify(host, &reason),
+            HostError::Unreachable { reason, .. } => OutageCause::classify(host, &reason),
             HostError::TimedOut { call, seconds, .. } => {
-                Outage { cause: Cause::NoAnswer, detail: format!("{call} timed out after {seconds} s") }.error(host)
+                Outage { cause: OutageCause::NoAnswer, detail: format!("{call} timed out after {seconds} s") }.error(host)
             }
             HostError::Missing { .. } | HostError::HostUnreachable { .. } | HostError::Script { .. } => self,
             error => HostError::OnHost { host: host.clone(), error: Box::new(error) },
@@ -264,7 +264,7 @@ fn libvirt_hint(reason: &str) -> Option<&'static str> {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Outage {
     /// The kind of failure, from which the hint is chosen.
-    pub cause: Cause,
+    pub cause: OutageCause,
     /// One line for the user, such as the error of `ssh`.
     pub detail: String,
 }
@@ -277,14 +277,14 @@ impl Outage {
 
     /// The outage of a host that the user has declared lost.
     pub fn lost() -> Outage {
-        Outage { cause: Cause::Lost, detail: "it was declared lost".to_owned() }
+        Outage { cause: OutageCause::Lost, detail: "it was declared lost".to_owned() }
     }
 }
 
 /// Why a host is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum OutageCause {
     /// The connection could not be opened, timed out or was closed. The host may be off.
     NoAnswer,
     /// The host is on, but its SSH server is not running.
@@ -299,24 +299,24 @@ pub enum Cause {
     Lost,
 }
 
-impl Cause {
+impl OutageCause {
     /// The error for a failed connection. libvirt's message includes the error output of `ssh`.
     pub fn classify(host: &HostName, message: &str) -> HostError {
         let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
         let ssh_error = message.find("ssh: ").and_then(|start| message[start..].lines().next());
         let (cause, detail) = if mentions(&["Host key verification failed", "no matching host key type"]) {
-            (Cause::HostKey, "its SSH host key has changed")
+            (OutageCause::HostKey, "its SSH host key has changed")
         } else if mentions(&["Permission denied ("]) {
-            (Cause::Login, "it refuses the SSH login")
+            (OutageCause::Login, "it refuses the SSH login")
         } else if let Some(line) = ssh_error.filter(|_| !mentions(&["virt-ssh-helper"])) {
-            let cause = if line.contains("Connection refused") { Cause::Refused } else { Cause::NoAnswer };
+            let cause = if line.contains("Connection refused") { OutageCause::Refused } else { OutageCause::NoAnswer };
             (cause, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
         } else if message.trim().is_empty()
             || mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"])
         {
-            (Cause::NoAnswer, "the SSH connection timed out or was closed")
+            (OutageCause::NoAnswer, "the SSH connection timed out or was closed")
         } else {
-            (Cause::Libvirt, message)
+            (OutageCause::Libvirt, message)
         };
         HostError::HostUnreachable { host: host.clone(), cause, detail: one_line(detail.trim()) }
     }
@@ -324,14 +324,16 @@ impl Cause {
     /// What the user can do about it.
     pub(crate) fn hint(self, host: &HostName) -> String {
         match self {
-            Cause::NoAnswer => {
+            OutageCause::NoAnswer => {
                 format!("switch {host} on, or check its cable; if it is gone for good: ktcw-vm host remove {host} --lost")
             }
-            Cause::Refused => format!("wait until {host} has booted, or start its SSH server"),
-            Cause::HostKey => format!("ktcw-vm host add {host} shows the new key, and how to accept it"),
-            Cause::Login => format!("load your key with ssh-add, or install it on {host} with ssh-copy-id"),
-            Cause::Libvirt => format!("on {host}: sudo systemctl restart libvirtd; ktcw-vm host add {host} checks its setup"),
-            Cause::Lost => format!("to finish its removal: ktcw-vm host remove {host} --lost"),
+            OutageCause::Refused => format!("wait until {host} has booted, or start its SSH server"),
+            OutageCause::HostKey => format!("ktcw-vm host add {host} shows the new key, and how to accept it"),
+            OutageCause::Login => format!("load your key with ssh-add, or install it on {host} with ssh-copy-id"),
+            OutageCause::Libvirt => {
+                format!("on {host}: sudo systemctl restart libvirtd; ktcw-vm host add {host} checks its setup")
+            }
+            OutageCause::Lost => format!("to finish its removal: ktcw-vm host remove {host} --lost"),
         }
     }
 }

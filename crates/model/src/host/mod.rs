@@ -2,7 +2,7 @@
 
 mod error;
 
-pub use error::{Cause, HostError, Outage};
+pub use error::{HostError, Outage, OutageCause};
 
 use crate::plan::DomainPlan;
 use crate::spec::{ClusterName, HostName, NodeName};
