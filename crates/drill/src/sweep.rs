@@ -6,7 +6,7 @@ mod aim;
 use crate::check::coverage::Coverage;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
-use crate::report::table::table;
+use crate::report::table_layout::table;
 use crate::search::draw::Schedule;
 use crate::search::result::RunResult;
 use crate::search::{Run, Search};

@@ -10,7 +10,7 @@ mod lanes;
 mod notes;
 mod series;
 mod svg;
-pub(crate) mod table;
+pub(crate) mod table_layout;
 mod text;
 mod text_timeline;
 mod truncate;

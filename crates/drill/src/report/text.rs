@@ -6,7 +6,7 @@ use super::figures::{
     ApiRow, KeyFigure, api_rows, availability_rows, describe_baseline, etcd_figures, latency, targets, upgrade_tables,
 };
 use super::notes::notes;
-use super::table::table;
+use super::table_layout::table;
 use super::text_timeline::timeline;
 use crate::check::id::CheckId;
 use crate::check::restarts;

@@ -5,7 +5,7 @@ use crate::check::restarts::{self, Restart};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::ReportError;
-use crate::report::table::table;
+use crate::report::table_layout::table;
 use crate::search::result::{FailedCheck, limits};
 use crate::search::{Run, Search, Shard};
 use crate::verdict::DrillOutcome;
