@@ -168,7 +168,7 @@ impl Env {
     /// The hosts of a placement. They connect when they are first needed.
     ///
     /// # Errors
-    /// `Reason::NotFound` if a host is neither registered nor marked as lost. Also those of [`Registry::load`] and [`Self::member`].
+    /// `Reason::NotFound` if a host is neither registered nor marked as lost. Also the errors of [`Registry::load`] and [`Self::member`].
     pub fn fleet(&self, placement: &Placement) -> Result<Fleet, OpError> {
         let registry = Registry::load(&self.state_dir)?;
         let (lost, others): (Vec<_>, Vec<_>) = placement.hosts.iter().partition(|(_, host)| host.state == HostState::Lost);
@@ -179,7 +179,7 @@ impl Env {
     /// Connects to the hosts of a specification, or to libvirt if it has none.
     ///
     /// # Errors
-    /// `Reason::Unreachable` if a host does not answer, and `Reason::HostKeyChanged` if it presents another SSH key. Also those of
+    /// `Reason::Unreachable` if a host does not answer, and `Reason::HostKeyChanged` if it presents another SSH key. Also the errors of
     /// [`Self::fleet`] or, without hosts, of [`Self::connect`].
     pub fn connect_for(&self, spec: &ClusterSpec) -> Result<Arc<dyn Host>, OpError> {
         let Some(placement) = &spec.placement else { return self.connect() };
@@ -193,7 +193,7 @@ impl Env {
     /// Like `connect_to`, for commands that also work while some hosts are unreachable. The VMs of those have the state `Unknown`.
     ///
     /// # Errors
-    /// Those of [`Self::fleet`] for a cluster on other hosts, and otherwise those of [`Self::connect_to`].
+    /// The errors of [`Self::fleet`] for a cluster on other hosts, and otherwise those of [`Self::connect_to`].
     pub fn connect_to_reachable(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
         match &dir.spec().placement {
             Some(placement) => Ok(Arc::new(self.fleet(placement)?.reachable())),
@@ -205,7 +205,7 @@ impl Env {
     ///
     /// # Errors
     /// `Reason::OtherLibvirt` if `--connect` names another libvirt than the recorded one: `down`, for example, would delete nothing there.
-    /// Also those of [`Self::connect_for`].
+    /// Also the errors of [`Self::connect_for`].
     pub fn connect_to(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
         if dir.spec().placement.is_some() {
             return self.connect_for(dir.spec());

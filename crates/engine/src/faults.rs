@@ -95,7 +95,7 @@ impl DrillContext {
     /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
     ///
     /// # Errors
-    /// `Kind::Failed` if the journal cannot be read. If it has a fault, also those of [`Session::open`], [`Self::new`] and
+    /// `Kind::Failed` if the journal cannot be read. If it has a fault, also the errors of [`Session::open`], [`Self::new`] and
     /// [`Self::repair_active_fault`].
     pub async fn repair_after_a_crash(
         env: &Env,
@@ -168,7 +168,7 @@ impl DrillContext {
     /// Repairs the fault of an interrupted run, and injected faults whose time is over. Does nothing if the journal has none.
     ///
     /// # Errors
-    /// `Reason::ActiveFault` if a fault of `fault inject` is still wanted; then nothing is repaired. Otherwise those of [`Self::repair`].
+    /// `Reason::ActiveFault` if a fault of `fault inject` is still wanted; then nothing is repaired. Otherwise the errors of [`Self::repair`].
     pub async fn repair_active_fault(&self) -> Result<(), OpError> {
         let open = self.log.pending().map_err(OpError::failed)?;
         if open.iter().any(|fault| fault.is_wanted(Timestamp::now())) {

@@ -76,7 +76,7 @@ impl Sections {
     /// The body of a section whose command succeeded.
     ///
     /// # Errors
-    /// A message with the exit status and the output if the status is not 0, and those of [`Sections::get`].
+    /// A message with the exit status and the output if the status is not 0, and the errors of [`Sections::get`].
     pub fn ok(&self, name: &str) -> Result<&str, String> {
         let section = self.get(name)?;
         if section.exit == 0 {

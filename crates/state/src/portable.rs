@@ -50,7 +50,7 @@ impl ClusterDir {
     /// Creates the directory of cluster `name`. It appears only when it is complete and valid.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if a path in `contents` is not a plain relative one, and those of [`ClusterDir::open`] if the files do
+    /// [`StoreError::Damaged`] if a path in `contents` is not a plain relative one, and the errors of [`ClusterDir::open`] if the files do
     /// not describe this cluster. [`StoreError::File`] if writing fails or the cluster exists; an existing cluster is never
     /// overwritten.
     pub fn from_portable_files(parent: &Path, name: &ClusterName, contents: &PortableFiles) -> Result<ClusterDir, StoreError> {

@@ -126,7 +126,7 @@ impl Link {
     /// The member's view of itself and of the leader. It needs no quorum.
     ///
     /// # Errors
-    /// Those of [`Link::ask`]. Alarms are not errors here; they are in [`Status::errors`].
+    /// The errors of [`Link::ask`]. Alarms are not errors here; they are in [`Status::errors`].
     pub async fn status(&self, deadline: Duration) -> Result<Status, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.status().await }).await?;
         let header = answer.header();
@@ -147,7 +147,7 @@ impl Link {
     /// Calls `visit` with every key and value below `directory`, which has no final slash. `deadline` applies to each page.
     ///
     /// # Errors
-    /// Those of [`Link::ask`], also if the member has no quorum. `visit` has then already seen the earlier pages.
+    /// The errors of [`Link::ask`], also if the member has no quorum. `visit` has then already seen the earlier pages.
     pub async fn scan(&self, directory: &str, deadline: Duration, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), EtcdError> {
         const PAGE: i64 = 200;
         let mut next = format!("{directory}/").into_bytes();
@@ -167,7 +167,7 @@ impl Link {
     /// Returns the hash of the member's key history up to `revision`. Revision 0 means the latest.
     ///
     /// # Errors
-    /// [`EtcdError::Status`] if the member has compacted `revision` or has not reached it yet, and those of [`Link::ask`].
+    /// [`EtcdError::Status`] if the member has compacted `revision` or has not reached it yet, and the errors of [`Link::ask`].
     pub async fn hash(&self, revision: i64, deadline: Duration) -> Result<Hash, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.hash_kv(revision).await }).await?;
         Ok(Hash { hash: answer.hash(), compact_revision: answer.compact_version() })
@@ -176,7 +176,7 @@ impl Link {
     /// The member list as one member has it, sorted by ID.
     ///
     /// # Errors
-    /// Those of [`Link::ask`]; no other member is tried.
+    /// The errors of [`Link::ask`]; no other member is tried.
     pub async fn members(&self, deadline: Duration) -> Result<Vec<Member>, EtcdError> {
         let answer = self.ask(deadline, |mut client| async move { client.member_list().await }).await?;
         let members = answer.members().iter().map(|member| Member {

@@ -35,7 +35,7 @@ pub struct SystemFacts {
 /// Reads the facts with one script that changes nothing. `pool_root` is the directory of the storage pools, which need not exist yet.
 ///
 /// # Errors
-/// Those of [`Shell::run`]. A fact that cannot be read is not an error.
+/// The errors of [`Shell::run`]. A fact that cannot be read is not an error.
 pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError> {
     let script = format!(
         "{}inspect {} {} {}",

@@ -51,7 +51,7 @@ pub(super) fn others(all: &[HostEndpoint], own: &HostEndpoint) -> String {
 /// The largest IP packet that gets through between any two endpoints, in bytes. Sizes that no VM needs are not tried.
 ///
 /// # Errors
-/// [`HostError::Script`] if an endpoint has no route to another, and those of [`Shell::run`]. Unanswered pings are not an error: the MTU
+/// [`HostError::Script`] if an endpoint has no route to another, and the errors of [`Shell::run`]. Unanswered pings are not an error: the MTU
 /// of the interface then counts.
 pub fn path_mtu(endpoints: &[HostEndpoint]) -> Result<u16, HostError> {
     const LARGEST: u16 = ETHERNET_MTU + VXLAN_OVERHEAD + WIREGUARD_OVERHEAD;

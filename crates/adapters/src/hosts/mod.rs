@@ -55,7 +55,7 @@ impl HostEntry {
 /// Deletes the default directory of the storage pools if it is empty. libvirt creates it with the first pool, but does not delete it.
 ///
 /// # Errors
-/// Those of [`Shell::run`]. A directory that is missing or cannot be deleted is not an error.
+/// The errors of [`Shell::run`]. A directory that is missing or cannot be deleted is not an error.
 pub fn remove_empty_pool_root(shell: &Shell) -> Result<(), HostError> {
     shell.run("delete an empty directory", "rmdir /var/lib/libvirt/images/ktcw 2>/dev/null || true").map(drop)
 }

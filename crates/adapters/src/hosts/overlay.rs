@@ -136,7 +136,7 @@ impl Mesh<'_> {
 /// Deletes the cluster's devices and packet rules on one computer. This is idempotent.
 ///
 /// # Errors
-/// Those of [`Shell::run`]. Some devices may remain; another call deletes them.
+/// The errors of [`Shell::run`]. Some devices may remain; another call deletes them.
 pub fn remove(shell: &Shell, owner: &Owner) -> Result<(), HostError> {
     shell.run("leave the cluster's network", &format!("{}disconnect", functions(shell, owner))).map(drop)
 }

@@ -27,7 +27,7 @@ impl Cpus {
     /// depends on that number.
     ///
     /// # Errors
-    /// [`HostError::Script`] if the test prints no usable numbers, and those of [`Shell::run`].
+    /// [`HostError::Script`] if the test prints no usable numbers, and the errors of [`Shell::run`].
     pub fn measure(shell: &Shell, vms: usize) -> Result<Cpus, HostError> {
         let action = "measure the speed of the CPUs";
         let script = format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh"));

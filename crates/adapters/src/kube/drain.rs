@@ -307,7 +307,7 @@ impl Api {
     /// requests there. Succeeds if the node does not exist.
     ///
     /// # Errors
-    /// Those of [`Api::delete_pod_now`], and the [request errors](Api#errors). The Node may already be gone; another call deletes the
+    /// The errors of [`Api::delete_pod_now`], and the [request errors](Api#errors). The Node may already be gone; another call deletes the
     /// remaining pods.
     pub async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
         self.delete(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } })).await?;

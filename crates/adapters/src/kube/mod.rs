@@ -246,7 +246,7 @@ impl Api {
     /// Succeeds if the node's condition `Ready` is true.
     ///
     /// # Errors
-    /// [`ApiError::NotYet`] with the reason if it is not Ready, and those of [`Api::node`].
+    /// [`ApiError::NotYet`] with the reason if it is not Ready, and the errors of [`Api::node`].
     pub async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
         judge_node(&self.node(node).await?)
     }

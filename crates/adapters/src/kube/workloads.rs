@@ -102,7 +102,7 @@ impl Api {
     /// arrived, or the connection breaks. Each line begins with its time and a space. One that is cut short is dropped.
     ///
     /// # Errors
-    /// Those of [`Api::log_tail`]. Once the log has begun, there is no timeout.
+    /// The errors of [`Api::log_tail`]. Once the log has begun, there is no timeout.
     pub async fn follow_log(
         &self,
         pod: &Pod,
@@ -154,9 +154,6 @@ impl Api {
 
     /// Calls `on_event` for new and repeated events of all namespaces, until the watch ends or is silent for the client's timeout.
     /// `position` is empty at first. Pass it again to continue without a gap.
-    ///
-    /// # Errors
-    /// Those of [`Api::watch_all`].
     pub async fn watch_events(&self, position: &mut String, mut on_event: impl FnMut(Event)) -> Result<(), ApiError> {
         let events = self.all::<Event>();
         if position.is_empty() {

@@ -94,7 +94,7 @@ impl Member {
     /// Runs `work` with the host's libvirt. Forgets the connection if the host turns out to be unreachable.
     ///
     /// # Errors
-    /// Those of [`Member::libvirt`], and those of `work` as [`HostError::on_host`] converts them.
+    /// The errors of [`Member::libvirt`], and those of `work` as [`HostError::on_host`] converts them.
     pub fn call<T>(&self, work: impl FnOnce(&dyn Host) -> Result<T, HostError>) -> Result<T, HostError> {
         let result = work(&*self.libvirt()?).map_err(|error| error.on_host(self.name()));
         if let Err(error @ HostError::HostUnreachable { .. }) = &result {
@@ -111,7 +111,7 @@ impl Member {
     /// Asks libvirt on every call, but reads the system facts only once.
     ///
     /// # Errors
-    /// [`HostError::Script`] if the inspection of the system fails, and those of [`Member::call`].
+    /// [`HostError::Script`] if the inspection of the system fails, and the errors of [`Member::call`].
     pub fn facts(&self) -> Result<MemberFacts, HostError> {
         let libvirt = self.call(|host| host.facts())?;
         let system = match self.system.get() {

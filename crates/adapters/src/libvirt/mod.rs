@@ -266,7 +266,7 @@ pub trait Snapshots {
     /// The copy is not atomic. This and the next two calls open the files, so they require root and a local libvirt.
     ///
     /// # Errors
-    /// Those of [`Snapshots::snapshot_size`]. `NotOurs` if the pool `to` has another owner. `File` if writing the copy or `qemu-img`
+    /// The errors of [`Snapshots::snapshot_size`]. `NotOurs` if the pool `to` has another owner. `File` if writing the copy or `qemu-img`
     /// fails, which can leave an incomplete copy.
     fn copy_snapshot(
         &self,
@@ -285,7 +285,7 @@ pub trait Snapshots {
     /// Frees the disk space of a snapshot's memory. The snapshot must be deleted next.
     ///
     /// # Errors
-    /// Those of [`Snapshots::snapshot_size`], and `File` if the file cannot be changed. A part of the memory may already be gone.
+    /// The errors of [`Snapshots::snapshot_size`], and `File` if the file cannot be changed. A part of the memory may already be gone.
     fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Returns the names of the VM's snapshots that ktcw-vm created.
     ///
@@ -336,7 +336,7 @@ pub trait Console: Send + Sync {
 /// whether the network has changed.
 ///
 /// # Errors
-/// Those of [`Volumes::ensure_pools`], then those of [`Networks::ensure_network`].
+/// The errors of [`Volumes::ensure_pools`], then those of [`Networks::ensure_network`].
 pub fn ensure_pools_and_network(host: &dyn Host, plan: &Plan, owner: &Owner) -> Result<Done, HostError> {
     host.ensure_pools(&plan.storage, owner)?;
     host.ensure_network(&plan.network, owner)
@@ -346,7 +346,7 @@ pub fn ensure_pools_and_network(host: &dyn Host, plan: &Plan, owner: &Owner) -> 
 /// it is complete.
 ///
 /// # Errors
-/// Those of [`Volumes::ensure_content`], [`Volumes::ensure_overlay`] and [`Volumes::ensure_blank`]. Disks that were already created stay.
+/// The errors of [`Volumes::ensure_content`], [`Volumes::ensure_overlay`] and [`Volumes::ensure_blank`]. Disks that were already created stay.
 pub fn ensure_disks(
     host: &dyn Host,
     storage: &StoragePlan,

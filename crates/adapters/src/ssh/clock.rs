@@ -69,7 +69,7 @@ pub async fn read(
 /// inner error describes an invalid answer, or why the node's clock could not be set.
 ///
 /// # Errors
-/// Those of [`read`]. After `Lost` or `Deadline`, the clock may have changed.
+/// The errors of [`read`]. After `Lost` or `Deadline`, the clock may have changed.
 pub async fn correct(
     guest: &dyn Guest,
     node: &NodeName,
@@ -82,7 +82,7 @@ pub async fn correct(
 /// Moves a node's clock forward by `by_s` seconds, or back if negative. The inner error is the reason why it could not be set.
 ///
 /// # Errors
-/// Those of [`read`]. After `Lost` or `Deadline`, the clock may have moved, so a retry could move it twice.
+/// The errors of [`read`]. After `Lost` or `Deadline`, the clock may have moved, so a retry could move it twice.
 pub async fn shift(guest: &dyn Guest, node: &NodeName, by_s: f64, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     with_shell(guest, node, deadline, async |shell| shift_by(shell, by_s).await).await
 }

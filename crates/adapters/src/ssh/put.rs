@@ -10,7 +10,7 @@ use std::time::Duration;
 /// renames it when it is complete. The call is idempotent.
 ///
 /// # Errors
-/// Those of `Guest::run`; `Failed` if the directory cannot be created or the disk is full.
+/// The errors of `Guest::run`; `Failed` if the directory cannot be created or the disk is full.
 pub async fn put(
     guest: &dyn Guest,
     node: &NodeName,
@@ -31,7 +31,7 @@ pub const KEEP_EDITS: &str = "python3 -IS /usr/lib/ktcw/cloud-init/edited_files.
 /// Returns the path and the copy of each edit, also of those that a boot has kept. The call is idempotent.
 ///
 /// # Errors
-/// Those of `Guest::run`; `Failed` if a copy cannot be written. The files must not be replaced then.
+/// The errors of `Guest::run`; `Failed` if a copy cannot be written. The files must not be replaced then.
 pub async fn keep_edits(
     guest: &dyn Guest,
     node: &NodeName,

@@ -114,7 +114,7 @@ fn is_certificate(node: &NodePlan, path: &str) -> bool {
 /// also about the copies that a boot has made. Idempotent.
 ///
 /// # Errors
-/// Those of [`put`]. Earlier files are written already, and no edit is lost.
+/// The errors of [`put`]. Earlier files are written already, and no edit is lost.
 pub async fn replace_files(
     plan: &Plan,
     guest: &dyn Guest,

@@ -44,7 +44,7 @@ pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &Ssh
 /// Makes the seed of one node, or of all nodes, match `plan`.
 ///
 /// # Errors
-/// Those of [`seed_documents`], as `Kind::Failed`, or libvirt cannot write a volume. Earlier nodes already have their new seed.
+/// The errors of [`seed_documents`], as `Kind::Failed`, or libvirt cannot write a volume. Earlier nodes already have their new seed.
 pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&NodeName>) -> Result<(), OpError> {
     let session = &cluster.session;
     for node in plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name) && only.is_none_or(|only| node.name == *only)) {

@@ -97,9 +97,6 @@ impl NodeKeys {
     }
 
     /// The common configuration, if new nodes and backups would get another one.
-    ///
-    /// # Errors
-    /// Those of [`NodeKeys::common`].
     pub fn changed(&self, plan: &Plan, keyring: &Keyring) -> Result<Option<&Secret>, OpError> {
         Ok(self.common(plan)?.filter(|config| keyring.item(&PkiItem::EncryptionConfig) != Some(config)))
     }
@@ -108,7 +105,7 @@ impl NodeKeys {
     /// cluster's lock.
     ///
     /// # Errors
-    /// Those of [`NodeKeys::common`]. `Kind::Failed` if the file cannot be written.
+    /// The errors of [`NodeKeys::common`]. `Kind::Failed` if the file cannot be written.
     pub fn adopt(&self, plan: &Plan, keyring: &mut Keyring, note: impl Fn(&str)) -> Result<(), OpError> {
         if let Some(config) = self.changed(plan, keyring).map_err(|error| error.left("No changes were made."))? {
             keyring.adopt_encryption(config.clone())?;

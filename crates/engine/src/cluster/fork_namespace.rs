@@ -13,7 +13,7 @@ use ktcw_state::ClusterDir;
 /// Runs `work` in the namespace of a fork. A namespace belongs to a thread, so `work` gets its own thread and runtime.
 ///
 /// # Errors
-/// Those of [`Session::open`] and [`enter`], in which case `work` does not run. Otherwise the error of `work`.
+/// The errors of [`Session::open`] and [`enter`], in which case `work` does not run. Otherwise the error of `work`.
 pub async fn run_inside<T: Send + 'static>(
     env: &Env,
     work: impl AsyncFnOnce() -> Result<T, OpError> + Send + 'static,

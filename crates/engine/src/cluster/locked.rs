@@ -34,7 +34,7 @@ impl LockedCluster {
     /// locked. `check` may refuse the operation: it is called before the lock is taken, to fail early, and again under the lock.
     ///
     /// # Errors
-    /// Those of [`Session::open`], [`Session::lock`] and [`Env::connect_to`]. `Reason::Adopted` if another computer has taken over the
+    /// The errors of [`Session::open`], [`Session::lock`] and [`Env::connect_to`]. `Reason::Adopted` if another computer has taken over the
     /// cluster. The cluster is unchanged, and the lock is not kept.
     pub fn new(env: &Env, verb: &str, check: impl FnMut(&Session) -> Result<(), OpError>) -> Result<LockedCluster, OpError> {
         LockedCluster::open(env, verb, check, Env::connect_to)
@@ -65,7 +65,7 @@ impl LockedCluster {
     /// Like `new`, for operations that also work while some hosts are unreachable.
     ///
     /// # Errors
-    /// Those of [`Self::new`], except that a host of a fleet may be unreachable.
+    /// The errors of [`Self::new`], except that a host of a fleet may be unreachable.
     pub fn on_reachable_hosts(
         env: &Env,
         verb: &str,

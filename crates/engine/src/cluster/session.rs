@@ -50,7 +50,7 @@ impl Session {
     /// it.
     ///
     /// # Errors
-    /// `Kind::Busy` if another command holds the lock, or has changed the plan since this session was opened. Also those of [`Self::open`],
+    /// `Kind::Busy` if another command holds the lock, or has changed the plan since this session was opened. Also the errors of [`Self::open`],
     /// and the error of `check`, which is called before and after the lock is taken.
     pub fn lock(self, verb: &str, mut check: impl FnMut(&Session) -> Result<(), OpError>) -> Result<(Session, Lock), OpError> {
         check(&self)?;

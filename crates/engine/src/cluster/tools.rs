@@ -26,7 +26,7 @@ pub fn var(name: &str) -> Option<String> {
 /// Environment for scripts on the host, so that `kubectl`, `etcdctl` and `ktcw-vm` work with this cluster.
 ///
 /// # Errors
-/// Those of [`program`] and [`pki_path`]. `Kind::Failed` if a directory for `PATH` contains a colon.
+/// The errors of [`program`] and [`pki_path`]. `Kind::Failed` if a directory for `PATH` contains a colon.
 pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpError> {
     let tools = [program(session, "kubectl")?, program(session, "etcdctl")?];
     let mut path: Vec<PathBuf> = tools.iter().filter_map(|tool| tool.parent()).map(Path::to_owned).collect();

@@ -93,7 +93,7 @@ impl Observer {
     /// Loads the cluster of `env`. Does not connect to anything yet.
     ///
     /// # Errors
-    /// Those of [`Session::open`]. `Kind::Failed` if the credentials for etcd, the API or SSH are missing or unusable.
+    /// The errors of [`Session::open`]. `Kind::Failed` if the credentials for etcd, the API or SSH are missing or unusable.
     pub fn open(env: &Env) -> Result<Observer, OpError> {
         let session = Session::open(env)?;
         let tls = admin(&session.keyring, Ca::Etcd)?;
@@ -105,7 +105,7 @@ impl Observer {
     /// The cluster's libvirt, or those of its hosts that answer.
     ///
     /// # Errors
-    /// Those of [`Env::connect_to_reachable`]. Only a success is cached, so the next call tries again.
+    /// The errors of [`Env::connect_to_reachable`]. Only a success is cached, so the next call tries again.
     pub fn host(&self) -> Result<Arc<dyn Host>, OpError> {
         if let Some(host) = self.host.get() {
             return Ok(host.clone());
@@ -117,7 +117,7 @@ impl Observer {
     /// The state of the VMs, and everything else that libvirt has.
     ///
     /// # Errors
-    /// Those of [`Self::host`], or libvirt cannot list its objects. An unreachable host of a fleet is no error: its VMs are `Unknown`.
+    /// The errors of [`Self::host`], or libvirt cannot list its objects. An unreachable host of a fleet is no error: its VMs are `Unknown`.
     pub async fn vms(&self) -> Result<(Power, ObservedHost), OpError> {
         let host = self.host()?;
         let seen = blocking(move || host.observe()).await?;

@@ -48,7 +48,7 @@ pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<
 /// Chooses hosts for the nodes that have none. Refuses new etcd members if one failure could then cost the quorum.
 ///
 /// # Errors
-/// Those of [`ensure_safe`], unless `allow_unsafe` is set, and those of [`Env::fleet`] and [`unallocated`]. `Kind::Failed` if no host can
+/// The errors of [`ensure_safe`], unless `allow_unsafe` is set, and the errors of [`Env::fleet`] and [`unallocated`]. `Kind::Failed` if no host can
 /// take a node.
 pub fn place_new_nodes(env: &Env, spec: &ClusterSpec, allow_unsafe: bool) -> Result<ClusterSpec, OpError> {
     let new = spec.unplaced_nodes();

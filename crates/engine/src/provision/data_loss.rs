@@ -12,7 +12,7 @@ use ktcw_model::spec::{ClusterName, NodeName};
 ///
 /// # Errors
 /// Without `--force`: `Reason::WouldLoseData` if the node has persistent volumes or pods that no controller recreates, and `Kind::Failed`
-/// if the API cannot tell. Those of [`Session::api`] also apply with `--force`.
+/// if the API cannot tell. The errors of [`Session::api`] also apply with `--force`.
 pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpError> {
     let Session { env, plan, .. } = session;
     let node = &request.node;

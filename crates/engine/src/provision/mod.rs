@@ -55,7 +55,7 @@ pub async fn create_or_update(
 /// The phases that change the cluster. Commands that already have their plans, such as `start`, begin here.
 ///
 /// # Errors
-/// Those of [`preconditions::check`](crate::cluster::preconditions::check) come before any change. Later, `Kind::Failed` if a step fails,
+/// The errors of [`preconditions::check`](crate::cluster::preconditions::check) come before any change. Later, `Kind::Failed` if a step fails,
 /// `Reason::Unreachable` if a host does not answer, and `Kind::Interrupted` on Ctrl-C. Finished steps are kept, and `up` continues from
 /// there. Failed health checks are no error: the caller must read the outcome's report.
 pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> Result<ApplyOutcome, OpError> {

@@ -38,8 +38,8 @@ pub struct Removal {
 /// Removes a node without a question, for a caller that has asked the user and holds the lock.
 ///
 /// # Errors
-/// Before the removal begins: those of [`Session::open`], [`spec_without`], [`Env::connect_to`], [`DrillContext::repair_after_a_crash`] and
-/// [`data_loss::check`]. Then those of [`remove`].
+/// Before the removal begins: the errors of [`Session::open`], [`spec_without`], [`Env::connect_to`], [`DrillContext::repair_after_a_crash`] and
+/// [`data_loss::check`]. Then the errors of [`remove`].
 pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<ApplyOutcome, OpError> {
     let session = Session::open(env)?;
     let next = spec_without(&session, &request)?;
@@ -86,7 +86,7 @@ pub fn spec_without(session: &Session, request: &RemoveRequest) -> Result<Cluste
 ///
 /// # Errors
 /// `Reason::WouldLoseQuorum`, before any change, if the node is an etcd member and too few members answer for a quorum before or after its
-/// removal. `force` does not override that. Then those of [`converge`].
+/// removal. `force` does not override that. Then the errors of [`converge`].
 pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<ApplyOutcome, OpError> {
     let Removal { request, session, host, lock, next } = removal;
     let dir = session.dir.clone();

@@ -61,7 +61,7 @@ pub fn unreadable(dir: &ClusterDir) -> Result<Vec<(String, String)>, OpError> {
 /// The readable record of that name.
 ///
 /// # Errors
-/// Those of [`all`]. A missing or unreadable record is `Ok(None)`.
+/// The errors of [`all`]. A missing or unreadable record is `Ok(None)`.
 pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpError> {
     Ok(all(dir)?.into_iter().find(|snapshot| snapshot.name == *name))
 }

@@ -45,7 +45,7 @@ pub async fn parts(vms: &Vms) -> Result<Parts, SnapshotError> {
 /// Refuses a snapshot that some VM does not have.
 ///
 /// # Errors
-/// [`SnapshotError::MissingParts`] names the nodes of these VMs. Also those of [`parts()`].
+/// [`SnapshotError::MissingParts`] names the nodes of these VMs. Also the errors of [`parts()`].
 pub async fn complete(vms: &Vms, name: &Name) -> Result<(), SnapshotError> {
     let nodes = parts(vms).await?.missing(name);
     if nodes.is_empty() {

@@ -74,7 +74,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Snapshot
 /// Like `may_restore`, for some of the cluster's VMs.
 ///
 /// # Errors
-/// Those of [`may_restore`]. Only `vms` must have the snapshot and fit on their hosts.
+/// The errors of [`may_restore`]. Only `vms` must have the snapshot and fit on their hosts.
 pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<SnapshotRecord, OpError> {
     let plan = &session.plan;
     let record = named(&session.dir, name)?;

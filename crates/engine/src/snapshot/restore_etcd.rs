@@ -59,9 +59,6 @@ pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verification: Verificat
 }
 
 /// Like `restore`, in the cluster states that allow `command`.
-///
-/// # Errors
-/// Those of [`restore`].
 pub async fn restore_for(
     command: Command,
     env: &Env,

@@ -258,7 +258,7 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
 /// Deletes snapshots that an interrupted save or deletion left incomplete, and those without a record. Returns their names.
 ///
 /// # Errors
-/// Those of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
+/// The errors of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
 pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
     let incomplete = find_incomplete(context).await?;
     for name in &incomplete {

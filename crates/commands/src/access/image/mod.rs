@@ -64,7 +64,7 @@ pub fn export(
 /// Deletes images that neither this program nor any cluster uses.
 ///
 /// # Errors
-/// Those of [`users`], or `Kind::Busy` if a build keeps the cache locked; nothing is deleted then. `Kind::Failed` if a deletion fails.
+/// The errors of [`users`], or `Kind::Busy` if a build keeps the cache locked; nothing is deleted then. `Kind::Failed` if a deletion fails.
 pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     let mut used = users(&env.state_dir)?;
     // Clusters in other state directories are found by the owner marks of their VMs.

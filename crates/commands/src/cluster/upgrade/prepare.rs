@@ -157,7 +157,7 @@ async fn inspect(
 ///
 /// # Errors
 /// `Reason::NotFound` if there is no upgrade to undo, `Reason::Incompatible` if another version of ktcw-vm began it, `Kind::Failed` if the
-/// user declines. Otherwise those of [`restore`](crate::state::snapshot::restore::restore).
+/// user declines. Otherwise the errors of [`restore`](crate::state::snapshot::restore::restore).
 pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
     let command = Command::UndoUpgrade;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;

@@ -77,7 +77,7 @@ impl PrivateLibvirt {
     /// Stops and deletes it, unless it has VMs. Returns their names.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start), because only a running libvirt can list its VMs. `Kind::Host` if it cannot list them or be stopped,
+    /// The errors of [`start`](Self::start), because only a running libvirt can list its VMs. `Kind::Host` if it cannot list them or be stopped,
     /// `Kind::Failed` if its files cannot be deleted.
     pub fn remove_if_empty(&self) -> Result<Vec<String>, OpError> {
         self.start()?;
@@ -109,7 +109,7 @@ impl PrivateLibvirt {
     /// Replaces this process with the same command inside. `proxy` and `open` still listen in the caller's network.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
+    /// The errors of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
     pub fn continue_inside(&self) -> Result<Infallible, OpError> {
         self.start_if_down()?;
         // Unlike a `File`, this descriptor is inherited.
@@ -122,7 +122,7 @@ impl PrivateLibvirt {
     /// Replaces this process with a program that can reach libvirt and the VMs, whichever libvirt this host uses.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
+    /// The errors of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
     pub fn exec(&self, program: &OsString, args: &[OsString]) -> Result<Infallible, OpError> {
         if !self.exists() || is_inside() {
             return replace_process(Command::new(program).args(args));

@@ -35,7 +35,7 @@ pub struct Closed {
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.
-/// Otherwise those of [`restore`](crate::state::snapshot::restore::restore). The lab is not closed then, and the reset can be repeated.
+/// Otherwise the errors of [`restore`](crate::state::snapshot::restore::restore). The lab is not closed then, and the reset can be repeated.
 pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpError> {
     // After an interrupted restore, the VMs are a mix of two states, so the cluster cannot be kept as it is.
     let mut is_half_restored = false;

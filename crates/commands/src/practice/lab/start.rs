@@ -46,7 +46,7 @@ use std::time::Duration;
 ///
 /// # Errors
 /// `Kind::Usage` if the cluster is too small, has no target, or has a snapshot with the name that the lab needs. `Reason::LabOpen` if a lab
-/// is open already. Also those of [`save`](crate::state::snapshot::save::save). If a fault cannot be injected, the lab stays partly
+/// is open already. Also the errors of [`save`](crate::state::snapshot::save::save). If a fault cannot be injected, the lab stays partly
 /// started: another start or `lab reset` restores the snapshot.
 pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
     let name = &lab.name;

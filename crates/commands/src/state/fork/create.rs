@@ -95,7 +95,7 @@ fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
 /// Creates cluster `name` from a snapshot of the cluster of `env`.
 ///
 /// # Errors
-/// Those of [`check_name`]. `Reason::NotFound` for an unknown snapshot. `Reason::Incompatible` if it has only etcd's data or no longer
+/// The errors of [`check_name`]. `Reason::NotFound` for an unknown snapshot. `Reason::Incompatible` if it has only etcd's data or no longer
 /// fits, or the cluster runs on other hosts. `Kind::Host` if privileges, programs, memory or disk space are missing. A fork that fails
 /// later is deleted; the error says so if that fails too. See also the [common errors](crate#errors).
 pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: ForkOptions) -> Result<Forked, OpError> {

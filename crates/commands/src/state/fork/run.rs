@@ -40,7 +40,7 @@ pub struct RunRequest {
 /// Creates a fork, runs the command in its network namespace, and deletes the fork.
 ///
 /// # Errors
-/// `Reason::NotFound` if the program is missing or not executable, `Kind::CheckFailed` if the fork is not healthy, and those of
+/// `Reason::NotFound` if the program is missing or not executable, `Kind::CheckFailed` if the fork is not healthy, and the errors of
 /// [`create::fork`]. The fork is deleted after an error too. A command that fails is no error.
 pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> {
     let name = ClusterName::parse(&format!("run-{:08x}", ktcw_state::random_id().as_fields().0)).map_err(OpError::failed)?;

@@ -359,7 +359,7 @@ pub fn allowed(command: Command, state: &ClusterState, cluster: &str) -> Result<
 /// Like `allowed`, with the state recorded in the cluster's directory.
 ///
 /// # Errors
-/// Those of [`allowed`], but never `Reason::NotRunning`, because libvirt is not asked. `Kind::Failed` if the journal is unreadable, or if
+/// The errors of [`allowed`], but never `Reason::NotRunning`, because libvirt is not asked. `Kind::Failed` if the journal is unreadable, or if
 /// the lab records are unreadable and the answer depends on them.
 pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     allowed(command, &state_for(command, dir)?, dir.name().as_str())

@@ -201,9 +201,6 @@ impl LabRecords {
     }
 
     /// Like `running`, for recording a score or a hint. The caller must save the records afterwards.
-    ///
-    /// # Errors
-    /// Those of [`Self::running`].
     pub fn running_mut(&mut self) -> Result<&mut Open, Refused> {
         self.running()?;
         self.open.as_mut().ok_or(Refused::None)
@@ -288,9 +285,6 @@ pub(crate) fn blame_open_lab(dir: &ClusterDir, error: OpError) -> OpError {
 }
 
 /// Whether it is the snapshot that `lab reset` restores.
-///
-/// # Errors
-/// Those of [`load_lab_records`].
 pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
     Ok(load_lab_records(dir)?.is_reset_snapshot(snapshot.as_str()))
 }
@@ -298,7 +292,7 @@ pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
 /// Closes the open lab, if any, of a cluster that is deleted or shut down to its golden snapshot.
 ///
 /// # Errors
-/// Those of [`load_lab_records`], or `Kind::Failed` if the records cannot be written.
+/// The errors of [`load_lab_records`], or `Kind::Failed` if the records cannot be written.
 pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
     let mut lab_records = load_lab_records(dir)?;
     if lab_records.open.is_some() {

@@ -46,7 +46,7 @@ fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuati
 /// Makes all moves in the cluster of `env`, deletes what it has left on the host, and verifies it.
 ///
 /// # Errors
-/// Those of adding and removing a node. Finished moves are kept, and another call continues with the rest.
+/// The errors of adding and removing a node. Finished moves are kept, and another call continues with the rest.
 pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<ApplyOutcome, OpError> {
     make_all_moves(env, request, events).await.map_err(|error| {
         let again = format!("to continue, repeat `{}`", request.words());
