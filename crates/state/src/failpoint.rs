@@ -15,7 +15,7 @@ pub use armed::{at, full_from, over_quota_from, unwind_at, without_failpoints};
 /// The kind of operation at a failpoint. Failpoints are numbered within their class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// Before or after a record is appended to the journal.
+    /// The points before and after a record is appended to the journal.
     Journal,
     /// Between the steps of a change to files, such as before and after the rename of an atomic write.
     File,

@@ -16,7 +16,7 @@ use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For how many containers a message quotes the log.
+/// The maximum number of containers whose logs a message quotes.
 const MAX_LOGS: usize = 6;
 /// How many of a container's last lines a message quotes.
 pub(super) const LOG_LINES: i64 = 8;

@@ -247,7 +247,7 @@ impl<'a> Series<'a> {
         seen.max_by_key(|gap| gap.length()).unwrap_or(observation)
     }
 
-    /// From when on a gap is the result of a fault that lets a correct program stop. Only the limit for its recovery applies then.
+    /// The time from which a gap is due to a fault that lets a correct program stop. Only the recovery limit applies then.
     fn excused_from(&self, gap: Gap) -> Option<At> {
         let faults = self.record.steps.iter().filter(|step| step.may_stop_programs()).filter_map(StepRecord::span);
         faults.filter(|fault| self.may_have_caused(*fault, gap)).map(|fault| fault.from.max(gap.from)).min()

@@ -203,7 +203,7 @@ fn is_named_after(replica: &str, pod: &PodState) -> bool {
     replica.split(['.', ':']).next() == pod.name.split('.').next()
 }
 
-/// By how many pods the owners have shrunk. An owner that has grown does not make up for another.
+/// The number of pods by which the owners have shrunk. An owner that has grown does not make up for another.
 fn scaled_away(before: &[&PodState], after: &[&PodState]) -> usize {
     let owners: BTreeSet<&Option<String>> = before.iter().map(|pod| &pod.owner).collect();
     let size = |pods: &[&PodState], owner: &Option<String>| pods.iter().filter(|pod| pod.owner == *owner).count();

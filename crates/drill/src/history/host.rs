@@ -24,7 +24,7 @@ pub(crate) struct Overload {
 }
 
 impl HostHistory {
-    /// By how much the host can have delayed work that was going on throughout `period`.
+    /// The longest time by which the host can have delayed work that was going on throughout `period`.
     pub(crate) fn delay(&self, period: Gap) -> Duration {
         self.sum(period, |overload| overload.waiting_percent)
     }

@@ -154,7 +154,7 @@ pub(crate) fn new_exits(frames: &[Frame]) -> Vec<NewExit<'_>> {
 /// shortly after its kubelet has reported again. Returns the end of time if it is still booting, and `None` if no pod of the
 /// application was on it or waited for a node.
 pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Option<At> {
-    /// For how long a kubelet may still set up a pod's network and volumes after its first report.
+    /// The time for which a kubelet may still set up a pod's network and volumes after its first report.
     const POD_START: Duration = Duration::from_secs(20);
     let current = frames.partition_point(|frame| frame.at <= power_on).checked_sub(1)?;
     let frames = &frames[current..];
@@ -308,7 +308,7 @@ impl<'a> PodHistory<'a> {
         self.incomplete_before.iter().copied()
     }
 
-    /// By how many replicas the user or an autoscaler has scaled in the resource above this owner.
+    /// The number of replicas by which the user or an autoscaler has scaled in the resource above this owner.
     /// Returns `None` if it has not.
     fn scaled_in(&self, owner: &str, frame: &Frame) -> Option<usize> {
         let first = self.frames.first()?;

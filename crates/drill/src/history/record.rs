@@ -188,7 +188,7 @@ impl Record {
         self.steps.iter().filter(|step| step.fault.is_some()).filter_map(StepRecord::began)
     }
 
-    /// From when on the application can recover from all steps. Returns the start of the run if none has begun.
+    /// The time from which the application can recover from all steps. Returns the start of the run if none has begun.
     pub(crate) fn faults_ended(&self) -> At {
         self.steps.iter().filter_map(StepRecord::ended).max().unwrap_or(At::ZERO)
     }

@@ -131,7 +131,7 @@ impl StepRecord {
         self.interrupted.or(self.repair)
     }
 
-    /// From when on the application can recover. A fault without a repair, such as a kill, is over at once, however long its hold is.
+    /// The time from which the application can recover. A fault without a repair, such as a kill, ends at once despite its hold.
     pub(crate) fn ended(&self) -> Option<At> {
         match self.fault {
             // Its injection lasts until the pod is gone, but clients lose the pod at once.

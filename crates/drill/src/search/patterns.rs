@@ -58,7 +58,7 @@ const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]
 /// A search begins with one of these on the data, the most telling one first.
 pub(crate) const FIRST_FAULTS: &[&str] = &["crash", "power-off", "kill-pod"];
 const CRASHES: &[&str] = &["kill-pod", "crash", "power-off"];
-/// Only these lose what a program has written but not flushed. A crash is much faster, but needs volumes.
+/// The only faults that lose what a program has written but not flushed. A crash is much faster, but needs volumes.
 const FORGETS: &[&str] = &["crash", "power-off"];
 /// Only a real power cut tests the boot, and the system disk.
 const LOSES_POWER: &[&str] = &["power-off", "crash"];

@@ -20,9 +20,9 @@ pub(super) struct SetupWait {
     most_ready: usize,
     /// The objects of the installation, if nothing has been missing since they were first seen.
     unchanged: Option<Unchanged>,
-    /// Since when it looks as if a pod will never get a node.
+    /// The time since which it has looked as if a pod will never get a node.
     blocked_since: Option<Instant>,
-    /// Since when the probes have been failing because of a mistake in the drill file.
+    /// The time since which the probes have been failing because of a mistake in the drill file.
     mistaken_since: Option<Instant>,
 }
 

@@ -161,7 +161,7 @@ const WITHOUT_EVIDENCE: &[Scenario] = &[
     Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: failures without a fault"),
 ];
 
-/// For a cluster with three workers.
+/// The options for a run on a cluster with three workers.
 fn options_for(world: &(impl Application + Clone + 'static)) -> Options {
     let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
     let kube = Arc::new(Kubernetes { view: KubeView { workers, ..KubeView::default() }, ..Kubernetes::default() });

@@ -30,7 +30,7 @@ pub enum Golden {
     Kept {
         /// Real time for the save, including the correction of the clocks afterwards.
         took: Duration,
-        /// By how much the VMs' disks grew.
+        /// The growth of the VMs' disks.
         bytes: u64,
     },
 }

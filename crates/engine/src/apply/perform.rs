@@ -232,7 +232,7 @@ async fn await_ssh(context: StepContext<'_>, node: &NodePlan) -> Result<bool, St
 /// error counts only after `TEMPORARY_KEY`.
 #[derive(Default)]
 struct WrongHostKey {
-    /// Since when every attempt has met a wrong key.
+    /// The time since which every attempt has met a wrong key.
     since: Option<cluster_time::Instant>,
     /// The error, once the key has been wrong for too long.
     confirmed: Option<GuestError>,

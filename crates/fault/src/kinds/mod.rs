@@ -81,7 +81,7 @@ pub const CRASH: &str = crash::PRESET.0;
 /// Which pods a fault can delete or evict. Those that no controller recreates would be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// Only the pods that were chosen as targets.
+    /// The fault removes only the pods that were chosen as targets.
     Targets,
     /// Any pod on the target nodes.
     All,

@@ -16,7 +16,7 @@ use crate::model::view::ClusterView;
 use crate::vms::TargetVms;
 use ktcw_model::spec::NodeName;
 
-/// By how much a flush may seem shorter than the delay. `/proc/uptime` counts in steps of 10 ms, and the kernel's timers in steps of 4 ms.
+/// A flush may seem this much shorter than the delay: `/proc/uptime` counts in steps of 10 ms, kernel timers in steps of 4 ms.
 const TOLERANCE_MS: u32 = 14;
 
 pub(super) const PRESET: Preset = ("slow-disk", Fault::SlowDisk { delay_ms: 200, disk: Some(DataDisk::Volumes) });

@@ -170,7 +170,7 @@ impl Fault {
         }
     }
 
-    /// For how many milliseconds disks stall before the power cut or the crash. 0 for other faults.
+    /// The milliseconds for which disks stall before the power cut or the crash, or 0 for other faults.
     pub fn stall_ms(&self) -> u32 {
         self.explicit_stall_ms().unwrap_or(0)
     }

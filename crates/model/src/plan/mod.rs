@@ -358,12 +358,12 @@ pub enum DiskKind {
     },
     /// The cloud-init ISO, raw, read-only.
     Seed,
-    /// Empty qcow2 for etcd's data. Must never use `cache=unsafe`, because etcd relies on flushes.
+    /// An empty qcow2 image for etcd's data. It must never use `cache=unsafe`, because etcd relies on flushes.
     Etcd {
         /// The size that the guest sees, 1–64.
         size_gib: u16,
     },
-    /// Empty qcow2 for the volumes of pods. A node formats it and mounts it at [`VOLUMES_DIR`] before it starts a kubelet.
+    /// An empty qcow2 image for pods' volumes. A node formats it and mounts it at [`VOLUMES_DIR`] before it starts a kubelet.
     Volumes {
         /// The size that the guest sees, 1–512.
         size_gib: u16,

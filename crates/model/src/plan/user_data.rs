@@ -140,7 +140,7 @@ fn yaml(node: &NodePlan, document: &'static str, value: &impl Serialize) -> Resu
 struct MetaData<'a> {
     instance_id: &'a str,
     local_hostname: String,
-    /// For `ktcw-memory-image` in the guest; cloud-init ignores it.
+    /// `ktcw-memory-image` reads this in the guest; cloud-init ignores it.
     system_uuid: uuid::Uuid,
 }
 

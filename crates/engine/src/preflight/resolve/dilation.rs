@@ -29,7 +29,7 @@ const ADDON_POD: f64 = 0.05;
 const WAITING: Duration = Duration::from_secs(10);
 /// The real time from the power-on of a node until it is verified, if it has a reference core to itself.
 const NODE_START: Duration = Duration::from_secs(150);
-/// By how much a growing cluster may exceed its factor without a warning. Its own VMs make the host seem slower than it is.
+/// The ratio by which a growing cluster may exceed its factor without a warning. Its own VMs make the host seem slower.
 const GROWTH_TOLERANCE: f64 = 1.5;
 
 /// A host, and the load of the cluster's nodes on it.
