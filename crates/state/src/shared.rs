@@ -194,18 +194,32 @@ mod tests {
     }
 
     #[test]
-    fn refused_locked_and_invalid_files_stay_unchanged() {
+    fn a_refused_edit_leaves_the_file_unchanged() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("config");
         fs::write(&path, "theirs").expect("written");
         let error = edit(&path, |_| Err("not a kubeconfig".to_owned())).expect_err("refused");
         assert!(error.to_string().contains("not a kubeconfig"), "{error}");
+        assert_eq!((fs::read_to_string(&path).expect("read").as_str(), entries(dir.path())), ("theirs", 1));
+    }
+
+    #[test]
+    fn a_file_that_another_program_has_locked_stays_unchanged() {
+        let dir = tempfile::tempdir().expect("dir");
+        let path = dir.path().join("config");
+        fs::write(&path, "theirs").expect("written");
         fs::write(dir.path().join("config.lock"), "").expect("written");
         let error = edit(&path, append("x")).expect_err("locked");
         assert!(matches!(error, StoreError::Shared { .. }) && error.hint().expect("hint").contains("config.lock"));
         assert!(dir.path().join("config.lock").exists(), "another program's lock file stays");
         fs::remove_file(dir.path().join("config.lock")).expect("removed");
         assert_eq!((fs::read_to_string(&path).expect("read").as_str(), entries(dir.path())), ("theirs", 1));
+    }
+
+    #[test]
+    fn only_text_files_can_be_edited() {
+        let dir = tempfile::tempdir().expect("dir");
+        let path = dir.path().join("config");
         fs::write(&path, [0xff, 0xfe]).expect("written");
         assert!(edit(&path, append("x")).is_err(), "not text");
         assert!(edit(dir.path(), append("x")).is_err(), "a directory");

@@ -198,17 +198,26 @@ mod tests {
         }
     }
 
-    #[test]
-    fn nothing_is_written_after_a_mistake() {
+    /// Asserts that `create` refuses the application and writes nothing, and returns its message.
+    fn refusal(application: Application) -> String {
         let place = tempfile::tempdir().expect("a directory");
-        let refusal = |application| create(&place.path().join("db.toml"), Some(&application)).expect_err("refused").message;
+        let error = create(&place.path().join("db.toml"), Some(&application)).expect_err("refused");
+        assert_eq!(std::fs::read_dir(place.path()).expect("a directory").count(), 0);
+        error.message
+    }
+
+    #[test]
+    fn an_unusable_url_is_refused_with_the_reason() {
         assert!(refusal(application("oracle://db")).contains("postgresql, postgres, mysql"));
         assert!(refusal(application("mysql://app:sesame@db/app")).contains("${secret:NAME/KEY}"));
         assert!(refusal(application("redis://db?wiat=1")).contains("accepted: wait,"));
         assert!(refusal(application("mysql://db")).contains("DATABASE"));
         assert!(refusal(application("redis://localhost")).contains("not a Service"));
+    }
+
+    #[test]
+    fn a_missing_image_archive_is_refused() {
         assert!(refusal(Application { images: vec!["db.tar".to_owned()], ..application("redis://db") }).contains("db.tar"));
-        assert_eq!(std::fs::read_dir(place.path()).expect("a directory").count(), 0);
     }
 
     #[test]

@@ -365,10 +365,26 @@ fn ssh_keys_are_generated_once_and_kept_when_nodes_are_added() {
     assert_eq!(dir.ssh(&more).expect("loaded"), second);
     assert!(second.hosts[&more[2]].public.ends_with("worker-1\n"));
     assert_eq!(files::read_secret(&dir.ssh_identity()).expect("read"), second.client.private);
+}
 
+#[test]
+fn a_failure_to_generate_an_ssh_key_names_the_node() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
+    let lock = dir.lock("up").expect("free");
+    dir.ensure_ssh(&lock, &[NodeName::worker(0)], fake_key).expect("made");
     let error = dir.ensure_ssh(&lock, &[NodeName::worker(7)], |_| Err("no entropy".to_owned())).expect_err("no key");
     let StoreError::Generate { what, reason } = &error else { panic!("{error}") };
     assert!(what.contains("worker-7") && reason == "no entropy", "{error}");
+}
+
+#[test]
+fn damaged_ssh_keys_are_reported_and_never_overwritten() {
+    let parent = parent();
+    let dir = create(parent.path(), &spec("ktcw"));
+    let lock = dir.lock("up").expect("free");
+    let nodes = [NodeName::controller(0), NodeName::worker(0), NodeName::worker(1)];
+    dir.ensure_ssh(&lock, &nodes, fake_key).expect("made");
     let damage = |error: StoreError, file: &str| match error {
         StoreError::Damaged { path, what } if path.ends_with(file) => format!("{file}: {what}"),
         other => panic!("{file}: {other}"),
@@ -378,12 +394,12 @@ fn ssh_keys_are_generated_once_and_kept_when_nodes_are_added() {
         let path = dir.path().join("ssh").join(file);
         let good = fs::read(&path).expect("read");
         files::write_atomic(&path, content.as_bytes(), SECRET).expect("written");
-        messages.push(damage(dir.ssh(&more).expect_err(file), file));
-        assert!(dir.ensure_ssh(&lock, &more, fake_key).is_err(), "an existing key is never overwritten");
+        messages.push(damage(dir.ssh(&nodes).expect_err(file), file));
+        assert!(dir.ensure_ssh(&lock, &nodes, fake_key).is_err(), "an existing key is never overwritten");
         files::write_atomic(&path, &good, SECRET).expect("written");
     }
     fs::remove_file(dir.path().join("ssh/host-worker-1.pub")).expect("removed");
-    messages.push(damage(dir.ensure_ssh(&lock, &more, fake_key).expect_err("half a pair"), "host-worker-1.pub"));
+    messages.push(damage(dir.ensure_ssh(&lock, &nodes, fake_key).expect_err("half a pair"), "host-worker-1.pub"));
     insta::assert_snapshot!(messages.join("\n"));
 }
 
