@@ -78,7 +78,7 @@ pub(crate) fn error(error: &OpError) {
 
 /// The last line of `--format json`, an event like the lines before it.
 pub(crate) fn error_json(error: &OpError) -> String {
-    let OpError { kind, reason, message, left, hint } = error;
+    let OpError { kind, reason, message, left, hint, .. } = error;
     let exit = exit::of(*kind);
     serde_json::json!({ "event": "error", "reason": reason, "message": message, "left": left, "hint": hint, "exit": exit })
         .to_string()

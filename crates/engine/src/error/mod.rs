@@ -53,12 +53,14 @@ pub struct OpError {
     pub left: Option<String>,
     /// The next command to type.
     pub hint: Option<String>,
+    /// The command that holds the cluster's lock, if that is the cause and the command is known.
+    pub lock_holder: Option<String>,
 }
 
 impl OpError {
     /// An error without a reason, a hint or a statement of what was left behind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, reason: None, message: message.into(), left: None, hint: None }
+        Self { kind, reason: None, message: message.into(), left: None, hint: None, lock_holder: None }
     }
     /// A [`Kind::Failed`]. If `message` is an error, its causes are not included.
     pub fn failed(message: impl ToString) -> Self {
@@ -138,7 +140,11 @@ impl From<StoreError> for OpError {
             StoreError::Damaged { .. } => Some(Reason::Damaged),
             _ => None,
         };
-        OpError { kind, reason, hint: error.hint(), ..OpError::because(&error) }
+        let lock_holder = match &error {
+            StoreError::Busy { holder: Some(holder), .. } => Some(holder.command.clone()),
+            _ => None,
+        };
+        OpError { kind, reason, lock_holder, hint: error.hint(), ..OpError::because(&error) }
     }
 }
 

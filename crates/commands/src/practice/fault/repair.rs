@@ -26,7 +26,8 @@ const EXPIRY_ATTEMPTS: usize = 10;
 /// commands, because a drill holds the lock for as long as its own fault lasts.
 fn is_worth_waiting(error: &OpError, verb: &str) -> bool {
     let brief_holders = [Command::InjectFault.words(), Command::RepairFault.words(), WATCH];
-    error.kind == Kind::Busy && (verb == WATCH || brief_holders.iter().any(|holder| error.message.contains(holder)))
+    let is_held_briefly = error.lock_holder.as_deref().is_some_and(|holder| brief_holders.contains(&holder));
+    error.kind == Kind::Busy && (verb == WATCH || is_held_briefly)
 }
 
 /// Locks the cluster, and creates the clients for faults. Other users who find the cluster locked see `verb`.
