@@ -31,6 +31,16 @@ impl EtcdError {
             _ => None,
         }
     }
+
+    /// Whether etcd's quota is reached. Only etcd's message tells, because other errors have the same code.
+    pub fn is_quota_reached(&self) -> bool {
+        self.to_string().contains("database space exceeded")
+    }
+
+    /// Whether the revision is already compacted. Only etcd's message tells, because other errors have the same code.
+    pub fn is_compacted(&self) -> bool {
+        self.to_string().contains("has been compacted")
+    }
 }
 
 impl From<etcd_client::Error> for EtcdError {

@@ -112,7 +112,7 @@ async fn write_until_refused(etcd_cluster: &EtcdCluster) -> Result<(), FaultErro
         let value = vec![b'x'; FILL_BYTES];
         match link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
             Ok(_) => (),
-            Err(error) if error.to_string().contains("database space exceeded") => return Ok(()),
+            Err(error) if error.is_quota_reached() => return Ok(()),
             Err(error) => return Err(FaultError::unhealthy(format!("after {written} MiB: {error}"))),
         }
     }
@@ -137,7 +137,7 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultEr
     match compacted {
         Ok(_) => (),
         // An earlier repair has already compacted.
-        Err(error) if error.to_string().contains("has been compacted") => (),
+        Err(error) if error.is_compacted() => (),
         Err(error) => return Err(FaultError::unhealthy(error)),
     }
     for i in 0..etcd_cluster.members.len() {

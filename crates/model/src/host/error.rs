@@ -201,7 +201,7 @@ impl HostError {
                 Some(cause.hint().map_or_else(|| delete.clone(), |hint| format!("{hint}; {delete}")))
             }
             HostError::HostUnreachable { host, cause, .. } => Some(cause.hint(host)),
-            HostError::OnHost { host, error } if error.to_string().contains("No space left") => {
+            HostError::OnHost { host, error } if is_disk_full(&error.to_string()) => {
                 Some(format!("free disk space on {host}; ktcw-vm host list shows how much is free"))
             }
             HostError::OnHost { error, .. } => error.hint(),
@@ -221,6 +221,11 @@ impl HostError {
 
 const VALID_URIS: &str = "--connect accepts qemu:///system, or qemu+unix:///system?socket=PATH for another socket; \
                           the default is the local system libvirt";
+
+/// Whether a message quotes the operating system's text for a full disk. libvirt passes that error on only as text.
+fn is_disk_full(message: &str) -> bool {
+    message.contains("No space left")
+}
 
 /// What to do about the most likely cause of a failed connection.
 fn unreachable_hint(uri: &str, reason: &str) -> String {
@@ -251,7 +256,7 @@ fn libvirt_hint(reason: &str) -> Option<&'static str> {
         Some("the pool's file system does not support direct I/O; set KTCW_POOL_DIR to a directory on another file system")
     } else if mentions("Cannot allocate memory") || mentions("cannot set up guest memory") {
         Some("the host is out of memory; use fewer or smaller VMs (--controller-mem, --worker-mem)")
-    } else if mentions("No space left") {
+    } else if is_disk_full(reason) {
         Some("the storage pool's file system is full; `ktcw-vm image prune` deletes unused images")
     } else if mentions("cannot access storage file") && mentions("Permission denied") {
         Some("QEMU's user cannot access the pool's directory; give all its parent directories o+x, or set KTCW_POOL_DIR")

@@ -41,6 +41,7 @@ pub(super) fn figures(record: &Record) -> Option<UpgradeFigures> {
 }
 
 /// Returns an error message without addresses and other details, so that the report can count similar errors together.
+/// It goes by the words, because the record stores errors only as text.
 fn kind_of(error: &str) -> &str {
     if let Some(status) = error.find("HTTP ").and_then(|at| error.get(at..at + "HTTP 500".len())) {
         return status;
