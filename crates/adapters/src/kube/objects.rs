@@ -1,6 +1,7 @@
 //! Reads common facts from Kubernetes objects and node output: readiness, lease holders and the VIP.
 
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Service};
 use ktcw_model::addons::WorkloadKind;
 use ktcw_model::plan::Workload;
@@ -110,18 +111,20 @@ pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/le
 
 /// Whether a Deployment has a ready pod, or a DaemonSet one on each of `workers` nodes. The user may have asked for fewer.
 pub fn is_workload_ready(workload: &Workload, object: &Value, workers: u64) -> bool {
-    let status = &object["status"];
     match workload.kind {
-        WorkloadKind::Deployment => {
-            let is_scaled_to_zero = object["spec"]["replicas"] == 0;
-            is_scaled_to_zero || status["readyReplicas"].as_u64().unwrap_or(0) >= 1
-        }
-        WorkloadKind::DaemonSet => {
-            let pod = &object["spec"]["template"]["spec"];
-            let selects_nodes = pod["nodeSelector"].is_object() || pod["affinity"].is_object();
-            let wanted = if selects_nodes { status["desiredNumberScheduled"].as_u64().unwrap_or(workers) } else { workers };
-            status["numberReady"].as_u64().unwrap_or(0) >= wanted
-        }
+        WorkloadKind::Deployment => Deployment::deserialize(object).is_ok_and(|deployment| {
+            let is_scaled_to_zero = deployment.spec.and_then(|spec| spec.replicas) == Some(0);
+            is_scaled_to_zero || deployment.status.and_then(|status| status.ready_replicas).unwrap_or(0) >= 1
+        }),
+        WorkloadKind::DaemonSet => DaemonSet::deserialize(object).is_ok_and(|daemon_set| {
+            let pod = daemon_set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
+            let selects_nodes = pod.node_selector.is_some() || pod.affinity.is_some();
+            match daemon_set.status {
+                Some(status) if selects_nodes => status.number_ready >= status.desired_number_scheduled,
+                Some(status) => u64::try_from(status.number_ready).unwrap_or(0) >= workers,
+                None => workers == 0,
+            }
+        }),
     }
 }
 

@@ -4,8 +4,7 @@
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::steps::{Phase, UpgradeStep};
 use futures::future::try_join_all;
-use ktcw_adapters::kube::Drain;
-use ktcw_adapters::kube::Pods;
+use ktcw_adapters::kube::{Api, ApiError, Drain, Pods};
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::apply::{await_unit_script, replace_files, update_seeds};
 use ktcw_engine::cluster::locked::LockedCluster;
@@ -24,7 +23,6 @@ use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 /// Performs the steps of an upgrade, and keeps the stored plan up to date with them.
 pub(crate) struct NodeUpgrader<'a> {
@@ -101,7 +99,7 @@ impl NodeUpgrader<'_> {
         self.replace_containers(step).await?;
         self.run(node, "systemctl start keepalived").await?;
         let server = api.at(self.cluster.session.node(node)?.ip);
-        self.await_version("API server", step, || server.get_json("/version"), "/gitVersion").await
+        self.await_version("API server", step, || api_server_version(&server)).await
     }
 
     /// Stops keepalived and waits until another node answers at the virtual IP, unless there is no other.
@@ -136,8 +134,7 @@ impl NodeUpgrader<'_> {
         } else {
             self.replace_containers(step).await?;
         }
-        let path = format!("/api/v1/nodes/{node}");
-        let evidence = self.await_version("kubelet", step, || api.get_json(&path), "/status/nodeInfo/kubeletVersion").await?;
+        let evidence = self.await_version("kubelet", step, || kubelet_version(api, node)).await?;
         if self.plan.spec.network.cni.is_built_in() {
             retry(format!("{node} to be Ready"), deadline, || api.node_ready(node)).await?;
         }
@@ -243,21 +240,13 @@ impl NodeUpgrader<'_> {
         vms.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
     }
 
-    /// Waits until the object that `get` returns has the step's version at the JSON pointer `field`.
-    async fn await_version<F, E>(
-        &self,
-        server: &str,
-        step: &UpgradeStep,
-        get: impl Fn() -> F,
-        field: &str,
-    ) -> Result<String, OpError>
+    /// Waits until `get` returns the step's version.
+    async fn await_version<F>(&self, server: &str, step: &UpgradeStep, get: impl Fn() -> F) -> Result<String, OpError>
     where
-        F: Future<Output = Result<serde_json::Value, E>>,
-        E: Display,
+        F: Future<Output = Result<String, ApiError>>,
     {
         retry(format!("{} to run {server} {}", step.node, step.to), self.plan.timers.node_ready_deadline(), || async {
-            let object = get().await.map_err(|error| error.to_string())?;
-            let version = object.pointer(field).and_then(|version| version.as_str()).unwrap_or_default();
+            let version = get().await.map_err(|error| error.to_string())?;
             let evidence = format!("{server} {version}");
             if version.parse() == Ok(step.to) { Ok(evidence) } else { Err(evidence) }
         })
@@ -287,4 +276,14 @@ fn unit_files<'a>(plan: &'a Plan, node: &NodeName, containers: &[&str]) -> Vec<(
         }
     }
     units
+}
+
+/// The version that an API server reports, or an empty string if it reports none.
+async fn api_server_version(server: &Api) -> Result<String, ApiError> {
+    Ok(server.get_json("/version").await?["gitVersion"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The version that a node's kubelet reports, or an empty string if it reports none.
+async fn kubelet_version(api: &Api, node: &NodeName) -> Result<String, ApiError> {
+    Ok(api.node(node).await?.status.and_then(|status| status.node_info).unwrap_or_default().kubelet_version)
 }
