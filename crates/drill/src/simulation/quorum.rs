@@ -235,7 +235,8 @@ impl Application for Quorum {
         async { Ok(()) }.boxed()
     }
     fn start_client(&self, _: &str, number: u8) -> Result<ClientPipes, Failure> {
-        let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
+        let (ours, its) = tokio::io::duplex(1 << 16);
+        let mut process = JoinSet::new();
         process.spawn(self.clone().be_the_client(number, its));
         let (output, input) = tokio::io::split(ours);
         Ok(ClientPipes {

@@ -489,9 +489,11 @@ impl Application for World {
             .boxed()
     }
     fn start_client(&self, command: &str, _: u8) -> Result<ClientPipes, Failure> {
-        let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
+        let (ours, its) = tokio::io::duplex(1 << 16);
+        let mut process = JoinSet::new();
         process.spawn(self.clone().be_the_client(its));
-        let ((output, input), errors) = (tokio::io::split(ours), std::io::Cursor::new(format!("+ {command}")));
+        let (output, input) = tokio::io::split(ours);
+        let errors = std::io::Cursor::new(format!("+ {command}"));
         Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
     }
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {

@@ -64,7 +64,8 @@ impl Vms {
 
     /// Makes each host resume its VMs by itself if it loses contact with this computer.
     pub(crate) async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
-        let (Some(fleet), plan) = (self.host.fleet().cloned(), self.plan.clone()) else { return Ok(Vec::new()) };
+        let Some(fleet) = self.host.fleet().cloned() else { return Ok(Vec::new()) };
+        let plan = self.plan.clone();
         blocking(move || {
             try_in_parallel(fleet.members(), |member| {
                 let domains: Vec<String> = plan.on_host(member.name()).nodes.into_iter().map(|node| node.domain.name).collect();
