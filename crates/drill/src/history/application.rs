@@ -189,7 +189,7 @@ impl ApplicationHistory {
 
     /// The tally of each series of a control run, to which the runs with faults are compared.
     pub(crate) fn tallies(&self) -> Vec<Tally> {
-        (0..self.attempts.len()).map(|series| self.usual(series, At(u64::MAX))).collect()
+        (0..self.attempts.len()).map(|series| self.usual(series, At::NEVER)).collect()
     }
 }
 

@@ -172,7 +172,7 @@ pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Optio
         !frame.not_ready_nodes.contains(node) && !containers.any(|id| old_containers.contains(id))
     });
     let ends = [started.map(|frame| frame.at), reported.map(|frame| frame.at.plus(POD_START))];
-    Some(ends.into_iter().flatten().min().unwrap_or(At(u64::MAX)))
+    Some(ends.into_iter().flatten().min().unwrap_or(At::NEVER))
 }
 
 /// The replicas of one owner at one moment.

@@ -179,7 +179,7 @@ impl Record {
 
     /// When the first fault began. Returns the end of time if there was none.
     pub(crate) fn first_fault(&self) -> At {
-        let Some(inject) = self.marks.inject else { return At(u64::MAX) };
+        let Some(inject) = self.marks.inject else { return At::NEVER };
         self.first_step().stalled().map_or(inject, |stall| stall.from)
     }
 

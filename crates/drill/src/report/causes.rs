@@ -114,7 +114,7 @@ pub(super) fn log_lines(report: &Report) -> Vec<String> {
     let record = &report.record;
     let Some(application) = &record.application else { return Vec::new() };
     let Some(began) = suspects(report).first().and_then(|index| record.steps[*index].began()) else { return Vec::new() };
-    let end = record.round_periods().into_iter().map(|round| round.to).find(|end| *end > began).unwrap_or(At(u64::MAX));
+    let end = record.round_periods().into_iter().map(|round| round.to).find(|end| *end > began).unwrap_or(At::NEVER);
     let lines = &application.followed_logs;
     let mut known: BTreeSet<String> =
         lines.iter().take_while(|line| line.at < record.first_fault()).map(|line| shape(&line.text)).collect();

@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::task::JoinSet;
 
-const NEVER: At = At(u64::MAX);
+const NEVER: At = At::NEVER;
 const START: Duration = Duration::from_secs(2);
 const BOOT: Duration = Duration::from_secs(8);
 

@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::task::JoinSet;
 
-const NEVER: At = At(u64::MAX);
+const NEVER: At = At::NEVER;
 const START: Duration = Duration::from_secs(2);
 /// The number of the pod that has the data. It is not the first, which a guess would choose.
 const HOLDER: usize = 1;

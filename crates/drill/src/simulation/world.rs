@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::task::JoinSet;
 
-const NEVER: At = At(u64::MAX);
+const NEVER: At = At::NEVER;
 
 #[derive(Clone)]
 pub(crate) struct World {

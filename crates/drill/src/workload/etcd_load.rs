@@ -39,7 +39,7 @@ const MAX_OPEN: usize = 512;
 const READ_EVERY: u32 = 4;
 
 /// The end time of a request that is still open.
-const STILL_OPEN: At = At(u64::MAX);
+const STILL_OPEN: At = At::NEVER;
 
 /// All requests so far. A request is added as unknown when it begins, and updated when it ends.
 #[derive(Default)]

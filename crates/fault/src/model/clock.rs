@@ -15,6 +15,8 @@ pub struct At(pub u64);
 impl At {
     /// The start of the run.
     pub const ZERO: At = At(0);
+    /// The end of time, which is later than every real moment.
+    pub const NEVER: At = At(u64::MAX);
     /// The moment `duration` after the start of the run.
     pub fn after(duration: Duration) -> At {
         At(micros(duration))
@@ -91,7 +93,7 @@ pub struct Gap {
 impl Gap {
     /// The period that begins at `from` and never ends.
     pub fn since(from: At) -> Gap {
-        Gap { from, to: At(u64::MAX) }
+        Gap { from, to: At::NEVER }
     }
 
     /// The length in cluster time. It is zero if `to` is before `from`.
