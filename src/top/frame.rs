@@ -1,6 +1,6 @@
 //! Draws the state of a cluster into a buffer. It fits a terminal of 80 × 24; a larger one shows more events.
 
-use ktcw_commands::inspect::top::state::{Node, NodeHealth, Reading, State, VmReading};
+use ktcw_commands::inspect::top::state::{MemberRole, Node, NodeHealth, Reading, State, VmReading};
 use ktcw_model::host::DomainState;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -121,12 +121,14 @@ fn members(state: &State, nodes: &[&Node]) -> Table<'static> {
 /// The cells of one node, in the order of `HEADER`.
 fn row(state: &State, node: &Node) -> Row<'static> {
     let etcd = node.etcd.value();
-    let role = node.role();
-    let role_style = match role {
-        "LEADER" => good().add_modifier(Modifier::BOLD),
-        "silent" | "no leader" => bad(),
-        "learner" => caution(),
-        _ => Style::new(),
+    let (role, role_style) = match node.role() {
+        None => ("", Style::new()),
+        Some(MemberRole::NotPolled) => ("-", Style::new()),
+        Some(MemberRole::Silent) => ("silent", bad()),
+        Some(MemberRole::Learner) => ("learner", caution()),
+        Some(MemberRole::Leader) => ("LEADER", good().add_modifier(Modifier::BOLD)),
+        Some(MemberRole::Follower) => ("follower", Style::new()),
+        Some(MemberRole::Leaderless) => ("no leader", bad()),
     };
     let lag = state.lag(node);
     let (api, api_style) = api(node);

@@ -2,7 +2,7 @@
 
 use crate::cli::args::{Format, Global, Output};
 use crate::cli::{exit, render};
-use ktcw_commands::inspect::status::{self, NodeStatus, RouteConflict, Status, WORKER};
+use ktcw_commands::inspect::status::{self, NodeStatus, RouteConflict, Status};
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
 use ktcw_engine::observe::health::INTERRUPTED_STOP;
@@ -38,7 +38,7 @@ fn etcd_cell(node: &NodeStatus) -> String {
     match &node.etcd {
         Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
         Some(etcd) => format!("follower, term {}", etcd.term),
-        None if node.role != WORKER && node.runs() => "no answer".to_owned(),
+        None if !node.is_worker && node.runs() => "no answer".to_owned(),
         None => String::new(),
     }
 }
@@ -61,7 +61,7 @@ fn readiness_suffix(node: &NodeStatus) -> &'static str {
     match node.kubernetes_ready {
         Some(true) => ", Ready",
         Some(false) => ", not Ready",
-        None if node.role == WORKER => ", no answer from the API",
+        None if node.is_worker => ", no answer from the API",
         None => "",
     }
 }
@@ -165,7 +165,7 @@ mod tests {
 
         status.vip_holder = Some(String::new());
         status.leases = ELECTIONS.map(|name| (name.to_owned(), Some(String::new()))).into();
-        status.nodes.iter_mut().filter(|node| node.role == WORKER).for_each(|node| node.kubernetes_ready = Some(false));
+        status.nodes.iter_mut().filter(|node| node.is_worker).for_each(|node| node.kubernetes_ready = Some(false));
         let no_holder = transcript(&status);
 
         status.detour = Some(RouteConflict {

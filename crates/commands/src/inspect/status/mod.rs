@@ -72,8 +72,11 @@ pub struct Status {
 pub struct NodeStatus {
     /// The node's name, as commands accept it.
     pub name: String,
-    /// `etcd, control plane`, `etcd` or [`WORKER`].
+    /// `etcd, control plane`, `etcd` or `worker`.
     pub role: String,
+    /// Whether it is a worker, and so has no etcd member.
+    #[serde(skip)]
+    pub is_worker: bool,
     /// Its IPv4 address in the cluster's network.
     pub address: String,
     /// The host of its VM, or `None` for this computer.
@@ -101,8 +104,9 @@ impl NodeStatus {
             role: match (node.role, node.control_plane) {
                 (Role::Controller, true) => "etcd, control plane".to_owned(),
                 (Role::Controller, false) => "etcd".to_owned(),
-                (Role::Worker, _) => WORKER.to_owned(),
+                (Role::Worker, _) => "worker".to_owned(),
             },
+            is_worker: node.role == Role::Worker,
             address: node.ip.to_string(),
             host: node.domain.host.clone(),
             vm: None,
@@ -137,9 +141,6 @@ const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
 
 /// How many pending pods get a warning.
 const MAX_PENDING_PODS: usize = 5;
-
-/// The [`NodeStatus::role`] of a worker.
-pub const WORKER: &str = "worker";
 
 /// Asks libvirt, the running nodes and the API. Needs no lock.
 ///

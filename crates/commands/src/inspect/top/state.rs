@@ -196,18 +196,34 @@ impl Node {
         vm.min(etcd).min(api).min(ready).min(units)
     }
 
-    /// The role of its etcd member.
-    pub fn role(&self) -> &'static str {
-        match (&self.etcd, self.member) {
-            (_, false) => "",
-            (Reading::NotPolled, _) => "-",
-            (Reading::NoAnswer, _) => "silent",
-            (Reading::Value(etcd), _) if etcd.learner => "learner",
-            (Reading::Value(etcd), _) if etcd.leads => "LEADER",
-            (Reading::Value(etcd), _) if etcd.follows => "follower",
-            (Reading::Value(_), _) => "no leader",
-        }
+    /// The role of its etcd member, or `None` if it has no member.
+    pub fn role(&self) -> Option<MemberRole> {
+        self.member.then_some(match &self.etcd {
+            Reading::NotPolled => MemberRole::NotPolled,
+            Reading::NoAnswer => MemberRole::Silent,
+            Reading::Value(etcd) if etcd.learner => MemberRole::Learner,
+            Reading::Value(etcd) if etcd.leads => MemberRole::Leader,
+            Reading::Value(etcd) if etcd.follows => MemberRole::Follower,
+            Reading::Value(_) => MemberRole::Leaderless,
+        })
     }
+}
+
+/// What an etcd member does in its cluster, as far as is known.
+#[derive(Debug, Clone, Copy)]
+pub enum MemberRole {
+    /// It has not been asked.
+    NotPolled,
+    /// It does not answer.
+    Silent,
+    /// It has no vote yet.
+    Learner,
+    /// It leads the cluster.
+    Leader,
+    /// It follows a leader.
+    Follower,
+    /// It knows no leader.
+    Leaderless,
 }
 
 impl State {
