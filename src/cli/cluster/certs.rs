@@ -8,6 +8,7 @@ use ktcw_commands::cluster::certs::sign::{Answer, answer_all, keep_signing};
 use ktcw_commands::cluster::certs::{self, user};
 use ktcw_engine::certs::stored::item;
 use ktcw_engine::cluster::session::Session;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::{Env, OpError};
 use ktcw_health::render::Show;
 use ktcw_model::event::Verdict;
@@ -35,7 +36,8 @@ pub(crate) async fn run(global: &Global, command: Option<CertsCommand>) -> Resul
             };
             let env = &env;
             let output = ChangeOutput { global, cluster: name, timings };
-            output.show(|events| async move { certs::renew(env, renewal, !no_verify, &events).await }).await
+            let verification = Verification::if_requested(!no_verify);
+            output.show(|events| async move { certs::renew(env, renewal, verification, &events).await }).await
         }
         CertsCommand::Sign { watch: true } => sign_until_interrupted(global, &env).await,
         CertsCommand::Sign { watch: false } => sign_once(global, &env).await,

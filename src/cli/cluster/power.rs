@@ -7,6 +7,7 @@ use ktcw_engine::OpError;
 use ktcw_engine::power::clocks::{clocks_lines, fractional_millis};
 use ktcw_engine::power::{Shift, StopMethod, Stopped};
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use ktcw_model::plural::counted;
@@ -73,7 +74,7 @@ pub(crate) async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> 
 /// Resumes the VMs, and prints the corrections of their clocks and the health checks. A clock that could not be set is an error.
 pub(crate) async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
     let env = global.env()?;
-    let resumed = pause::resume(&env, args.node.as_ref(), !args.no_verify).await?;
+    let resumed = pause::resume(&env, args.node.as_ref(), Verification::if_requested(!args.no_verify)).await?;
     let name = &env.cluster;
     let skew = fractional_millis(resumed.skew);
     let clock_errors: Vec<&String> = resumed.clocks.iter().filter_map(|(_, shift)| shift.as_ref().err()).collect();

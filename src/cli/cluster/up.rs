@@ -10,6 +10,7 @@ use ktcw_engine::cluster::fork_namespace::check_entered;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::state_copy;
 use ktcw_engine::provision::{UpRequest, create_or_update};
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Events;
 use ktcw_model::spec::ClusterSpec;
 
@@ -65,5 +66,6 @@ pub(crate) async fn start(global: &Global, args: &Start) -> Result<u8, OpError> 
     let env = global.env()?;
     let env = &env;
     let output = ChangeOutput { global, cluster: &env.cluster, timings: args.timings };
-    output.show(|events| async move { start::start(env, args.node.as_ref(), !args.no_verify, &events).await }).await
+    let verification = Verification::if_requested(!args.no_verify);
+    output.show(|events| async move { start::start(env, args.node.as_ref(), verification, &events).await }).await
 }

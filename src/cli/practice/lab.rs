@@ -13,6 +13,7 @@ use ktcw_engine::lab_format::catalogue::{self, Lab};
 use ktcw_engine::lab_format::grade::Score;
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::{Open, Phase, Refused, ResetAction, load_lab_records};
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Verdict;
 use serde_json::json;
 use std::path::Path;
@@ -45,7 +46,8 @@ async fn start_lab(global: &Global, lab: &Lab) -> Result<u8, OpError> {
 }
 
 async fn reset_lab(global: &Global, args: &LabReset) -> Result<u8, OpError> {
-    let Closed { cluster, lab, rewind, restored } = reset(&global.env()?, args.keep, !args.no_verify).await?;
+    let verification = Verification::if_requested(!args.no_verify);
+    let Closed { cluster, lab, rewind, restored } = reset(&global.env()?, args.keep, verification).await?;
     let how = match rewind {
         ResetAction::Restore => "the cluster is restored",
         ResetAction::Nothing { .. } => "it had not changed the cluster",

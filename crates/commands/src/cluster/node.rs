@@ -14,6 +14,7 @@ use ktcw_engine::provision::remove_node::{Removal, is_leaving, spec_without};
 use ktcw_engine::provision::{create_or_update, data_loss, request};
 use ktcw_engine::records::unfinished;
 use ktcw_engine::snapshot::lookup::node_change_warning;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Events;
 use ktcw_model::spec::{ClusterSpec, Component, Role};
 use ktcw_state::{ClusterDir, Lock};
@@ -42,7 +43,7 @@ pub async fn add(env: &Env, nodes: AddRequest, events: &Events) -> Result<ApplyO
     preconditions::check(Command::AddNode, &dir)?;
     let spec = placement::place_new_nodes(env, &spec_with_more_nodes(&dir, &lock, role, count)?, allow_unsafe)?;
     let files = SettingsFiles::default();
-    let request = request(&dir, &spec, &files, verify);
+    let request = request(&dir, &spec, &files, Verification::if_requested(verify));
     create_or_update(env, &request, Some((dir, lock)), events).await
 }
 

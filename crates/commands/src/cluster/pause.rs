@@ -12,6 +12,7 @@ use ktcw_engine::power::state::{ClusterPower, Power, word};
 use ktcw_engine::power::{self, Shift};
 use ktcw_engine::preflight::resolve::dilation;
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_health::{HealthReport, Since};
 use ktcw_model::event::Events;
 use ktcw_model::host::DomainState;
@@ -90,7 +91,7 @@ pub struct Resumed {
 /// # Errors
 /// `Kind::Failed` if none of the requested VMs is paused, and not all of them run. `Reason::Unreachable` if a host does not answer; the VMs
 /// on the other hosts are resumed anyway. See also the [common errors](crate#errors).
-pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<Resumed, OpError> {
+pub async fn resume(env: &Env, node: Option<&NodeName>, verification: Verification) -> Result<Resumed, OpError> {
     let opened = LockedCluster::on_reachable_hosts(env, "resume", |session| {
         known(session, node)?;
         preconditions::check(Command::Resume, &session.dir)
@@ -137,7 +138,7 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     let state = opened.vms.power().await?.summary();
     let has_shifted_a_clock = clocks.iter().any(|(_, shift)| shift.as_ref().is_ok_and(|shift| shift.by_ms != 0));
     let has_changed = !resumed.is_empty() || clocks_pending || has_shifted_a_clock;
-    let report = if verify && state == ClusterPower::Running && has_changed {
+    let report = if verification == Verification::Run && state == ClusterPower::Running && has_changed {
         let no_events = Events::discard();
         let verifying = await_healthy(&plan, &opened.session.keyring, &*guests, Since::resumed(since), &no_events);
         Some(or_interrupted(&opened.stop, "The VMs are running but were not verified.", verifying).await??)

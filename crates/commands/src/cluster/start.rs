@@ -16,6 +16,7 @@ use ktcw_engine::preflight;
 use ktcw_engine::preflight::memory::Measured;
 use ktcw_engine::preflight::{network, refuse, resolve};
 use ktcw_engine::provision::converge;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Events;
 use ktcw_model::spec::NodeName;
 use std::sync::Arc;
@@ -25,7 +26,12 @@ use std::sync::Arc;
 /// # Errors
 /// `Reason::HostUnfit` if the host cannot run the VMs now; nothing is changed then. After a failed step, some VMs may run, and another call
 /// continues. See also the [common errors](crate#errors).
-pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Events) -> Result<ApplyOutcome, OpError> {
+pub async fn start(
+    env: &Env,
+    node: Option<&NodeName>,
+    verification: Verification,
+    events: &Events,
+) -> Result<ApplyOutcome, OpError> {
     let (opened, lock) = Session::open(env)?.lock("start", |session| {
         known(session, node)?;
         preconditions::check(Command::Start, &session.dir)
@@ -62,7 +68,7 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
         files,
         command: Command::Start,
         only: node.cloned(),
-        verify,
+        verify: verification == Verification::Run,
         golden: false,
     };
     converge(env, request, events).await

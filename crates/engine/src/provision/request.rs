@@ -5,6 +5,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight::settings::SettingsFiles;
 use crate::records::golden_record;
+use crate::snapshot::restore::Verification;
 use ktcw_model::spec::ClusterSpec;
 use ktcw_state::ClusterDir;
 
@@ -36,7 +37,13 @@ pub struct UpRequest<'a> {
 }
 
 /// The request of `node add` for a cluster that should grow to `spec`. It renews the golden snapshot if the cluster has one.
-pub fn request<'a>(dir: &ClusterDir, spec: &'a ClusterSpec, files: &'a SettingsFiles, verify: bool) -> UpRequest<'a> {
+pub fn request<'a>(
+    dir: &ClusterDir,
+    spec: &'a ClusterSpec,
+    files: &'a SettingsFiles,
+    verification: Verification,
+) -> UpRequest<'a> {
     let golden = golden_record::is_kept(dir);
+    let verify = verification == Verification::Run;
     UpRequest { spec, command: Command::AddNode, verify, golden, has_kernel_flag: false, preflight_only: false, files }
 }

@@ -77,6 +77,6 @@ fn node_add_does_not_create_a_golden_snapshot_if_there_was_none() {
     let spec = samples::plan("ktcw", 1, 1, Accel::Tcg).spec;
     let (dir, _lock) = ClusterDir::create(parent.path(), &spec, "up --no-golden", jiff::Timestamp::now()).expect("made");
     let files = SettingsFiles::default();
-    let request = request(&dir, &spec, &files, true);
+    let request = request(&dir, &spec, &files, crate::snapshot::restore::Verification::Run);
     assert!(request.verify && !request.golden);
 }

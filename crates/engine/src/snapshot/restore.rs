@@ -28,7 +28,7 @@ use ktcw_model::step::ClusterStep;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whether a restore ends with the health checks.
+/// Whether a restore, or another change of the cluster, ends with the health checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
     /// Wait for the checks to pass, and return their last round.
@@ -38,7 +38,7 @@ pub enum Verification {
 }
 
 impl Verification {
-    /// `Run` if the user has asked for the checks, and otherwise `Skip`.
+    /// `Run` if the checks are requested, and otherwise `Skip`.
     pub fn if_requested(is_requested: bool) -> Verification {
         if is_requested { Verification::Run } else { Verification::Skip }
     }

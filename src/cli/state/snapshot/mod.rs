@@ -33,9 +33,9 @@ pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8
         }
         SnapshotCommand::List(output) => list::list(global, &env, output).await,
         SnapshotCommand::Restore { name, no_verify } => match find_etcd_snapshot(&env, name)? {
-            Some(snapshot) => restore_etcd(global, &env, &snapshot, !no_verify).await,
+            Some(snapshot) => restore_etcd(global, &env, &snapshot, Verification::if_requested(!no_verify)).await,
             None => {
-                let restored = restore::restore(&env, name, !no_verify).await?;
+                let restored = restore::restore(&env, name, Verification::if_requested(!no_verify)).await?;
                 print_restored(global, &env, &restored);
                 Ok(exit::of_checks(restored.is_healthy()))
             }
@@ -104,10 +104,10 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
     Ok(exit::OK)
 }
 
-async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<u8, OpError> {
+async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<u8, OpError> {
     let begin = host_time::now();
     let cluster = &env.cluster;
-    let report = restore_etcd::restore(env, snapshot, Verification::if_requested(verify)).await?;
+    let report = restore_etcd::restore(env, snapshot, verification).await?;
     match global.format {
         Format::Json => {
             let mut value = json!({ "cluster": cluster, "etcd_snapshot": snapshot, "elapsed_ms": millis(begin.elapsed()) });

@@ -12,6 +12,7 @@ use ktcw_engine::observe::health::run_checks;
 use ktcw_engine::preflight::resolve;
 use ktcw_engine::provision::converge;
 use ktcw_engine::records::unfinished;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_health::{Group, HealthCheck, HealthReport};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plan::{Ca, CertPlan, Plan};
@@ -115,7 +116,7 @@ pub struct Renewal {
 /// # Errors
 /// `Kind::Failed` if a certificate cannot be signed or installed, `Kind::Interrupted` after Ctrl-C. Some certificates may be renewed
 /// already; the next renewal finishes the work.
-pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -> Result<ApplyOutcome, OpError> {
+pub async fn renew(env: &Env, renewal: Renewal, verification: Verification, events: &Events) -> Result<ApplyOutcome, OpError> {
     let Renewal { opened, chosen, now } = renewal;
     let (journal, _) = opened.journal(Command::RenewCerts.words())?;
     let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
@@ -142,7 +143,7 @@ pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -
         files,
         command: Command::RenewCerts,
         only: None,
-        verify,
+        verify: verification == Verification::Run,
         golden: false,
     };
     converge(env, request, events).await

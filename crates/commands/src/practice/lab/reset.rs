@@ -30,13 +30,13 @@ pub struct Closed {
     pub restored: Option<Restored>,
 }
 
-/// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is. With `verify`, the
+/// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is. With `Verification::Run`, the
 /// restored cluster must pass the health checks. Each phase is recorded before it begins, so that another reset can continue.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.
 /// Otherwise the errors of [`restore`](crate::state::snapshot::restore::restore). The lab is not closed then, and the reset can be repeated.
-pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpError> {
+pub async fn reset(env: &Env, keep: bool, verification: Verification) -> Result<Closed, OpError> {
     // After an interrupted restore, the VMs are a mix of two states, so the cluster cannot be kept as it is.
     let mut is_half_restored = false;
     let opened = LockedCluster::new(env, "lab reset", |session: &Session| {
@@ -59,7 +59,7 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
             // This check comes first, so that the lab stays open if the restore is refused.
             let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, is_half_restored))?;
             update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Rewinding)?;
-            let outcome = restore_record(&opened, record, Verification::if_requested(verify)).await.map_err(|error| {
+            let outcome = restore_record(&opened, record, verification).await.map_err(|error| {
                 error.hint(format!("retry: ktcw-vm lab reset -c {}; or delete the cluster: ktcw-vm down -c {0}", dir.name()))
             })?;
             let is_healthy = outcome.is_healthy();

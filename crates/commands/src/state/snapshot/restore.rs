@@ -31,7 +31,7 @@ pub fn find_etcd_snapshot(env: &Env, name: &Name) -> Result<Option<etcd_snapshot
 /// `Reason::NotFound` for an unknown snapshot, `Reason::Incompatible` if it no longer fits the cluster or QEMU, `Reason::HostUnfit` if the
 /// host cannot run the VMs; nothing is changed then. If the restore itself fails, VMs may be paused at different states until it is
 /// repeated. See also the [common errors](crate#errors).
-pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, OpError> {
+pub async fn restore(env: &Env, name: &Name, verification: Verification) -> Result<Restored, OpError> {
     let precheck = |session: &Session| {
         named(&session.dir, name)?;
         // While a lab is open only `lab reset` may restore, and only the lab's snapshot.
@@ -39,5 +39,5 @@ pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, O
     };
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
-    restore_record(&opened, record, Verification::if_requested(verify)).await
+    restore_record(&opened, record, verification).await
 }

@@ -25,7 +25,7 @@ async fn refusal(change: impl FnOnce(&mut Preparation<'_>)) -> OpError {
     host.ensure_domain(&node.domain, &old.storage, &node.name, &owner).expect("a VM");
     let files = SettingsFiles::default();
     let events = &Events::discard();
-    let request = &crate::provision::request(&dir, &old.spec, &files, true);
+    let request = &crate::provision::request(&dir, &old.spec, &files, crate::snapshot::restore::Verification::Run);
     let lock = dir.lock("up").expect("the lock");
     let mut preparation = Preparation {
         env: &samples::env(place.path(), &old.cluster),

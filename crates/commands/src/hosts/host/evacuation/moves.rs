@@ -10,6 +10,7 @@ use ktcw_engine::provision::data_loss::RemoveRequest;
 use ktcw_engine::provision::{create_or_update, remove_node};
 use ktcw_engine::records::host_registry::Registry;
 use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_engine::snapshot::restore::Verification;
 use ktcw_engine::{apply, provision};
 use ktcw_fault::journal::{JournalLog, open as open_faults};
 use ktcw_fault::model::fault_log::FaultLog as _;
@@ -120,7 +121,7 @@ async fn update(
 ) -> Result<ApplyOutcome, OpError> {
     let is_last = round == Round::Last;
     let files = SettingsFiles::default();
-    let mut request = provision::request(&dir, spec, &files, is_last);
+    let mut request = provision::request(&dir, spec, &files, Verification::if_requested(is_last));
     let is_upgrading = Upgrade::unfinished(&dir.history()?).is_some();
     request.golden &= is_last && !is_upgrading;
     if is_last && is_upgrading {
