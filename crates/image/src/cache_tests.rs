@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Versions;
+use crate::prune::Current;
 use crate::prune::{Pruned, prune};
 use std::collections::BTreeMap;
 
@@ -201,16 +202,16 @@ fn pruning_keeps_the_current_image_and_its_stages() {
     fs::create_dir(cache.image_dir(&keys.image).join(MEMORY_IMAGES)).unwrap();
     drop(cache);
 
-    let pruned = prune(directory.path(), true, &[]).unwrap();
+    let pruned = prune(directory.path(), Current::Keep, &[]).unwrap();
     let names: Vec<_> = pruned.directories.iter().map(|dir| dir.file_name().unwrap().to_str().unwrap()).collect();
     assert_eq!(names, [MEMORY_IMAGES, "old", "guest-os-old"]);
     assert!(pruned.bytes > 0);
     let left = list(directory.path()).unwrap();
     assert_eq!(left.len(), 1);
     assert!(left[0].current);
-    assert_eq!(prune(directory.path(), true, &[]).unwrap(), Pruned::default());
+    assert_eq!(prune(directory.path(), Current::Keep, &[]).unwrap(), Pruned::default());
 
-    prune(directory.path(), false, &[]).unwrap();
+    prune(directory.path(), Current::Remove, &[]).unwrap();
     assert!(list(directory.path()).unwrap().is_empty());
     assert_eq!(directories(&directory.path().join("stages")).unwrap(), Vec::<PathBuf>::new());
 }
@@ -220,7 +221,7 @@ fn a_missing_cache_directory_is_empty_and_not_created() {
     let directory = tempfile::tempdir().unwrap();
     let absent = directory.path().join("absent");
     assert!(list(&absent).unwrap().is_empty());
-    assert_eq!(prune(&absent, false, &[]).unwrap(), Pruned::default());
+    assert_eq!(prune(&absent, Current::Remove, &[]).unwrap(), Pruned::default());
     assert!(find(&absent).unwrap().is_none());
     assert!(!absent.exists(), "reading does not create it");
 }
@@ -275,7 +276,7 @@ fn the_image_that_up_uses_is_listed_as_current_and_never_pruned() {
     let damaged = listed.iter().find(|one| one.key == "by-a-newer-go").unwrap();
     assert!(matches!(damaged.image, Err(ImageError::Damaged { .. })), "{damaged:?}");
     drop(cache);
-    assert_eq!(prune(directory.path(), true, &[]).unwrap().directories, [newest]);
+    assert_eq!(prune(directory.path(), Current::Keep, &[]).unwrap().directories, [newest]);
     assert_eq!(found(), "by-an-older-go");
     assert!(older.exists());
 }
@@ -291,7 +292,7 @@ fn pruning_keeps_images_in_use_even_if_they_are_damaged() {
     fs::write(cache.image_dir("used-and-damaged").join("base.qcow2"), "di").unwrap();
     fs::remove_file(cache.image_dir("half").join("image.json")).unwrap();
     drop(cache);
-    let pruned = prune(directory.path(), true, &["used".to_owned(), "used-and-damaged".to_owned()]).unwrap();
+    let pruned = prune(directory.path(), Current::Keep, &["used".to_owned(), "used-and-damaged".to_owned()]).unwrap();
     let names: Vec<_> = pruned.directories.iter().map(|dir| dir.file_name().unwrap().to_str().unwrap()).collect();
     assert_eq!(names, ["half", "unused"]);
 }

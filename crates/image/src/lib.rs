@@ -44,7 +44,7 @@ pub use command::{installed, outer_network};
 pub use error::ImageError;
 pub use inputs::{Inputs, addon_programs};
 pub use preflight::{MissingTool, preflight};
-pub use prune::{Pruned, prune};
+pub use prune::{Current, Pruned, prune};
 
 /// A complete image. Stored in its directory as `image.json`, with relative paths.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

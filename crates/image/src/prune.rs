@@ -16,20 +16,29 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
-/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the
+/// What [`prune`] does with the current image and its stages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Current {
+    /// They stay.
+    Keep,
+    /// They are removed, unless they are in use.
+    Remove,
+}
+
+/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with [`Current::Keep`], the
 /// image that [`find`](crate::find) returns and the stages that the next build can reuse. Does not affect running clusters: their disks
 /// are copies in libvirt volumes.
 ///
 /// # Errors
 /// [`ImageError::Busy`] if another process keeps the cache locked; nothing is removed then. [`ImageError::Io`] if the cache cannot be
 /// read or changed; some directories may be gone already.
-pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
+pub fn prune(cache: &Path, current: Current, in_use: &[String]) -> Result<Pruned, ImageError> {
     if !cache.exists() {
         return Ok(Pruned::default());
     }
     let cache = Cache::open(cache, &mut |_| {})?;
     let mut keep = in_use.to_vec();
-    if keep_current {
+    if current == Current::Keep {
         keep.extend(current_keys(&cache.root)?);
     }
     let mut pruned = Pruned::default();

@@ -54,7 +54,7 @@ pub async fn start(
     let only = node.map(|node| opened.node(node)).transpose()?;
     let measured = Measured::at_stop(&dir.history()?);
     let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&owner), &measured, only);
-    refusals.extend(network::refusal(&facts, &seen, &plan, true, events).await);
+    refusals.extend(network::refusal(&facts, &seen, &plan, network::Subnet::Fixed, events).await);
     refuse(&refusals)?;
     resolve::dilation::estimate_start(&plan, events);
     DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), "start").await?;

@@ -24,11 +24,19 @@ fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refus
     })
 }
 
-/// Checks the network of a cluster. An `existing` one has a fixed subnet, so only routes matter. Also sends notes about other
-/// hosts.
-pub async fn refusal(facts: &HostFacts, seen: &ObservedHost, plan: &Plan, existing: bool, events: &Events) -> Option<Refusal> {
+/// Whether a cluster already has its subnet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subnet {
+    /// The cluster does not exist yet.
+    New,
+    /// The cluster exists, so only routes matter.
+    Fixed,
+}
+
+/// Checks the network of a cluster. Also sends notes about other hosts.
+pub async fn refusal(facts: &HostFacts, seen: &ObservedHost, plan: &Plan, subnet: Subnet, events: &Events) -> Option<Refusal> {
     preflight::hosts::notes(facts).into_iter().for_each(|text| events.note(text));
-    if !existing {
+    if subnet == Subnet::New {
         return wireguard_conflict(&seen.networks, plan);
     }
     let RouteConflict { message, hint, .. } = route_of(Some(facts.uri.clone()), Arc::new(plan.clone())).await?;

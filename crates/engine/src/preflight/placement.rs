@@ -51,13 +51,17 @@ pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<
 /// The errors of [`ensure_safe`], unless `allow_unsafe` is set, and the errors of [`Env::fleet`] and [`unallocated`]. `Kind::Failed` if no host can
 /// take a node.
 pub fn place_new_nodes(env: &Env, spec: &ClusterSpec, allow_unsafe: bool) -> Result<ClusterSpec, OpError> {
-    let new = spec.unplaced_nodes();
-    let Some(placement) = spec.placement.as_ref().filter(|_| !new.is_empty()) else { return Ok(spec.clone()) };
-    let placed = spec.with_nodes_placed(&unallocated(env, &env.fleet(placement)?)?).map_err(OpError::failed)?;
-    if !allow_unsafe && new.iter().any(|node| node.role() == Role::Controller) {
+    let placed = place_new_nodes_unchecked(env, spec)?;
+    if !allow_unsafe && spec.unplaced_nodes().iter().any(|node| node.role() == Role::Controller) {
         ensure_safe(&placed, "use hosts in three zones and 3, 5 or 7 etcd members")?;
     }
     Ok(placed)
+}
+
+/// Like [`place_new_nodes`], but accepts a placement in which one failure could cost the quorum.
+pub fn place_new_nodes_unchecked(env: &Env, spec: &ClusterSpec) -> Result<ClusterSpec, OpError> {
+    let Some(placement) = spec.placement.as_ref().filter(|_| !spec.unplaced_nodes().is_empty()) else { return Ok(spec.clone()) };
+    spec.with_nodes_placed(&unallocated(env, &env.fleet(placement)?)?).map_err(OpError::failed)
 }
 
 /// Checks how the etcd members are spread over the zones. `remedy` tells the user how to get a safe placement.

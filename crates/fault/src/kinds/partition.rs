@@ -24,9 +24,9 @@ use std::time::Duration;
 pub(super) const PEERS: Preset = ("partition-peers", Fault::partition(Sides::Peers));
 pub(super) const API: Preset = ("partition-api", Fault::partition(Sides::Api));
 pub(super) const ISOLATE: Preset = ("isolate", Fault::partition(Sides::PeersAndApi));
-pub(super) const INCOMING: Preset = ("partition-in", from_peers(Some(Direction::In), false));
-pub(super) const OUTGOING: Preset = ("partition-out", from_peers(Some(Direction::Out), false));
-pub(super) const GROUPS: Preset = ("partition-groups", from_peers(None, true));
+pub(super) const INCOMING: Preset = ("partition-in", one_way(Direction::In));
+pub(super) const OUTGOING: Preset = ("partition-out", one_way(Direction::Out));
+pub(super) const GROUPS: Preset = ("partition-groups", Fault::Partition { from: Sides::Peers, direction: None, together: true });
 
 /// How long the proof waits for a peer, which another fault may have stopped.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,8 +34,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 6443;
 const SSH_PORT: u16 = 22;
 
-const fn from_peers(direction: Option<Direction>, together: bool) -> Fault {
-    Fault::Partition { from: Sides::Peers, direction, together }
+const fn one_way(direction: Direction) -> Fault {
+    Fault::Partition { from: Sides::Peers, direction: Some(direction), together: false }
 }
 
 pub(super) struct Partition {

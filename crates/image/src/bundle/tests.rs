@@ -97,7 +97,7 @@ fn an_imported_image_has_its_programs_and_add_ons_but_no_memory_images() {
     assert_eq!(cache::find(&fixture.cache).unwrap().as_ref(), Some(&image));
     assert!(!cache::modified_since_build(&image) && !image.dir.join(cache::MEMORY_IMAGES).exists());
     assert_ne!(fs::metadata(image.bin.join("kubectl")).unwrap().permissions().mode() & 0o100, 0);
-    prune::prune(&fixture.cache, true, &[]).unwrap();
+    prune::prune(&fixture.cache, prune::Current::Keep, &[]).unwrap();
     assert!(addons::find(&fixture.cache, "metrics").is_some());
 }
 

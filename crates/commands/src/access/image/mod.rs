@@ -72,7 +72,7 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
         used.extend(users_in_other_state_dirs(&env.state_dir, &seen)?);
     }
     let in_use: Vec<String> = used.into_iter().flat_map(|user| user.release_keys.into_iter().chain([user.key])).collect();
-    Ok(ktcw_image::prune(&ktcw_image::cache_dir(), true, &in_use)?)
+    Ok(ktcw_image::prune(&ktcw_image::cache_dir(), ktcw_image::Current::Keep, &in_use)?)
 }
 
 /// A cluster and the key of its VM image, which contains its kubectl and etcdctl.

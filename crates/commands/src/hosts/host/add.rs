@@ -22,6 +22,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
+/// A host is checked for clusters without encryption. One with `--encrypt` checks its further needs itself.
+const ENCRYPT: bool = false;
+
 /// The options of `host add`. For a known host, options that are not set keep their values.
 #[derive(Debug, Clone)]
 pub struct AddRequest {
@@ -155,7 +158,7 @@ fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>,
         Err(error) => return Ok(vec![Finding::missing("root", error.to_string(), error.hint().unwrap_or_default())]),
     };
     let mut findings = vec![Finding::ok("ssh", format!("{} at {}, with root privileges", entry.uri.login(), entry.address))];
-    let refusals = preflight::hosts::system_refusals(&system, false);
+    let refusals = preflight::hosts::system_refusals(&system, ENCRYPT);
     if !refusals.is_empty() {
         findings.extend(refusals.into_iter().map(missing));
         return Ok(findings);
@@ -205,11 +208,11 @@ fn network_findings(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
     let Some(address) = links::own_address(&[facts.endpoint.address])? else {
         return Ok(vec![Finding::ok("network", "this host is this computer")]);
     };
-    if let Some(refusal) = preflight::hosts::own_programs(false) {
+    if let Some(refusal) = preflight::hosts::own_programs(ENCRYPT) {
         return Ok(vec![Finding::missing("network", refusal.message, refusal.hint)]);
     }
     let path = links::path_mtu(&[facts.endpoint.clone(), HostEndpoint { shell: Shell::Local, address }])?;
-    Ok(vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, false)))])
+    Ok(vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, ENCRYPT)))])
 }
 
 /// Refuses a reinstalled or different computer under a name that clusters use: they would create empty VMs with the old identities on it.

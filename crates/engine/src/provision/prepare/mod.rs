@@ -195,7 +195,8 @@ impl<'a> Preparation<'a> {
         let base_mib = resolve::base_mib(image.as_ref().ok().and_then(Option::as_ref));
         refusals.extend(self.capacity(draft, base_mib)?);
         refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, draft, facts)));
-        refusals.extend(network::refusal(facts, seen, draft, old.is_some(), events).await);
+        let subnet = if old.is_some() { network::Subnet::Fixed } else { network::Subnet::New };
+        refusals.extend(network::refusal(facts, seen, draft, subnet, events).await);
         // For an existing cluster, the image phase reports a damaged image if it needs one.
         if old.is_none() {
             refusals.extend(resolve::damaged(&image, &draft.storage, seen));

@@ -93,7 +93,7 @@ async fn make_all_moves(env: &Env, request: &Evacuation, events: &Events) -> Res
 /// Adds one node on a host that has room for it.
 async fn add_node(env: &Env, (mut dir, lock): (ClusterDir, Lock), role: Role, events: &Events) -> Result<ApplyOutcome, OpError> {
     let larger = dir.spec().with_one_more(role).map_err(OpError::failed)?;
-    let placed = placement::place_new_nodes(env, &larger, true)?;
+    let placed = placement::place_new_nodes_unchecked(env, &larger)?;
     for node in larger.unplaced_nodes() {
         open_operations::choose_versions(&mut dir, &lock, &node)?;
         let host = placed.placement.as_ref().and_then(|placement| placement.nodes.get(&node));

@@ -129,7 +129,8 @@ async fn check_cluster(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Res
     } else {
         check.ensure_no_data_is_lost(&session, &nodes).await?;
     }
-    if let Some(cost) = node_change_warning(dir, true)? {
+    let renews_golden = true;
+    if let Some(cost) = node_change_warning(dir, renews_golden)? {
         env.status(&format!("cluster {cluster}: {cost}"));
     }
     Ok(nodes.len())
