@@ -67,7 +67,7 @@ async fn reset_lab(global: &Global, args: &LabReset) -> Result<u8, OpError> {
 }
 
 async fn check(global: &Global) -> Result<u8, OpError> {
-    let (session, now, score) = check_and_hint::check(&global.env()?).await?;
+    let check_and_hint::Scored { session, open: now, score } = check_and_hint::check(&global.env()?).await?;
     match global.format {
         Format::Json => {
             let value = json!({ "cluster": session.plan.cluster, "lab": now.lab.name, "score": score, "best": now.best, "looks": now.looks, "hints": now.hints });

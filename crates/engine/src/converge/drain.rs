@@ -29,7 +29,7 @@ impl Run {
             return error;
         }
         let undo = async {
-            allow_pods(node, &self.world(dir, lock, plan)?.0).await?;
+            allow_pods(node, &self.world(dir, lock, plan)?.world).await?;
             dir.save_target(lock, &ktcw_model::plan::plan(&spec, &plan.resolved))?;
             Ok::<_, OpError>(self.journal.done(&step, Some(node))?)
         };

@@ -140,9 +140,9 @@ impl<'a> Convergence<'a> {
         self.replaced = dir.spec().clone();
         dir.save_target(lock, plan)?;
         let timer = StageTimer::begin(self.events, Stage::Keys);
-        let (world, created) = self.run.world(dir, lock, plan)?;
-        timer.finish_with(created);
-        Ok(world)
+        let prepared = self.run.world(dir, lock, plan)?;
+        timer.finish_with(prepared.has_new_keys);
+        Ok(prepared.world)
     }
 
     /// Runs the steps of one plan. If that completes a change of membership, stores the settled plan.
@@ -170,7 +170,7 @@ impl<'a> Convergence<'a> {
         }
         let world = match world {
             Some(world) => world,
-            None => run.world(dir, &request.lock, &plan)?.0,
+            None => run.world(dir, &request.lock, &plan)?.world,
         };
         if run.only.is_none() {
             if request.command == Command::Up {

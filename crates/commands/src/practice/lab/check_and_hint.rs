@@ -22,12 +22,22 @@ pub(crate) fn script_runner<'a>(
     Ok(ScriptRunner { placeholders, guest, tools: tools::environment(session)?, clock: Timestamp::now })
 }
 
+/// The result of [`check`].
+pub struct Scored {
+    /// The cluster that was checked.
+    pub session: Session,
+    /// The open lab, whose record already includes this score.
+    pub open: Open,
+    /// The score of this check.
+    pub score: Score,
+}
+
 /// Runs the checks of the open lab and records the score.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, `Reason::Unfinished` if its start or reset was interrupted. A check that fails only lowers the
 /// score. See also the [common errors](crate#errors).
-pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
+pub async fn check(env: &Env) -> Result<Scored, OpError> {
     let (session, lock) = Session::open(env)?.lock(Command::CheckLab.words(), |session| {
         load_lab_records(&session.dir)?.running().map_err(refused(&session.dir))?;
         preconditions::check(Command::CheckLab, &session.dir)
@@ -42,7 +52,7 @@ pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
     running.record_score(&score, Timestamp::now());
     let scored = running.clone();
     session.dir.save_labs(&lock, &lab_records)?;
-    Ok((session, scored, score))
+    Ok(Scored { session, open: scored, score })
 }
 
 /// Returns the next hint with its number, or `None` if all were shown, and the number of all hints. Records that the hint was shown.

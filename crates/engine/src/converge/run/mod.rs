@@ -24,6 +24,12 @@ use ktcw_state::journal::{History, Journal};
 use ktcw_state::{ClusterDir, Lock, SshKey, SshKeys};
 use std::sync::Arc;
 
+/// The result of [`Run::world`].
+pub(super) struct PreparedWorld {
+    pub world: Arc<World>,
+    pub has_new_keys: bool,
+}
+
 /// State shared by all plans of a request.
 pub(super) struct Run {
     pub env: Env,
@@ -39,8 +45,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Creates missing keys and the clients for this plan. Returns `true` if keys were created.
-    pub(crate) fn world(&self, dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(Arc<World>, bool), OpError> {
+    /// Creates missing keys and the clients for this plan.
+    pub(super) fn world(&self, dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<PreparedWorld, OpError> {
         let (ssh, created_ssh) = ensure_ssh(dir, lock, plan)?;
         let (keyring, created) = ensure_keys(dir, plan, self.changes_settings, self.env.systems.now())?;
         let systems = self.env.systems.clone();
@@ -60,7 +66,7 @@ impl Run {
             kernel,
             initrd,
         };
-        Ok((Arc::new(world), created_ssh + created > 0))
+        Ok(PreparedWorld { world: Arc::new(world), has_new_keys: created_ssh + created > 0 })
     }
 
     /// Observes the cluster and runs steps until it matches this plan.
