@@ -18,7 +18,8 @@ pub(crate) struct RequestedSpec {
 }
 
 /// The validated settings. Options override the config file, which overrides the existing
-/// cluster's settings. The error lists all problems.
+/// cluster's settings. The error lists the problems of the config file and the kernel, and those of the first stage that fails:
+/// validation, the choice of versions, or reading the settings' files. The placement is only checked if there are none.
 pub(crate) fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpError> {
     let flags = args.raw(global.cluster.clone());
     let config = args.config.as_deref().map(Config::read);

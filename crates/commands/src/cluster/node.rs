@@ -62,6 +62,10 @@ fn spec_with_more_nodes(dir: &ClusterDir, _held: &Lock, role: Role, count: u8) -
 
 /// Checks that a node can be removed, and asks the user. Changes nothing, except that it repairs faults of an interrupted drill.
 ///
+/// The quorum of etcd is not checked here, but later, when the [`Removal`] is carried out. `--force` accepts the loss of data that
+/// exists only on the node, and lets the removal violate PodDisruptionBudgets. It overrides neither the question, nor the check that
+/// the cluster can do without the node, nor that of the quorum.
+///
 /// # Errors
 /// `Reason::NotRemovable` if the cluster needs the node, `Reason::WouldLoseData` if data exists only there, `Reason::Incompatible` if
 /// another version of ktcw-vm created the cluster, `Kind::Failed` if the user declines. See also the [common errors](crate#errors).

@@ -245,10 +245,10 @@ fn lease_holders(leases: BTreeMap<String, Lease>) -> BTreeMap<String, NodeName> 
     leases.into_iter().filter_map(|(name, lease)| Some((name, NodeName::parse(lease_holder(&lease.holder)).ok()?))).collect()
 }
 
-/// Why Kubernetes is not ready for a drill, one reason per entry.
+/// Why Kubernetes is not ready for a drill, one reason per entry. `kubelets` are all nodes that run one, whatever their role.
 fn unready(
     servers: &[(NodeName, Result<(), FaultError>)],
-    workers: &[NodeName],
+    kubelets: &[NodeName],
     nodes: &BTreeMap<String, String>,
     leases: &BTreeMap<String, Lease>,
 ) -> Vec<String> {
@@ -258,7 +258,7 @@ fn unready(
             reasons.push(format!("kube-apiserver on {node} is not ready: {error}"));
         }
     }
-    for node in workers {
+    for node in kubelets {
         match nodes.get(&node.to_string()).map(String::as_str) {
             Some("True") => {}
             Some(_) => reasons.push(format!("{node} is not Ready")),

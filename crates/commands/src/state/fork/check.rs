@@ -47,7 +47,10 @@ pub(crate) fn ensure_snapshot_has_vms(dir: &ClusterDir, name: &Name) -> Result<(
     named(dir, name).map(drop)
 }
 
-/// Checks that this host can run `plan` from the snapshot. Warns if it is too slow for this many new forks.
+/// Checks that this host can run `plan` from the snapshot.
+///
+/// `new_forks` counts the forks that the caller will leave running, including this one. The user is warned if the time dilation is too
+/// small for that many. The later forks of a series pass 0, which skips only this warning, because the first has checked for all.
 pub(crate) async fn ensure_host_fits(
     origin: &LockedCluster,
     record: &SnapshotRecord,

@@ -6,6 +6,9 @@ use std::collections::HashSet;
 
 /// Whether some order of the writes and linearizable reads of one key explains all responses.
 /// Writes of unknown outcome may have happened at any time after their start, or never.
+///
+/// The caller must pass the requests of one key only, and leave out serializable reads: this function looks at no key, and treats
+/// every read as linearizable. It drops rejected writes and unanswered reads itself, and panics if more than 128 requests remain.
 pub(crate) fn linearizable(ops: &[Op]) -> bool {
     // Ignore rejected writes and reads without a response.
     let calls: Vec<Call> = ops
