@@ -141,7 +141,9 @@ async fn measure(
         &format!("{name}{suffix}"),
         format!("from {} to {}", upgrade.source(), upgrade.target()),
     );
-    let mut options = options(context, &drill, 0, &cancel_on_interrupt(upgrader.cluster.stop.clone()));
+    // An upgrade has no random choice of targets, so any seed will do.
+    let seed = 0;
+    let mut options = options(context, &drill, seed, &cancel_on_interrupt(upgrader.cluster.stop.clone()));
     // Probes of an API server that is starting would slow it down.
     options.kube = Some(Arc::new(ApiProbes { only_vip: true, ..(*context.kube).clone() }));
     let perform = async |step: &UpgradeStep| upgrader.perform(step).await.map_err(|error| error.message);
