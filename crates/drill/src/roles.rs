@@ -30,7 +30,7 @@ fn role_labels(pod: &Pod) -> Labels<'_> {
 
 /// Groups the running pods by their labels, except those of Jobs. Each role is named by a selector that matches only its own pods.
 pub(crate) fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
-    let permanent: Vec<&Pod> = pods.iter().filter(|pod| view(pod, false).is_some_and(|pod| pod.owner.is_some())).collect();
+    let permanent: Vec<&Pod> = pods.iter().filter(|pod| view(pod).is_some_and(|pod| pod.owner.is_some())).collect();
     let all_labels: Vec<Labels> = permanent.iter().map(|pod| role_labels(pod)).collect();
     let mut roles: BTreeMap<String, Vec<&Pod>> = BTreeMap::new();
     for (pod, labels) in permanent.iter().zip(&all_labels) {

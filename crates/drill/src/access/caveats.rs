@@ -126,7 +126,7 @@ fn storage_warning(pods: &[PodView]) -> Option<Warning> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::pods::view;
+    use crate::access::pods::view_of_match;
     use serde_json::{Value, json};
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
         let status = json!({ "containerStatuses": [{ "containerID": "containerd://1", "state": { "running": {} } }] });
         let metadata = json!({ "name": "db-0", "namespace": "default" });
         let spec = json!({ "nodeName": node, "volumes": volumes });
-        view(&serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod"), true)
+        view_of_match(&serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod"))
             .expect("it runs")
     }
 

@@ -197,14 +197,19 @@ fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Volume> {
 }
 
 /// The pod as a possible target of a fault. Returns `None` if it has no running container, or is being deleted.
-pub(crate) fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
+pub(crate) fn view(pod: &Pod) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
     if !active || containers.is_empty() {
         return None;
     }
     let target =
         TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    Some(PodView { pod: target, owner, is_match, replica: None, volumes: volumes(pod), is_static: is_mirror(pod) })
+    Some(PodView { pod: target, owner, is_match: false, replica: None, volumes: volumes(pod), is_static: is_mirror(pod) })
+}
+
+/// Like `view`, for a pod that matches the selector.
+pub(crate) fn view_of_match(pod: &Pod) -> Option<PodView> {
+    Some(PodView { is_match: true, ..view(pod)? })
 }
 
 /// Like `view`, with the pod's number among the pods that match a selector.
@@ -212,7 +217,7 @@ pub(crate) fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
     let mut replicas: Vec<&Pod> = matching.iter().copied().filter(|other| owner(other).is_some()).collect();
     replicas.sort_by(|a, b| (&a.metadata.name, &a.metadata.namespace).cmp(&(&b.metadata.name, &b.metadata.namespace)));
     let is_same = |other: &&Pod| other.metadata.uid == pod.metadata.uid;
-    Some(PodView { replica: replicas.iter().position(is_same), ..view(pod, matching.iter().any(is_same))? })
+    Some(PodView { replica: replicas.iter().position(is_same), is_match: matching.iter().any(is_same), ..view(pod)? })
 }
 
 /// Returns `OBJECT: REASON: MESSAGE`. The caller must mask and shorten it.

@@ -1,7 +1,7 @@
 //! Which rows a fault gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only
 //! copy.
 
-use crate::access::pods::{view, view_among};
+use crate::access::pods::{view_among, view_of_match};
 use crate::file::drill::Drill;
 use crate::roles::roles;
 use k8s_openapi::api::core::v1::Pod;
@@ -47,7 +47,7 @@ impl<'a> Aim<'a> {
 }
 
 fn running_pods<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<RunningPod<'a>> {
-    let running = pods.into_iter().filter_map(|object| Some((object, view(object, true)?)));
+    let running = pods.into_iter().filter_map(|object| Some((object, view_of_match(object)?)));
     running.map(|(object, view)| RunningPod { object, keeps_data: view.keeps_data(), pod: view.pod }).collect()
 }
 
