@@ -4,6 +4,7 @@
 #![expect(clippy::expect_used, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
+use Database::{Clean, HasAdvisory, Unreachable};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +13,18 @@ const CLEAN: i32 = 0;
 const VULNERABLE: i32 = 1;
 const NOT_CHECKED: i32 = 69;
 
+/// What a stub reports about its database of advisories.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Database {
+    Unreachable,
+    Clean,
+    HasAdvisory,
+}
+
 /// A cargo-deny stub: simulates whether the database can be fetched and whether it has an advisory.
-fn deny(reachable: bool, clean: bool) -> String {
-    let fetch = i32::from(!reachable);
-    let check = i32::from(!clean);
+fn deny(database: Database) -> String {
+    let fetch = i32::from(database == Unreachable);
+    let check = i32::from(database == HasAdvisory);
     format!(
         "for word in \"$@\"; do case $word in\n\
          fetch) [ {fetch} = 0 ] || echo 'failed to fetch advisory database' >&2; exit {fetch};;\n\
@@ -25,11 +34,11 @@ fn deny(reachable: bool, clean: bool) -> String {
 }
 
 /// A govulncheck stub: exit code 3 means a known vulnerability.
-fn vulncheck(reachable: bool, clean: bool) -> String {
-    match (reachable, clean) {
-        (false, _) => "echo 'govulncheck: fetching vulnerabilities: no such host' >&2; exit 1\n".to_owned(),
-        (true, true) => "echo 'No vulnerabilities found.'\n".to_owned(),
-        (true, false) => "echo 'Vulnerability #1: GO-1'; exit 3\n".to_owned(),
+fn vulncheck(database: Database) -> String {
+    match database {
+        Unreachable => "echo 'govulncheck: fetching vulnerabilities: no such host' >&2; exit 1\n".to_owned(),
+        Clean => "echo 'No vulnerabilities found.'\n".to_owned(),
+        HasAdvisory => "echo 'Vulnerability #1: GO-1'; exit 3\n".to_owned(),
     }
 }
 
@@ -61,12 +70,12 @@ fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
 
 #[test]
 fn a_failed_query_is_reported_as_not_checked_and_never_as_clean() {
-    let (code, message) = audit(&deny(false, true), &vulncheck(false, true));
+    let (code, message) = audit(&deny(Unreachable), &vulncheck(Unreachable));
     assert_eq!(code, NOT_CHECKED, "{message}");
     let mut messages = vec![message];
     // One tool's result does not make up for the other's missing result.
-    for (rust, go) in [((true, true), (false, true)), ((false, true), (true, true))] {
-        let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
+    for (rust, go) in [(Clean, Unreachable), (Unreachable, Clean)] {
+        let (code, message) = audit(&deny(rust), &vulncheck(go));
         assert_eq!(code, NOT_CHECKED, "{message}");
         messages.push(message);
     }
@@ -76,12 +85,12 @@ fn a_failed_query_is_reported_as_not_checked_and_never_as_clean() {
 #[test]
 fn a_known_advisory_outweighs_a_failed_query() {
     let mut messages = Vec::new();
-    for (rust, go) in [((true, false), (false, true)), ((false, true), (true, false)), ((true, false), (true, false))] {
-        let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
+    for (rust, go) in [(HasAdvisory, Unreachable), (Unreachable, HasAdvisory), (HasAdvisory, HasAdvisory)] {
+        let (code, message) = audit(&deny(rust), &vulncheck(go));
         assert_eq!(code, VULNERABLE, "{message}");
         messages.push(message);
     }
-    let (code, message) = audit(&deny(true, true), &vulncheck(true, true));
+    let (code, message) = audit(&deny(Clean), &vulncheck(Clean));
     assert_eq!(code, CLEAN, "{message}");
     messages.push(message);
     insta::assert_snapshot!(messages.join("\n"));
@@ -96,7 +105,7 @@ fn an_accepted_advisory_excuses_only_itself_and_only_in_its_modules() {
         ("hyperkube", &format!("{accepted}\nVulnerability #2: GO-1"), VULNERABLE),
         ("hyperkube", "a finding in another format", VULNERABLE),
     ] {
-        let (code, message) = audit(&deny(true, true), &format!("case $PWD in */{module}) echo '{output}'; exit 3;; esac\n"));
+        let (code, message) = audit(&deny(Clean), &format!("case $PWD in */{module}) echo '{output}'; exit 3;; esac\n"));
         assert_eq!(code, expected, "{module}: {output}\n{message}");
     }
 }

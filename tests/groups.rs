@@ -55,13 +55,12 @@ impl Place {
     /// Root can open any file, so the script runs as `nobody` when root runs the suite.
     fn run_script(&self, args: &[&str]) -> Output {
         let at = |name: &str| self.dir.path().join(name);
-        let mut command = match nix::unistd::geteuid().is_root() {
-            true => {
-                let mut command = Command::new("setpriv");
-                command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups", "--"]).arg(at("setup/libvirt.sh"));
-                command
-            }
-            false => Command::new(at("setup/libvirt.sh")),
+        let mut command = if nix::unistd::geteuid().is_root() {
+            let mut command = Command::new("setpriv");
+            command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups", "--"]).arg(at("setup/libvirt.sh"));
+            command
+        } else {
+            Command::new(at("setup/libvirt.sh"))
         };
         let path = std::env::var("PATH").unwrap_or_default();
         command.args(args).current_dir(self.dir.path());

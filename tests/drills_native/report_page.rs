@@ -31,19 +31,27 @@ fn browser() -> Option<&'static str> {
     let found = BROWSERS.into_iter().find(|name| {
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(name).is_file())
     });
-    let chosen = choose_browser(found, is_set("KTCW_NO_BROWSER"), is_set("CI")).unwrap_or_else(|why| panic!("{why}"));
+    let place = if is_set("CI") { Place::Ci } else { Place::Workstation };
+    let chosen = choose_browser(found, is_set("KTCW_NO_BROWSER"), place).unwrap_or_else(|why| panic!("{why}"));
     if chosen.is_none() {
         eprintln!("NOT TESTED: the HTML report in a browser (KTCW_NO_BROWSER is set)");
     }
     chosen
 }
 
+/// Where the tests run.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Ci,
+    Workstation,
+}
+
 /// Chooses the browser. Returns `None` if the user asked to skip the test outside CI. Otherwise a missing browser is an error.
-fn choose_browser(found: Option<&'static str>, skip: bool, ci: bool) -> Result<Option<&'static str>, &'static str> {
+fn choose_browser(found: Option<&'static str>, skip: bool, place: Place) -> Result<Option<&'static str>, &'static str> {
     match found {
-        _ if skip && !ci => Ok(None),
+        _ if skip && place != Place::Ci => Ok(None),
         Some(browser) => Ok(Some(browser)),
-        None if ci => Err("no browser found, which CI requires: setup/install.sh browser (package chromium)"),
+        None if place == Place::Ci => Err("no browser found, which CI requires: setup/install.sh browser (package chromium)"),
         None => {
             Err("no browser found; run setup/install.sh browser (package chromium), or set KTCW_NO_BROWSER=1 to skip this test")
         }
@@ -179,13 +187,13 @@ fn console_messages_and_requests_are_detected() {
 
 #[test]
 fn a_missing_browser_is_an_error_unless_the_test_is_skipped() {
-    assert_eq!(choose_browser(Some("chromium"), false, false), Ok(Some("chromium")));
-    assert!(choose_browser(None, false, false).expect_err("no browser").contains("KTCW_NO_BROWSER=1"));
-    assert_eq!(choose_browser(None, true, false), Ok(None));
-    assert_eq!(choose_browser(Some("chromium"), true, false), Ok(None), "skipped even if a browser is installed");
+    assert_eq!(choose_browser(Some("chromium"), false, Place::Workstation), Ok(Some("chromium")));
+    assert!(choose_browser(None, false, Place::Workstation).expect_err("no browser").contains("KTCW_NO_BROWSER=1"));
+    assert_eq!(choose_browser(None, true, Place::Workstation), Ok(None));
+    assert_eq!(choose_browser(Some("chromium"), true, Place::Workstation), Ok(None), "skipped even if a browser is installed");
     // CI never skips the test.
-    assert_eq!(choose_browser(Some("chromium"), true, true), Ok(Some("chromium")));
-    assert!(choose_browser(None, true, true).is_err() && choose_browser(None, false, true).is_err());
+    assert_eq!(choose_browser(Some("chromium"), true, Place::Ci), Ok(Some("chromium")));
+    assert!(choose_browser(None, true, Place::Ci).is_err() && choose_browser(None, false, Place::Ci).is_err());
 }
 
 /// `make test` must install one of the browsers that this test uses.

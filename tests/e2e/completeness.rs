@@ -40,9 +40,12 @@ fn assert_covered(wanted: impl IntoIterator<Item = String>, covered: &BTreeSet<S
 
 /// The commands below this one that have no subcommands of their own.
 fn leaves(command: &clap::Command) -> Vec<String> {
-    let of = |child: &clap::Command| match child.has_subcommands() {
-        true => leaves(child).iter().map(|leaf| format!("{} {leaf}", child.get_name())).collect(),
-        false => vec![child.get_name().to_owned()],
+    let of = |child: &clap::Command| {
+        if child.has_subcommands() {
+            leaves(child).iter().map(|leaf| format!("{} {leaf}", child.get_name())).collect()
+        } else {
+            vec![child.get_name().to_owned()]
+        }
     };
     command.get_subcommands().filter(|child| !child.is_hide_set()).flat_map(of).collect()
 }

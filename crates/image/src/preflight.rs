@@ -41,7 +41,8 @@ pub fn preflight(mirror: Option<&str>) -> Result<(), ImageError> {
     }
     let namespaces = Namespaces::for_current_user();
     let family = distro::current();
-    let missing = missing_tools(family, as_root(namespaces), command::installed, keyring().is_some());
+    let is_installed = |name: &str| if name == KEYRING { keyring().is_some() } else { command::installed(name) };
+    let missing = missing_tools(family, as_root(namespaces), is_installed);
     if !missing.is_empty() {
         return Err(ImageError::MissingTools { missing, family });
     }
@@ -67,10 +68,9 @@ fn as_root(namespaces: Namespaces) -> bool {
     std::env::var_os("KTCW_AS_ROOT").map_or(namespaces == Namespaces::Root, |value| value == "1")
 }
 
-fn missing_tools(family: Family, root: bool, installed: impl Fn(&str) -> bool, keyring: bool) -> Vec<MissingTool> {
+fn missing_tools(family: Family, root: bool, is_installed: impl Fn(&str) -> bool) -> Vec<MissingTool> {
     let tools = requirements::of("image").chain(requirements::of("rootless").filter(|_| !root)).map(|tool| tool.name);
-    let is_missing = |name: &&str| if *name == KEYRING { !keyring } else { !installed(name) };
-    tools.filter(is_missing).map(|program| MissingTool { program, package: family.package(program) }).collect()
+    tools.filter(|name| !is_installed(name)).map(|program| MissingTool { program, package: family.package(program) }).collect()
 }
 
 /// A command that installs the missing tools, and what to do about tools without a package.
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn all_missing_tools_are_reported_at_once() {
         let family = Family::Debian;
-        let missing = missing_tools(family, false, |_| false, false);
+        let missing = missing_tools(family, false, |_| false);
         let all: Vec<&str> = ["image", "rootless"].into_iter().flat_map(requirements::of).map(|tool| tool.name).collect();
         assert_eq!(missing.len(), all.len());
         let error = ImageError::MissingTools { missing, family };
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn the_hint_uses_the_distributions_packages_and_names_tools_without_one() {
         let hint = |family, missing_nodes: &[&str]| {
-            let missing = missing_tools(family, true, |program| !missing_nodes.contains(&program), true);
+            let missing = missing_tools(family, true, |program| !missing_nodes.contains(&program));
             install_hint(&missing, family)
         };
         assert_eq!(hint(Family::Fedora, &["mmdebstrap", "qemu-img"]), "sudo dnf install mmdebstrap qemu-img");
@@ -116,14 +116,14 @@ mod tests {
 
     #[test]
     fn root_does_not_need_newuidmap() {
-        let missing = missing_tools(Family::Debian, true, |program| program != "newuidmap", true);
+        let missing = missing_tools(Family::Debian, true, |program| program != "newuidmap");
         assert_eq!(missing, []);
     }
 
     #[test]
     fn one_missing_tool_is_reported_in_the_singular() {
         let message = |family, program: &str| {
-            let missing = missing_tools(family, true, |other| program != other, true);
+            let missing = missing_tools(family, true, |other| program != other);
             ImageError::MissingTools { missing, family }.to_string()
         };
         let messages = [message(Family::Debian, "mmdebstrap"), message(Family::Debian, "mke2fs")];
@@ -137,8 +137,8 @@ mod tests {
             assert_eq!(find_keyring(None, |path| path == Path::new(keyring)), Some(keyring.into()));
         }
         assert_eq!(find_keyring(None, |_| false), None);
-        assert_eq!(missing_tools(Family::Debian, true, |_| true, true), []);
-        let missing = missing_tools(Family::Debian, true, |_| true, false);
+        assert_eq!(missing_tools(Family::Debian, true, |_| true), []);
+        let missing = missing_tools(Family::Debian, true, |name| name != KEYRING);
         assert_eq!(missing[0].package, Some("debian-archive-keyring"));
     }
 

@@ -71,9 +71,10 @@ impl<'a> Application<'a> {
             "volumeMounts": [{ "name": "data", "mountPath": "/data" }],
         });
         let claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
-        let (volumes, claims) = match has_claims {
-            true => (json!([]), json!([{ "metadata": { "name": "data" }, "spec": claim }])),
-            false => (json!([{ "name": "data", "emptyDir": {} }]), json!([])),
+        let (volumes, claims) = if has_claims {
+            (json!([]), json!([{ "metadata": { "name": "data" }, "spec": claim }]))
+        } else {
+            (json!([{ "name": "data", "emptyDir": {} }]), json!([]))
         };
         let pod =
             json!({ "terminationGracePeriodSeconds": 1, "affinity": affinity, "containers": [container], "volumes": volumes });

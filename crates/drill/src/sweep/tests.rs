@@ -102,7 +102,7 @@ fn a_role_means_exactly_its_own_pods() {
 fn consecutive_runs_take_the_replicas_of_a_role_in_turn_and_skip_jobs() {
     let pods = pods_of_several_roles();
     // The selector of the first role also matches the pod of the Job.
-    let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(|pod| view_of_match(pod)).collect();
+    let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(view_of_match).collect();
     let cluster = ClusterView { pods: matching, ..cluster() };
     let cell = shop_cells().remove(0);
     let (drill, (fault, target)) = (parse(TEMPLATE).expect("valid"), cell.schedule.steps[0].fault().expect("a fault"));
