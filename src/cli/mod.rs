@@ -75,7 +75,8 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     result
 }
 
-/// Whether a command may change the cluster's directory. `up` and `host` find their clusters themselves, and `down` deletes the copies.
+/// Whether the hosts' copies of the cluster's directory must be refreshed after a command, because it may have changed the directory.
+/// `up`, `host` and `adopt` refresh the copies themselves, `down` deletes them, and loaded images are not a part of them.
 fn may_change_state(verb: &Verb) -> bool {
     match verb {
         Verb::Upgrade(_) | Verb::Stop(_) | Verb::Start(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Node(_) => true,

@@ -183,7 +183,7 @@ fn with_hints(hints: usize) -> String {
     }
 }
 
-/// Shows the open lab, or else how many labs the user has solved.
+/// Shows the open lab, or else how many labs the user has solved. Only the latest attempt at each lab counts.
 fn status(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;

@@ -52,6 +52,7 @@ fn render(report: &Report, listed: Listed) -> String {
     if judgement.checks.is_empty() {
         return out;
     }
+    // Only a run that has lost data has these two blocks: what was not flushed, and what the application has logged since.
     write_block(&mut out, "just before the cut", &causes::files(report));
     write_block(&mut out, "new in its logs", &causes::log_lines(report));
     write_availability(&mut out, report);

@@ -93,7 +93,8 @@ fn api_server_remained(record: &Record) -> bool {
 }
 
 /// Checks the time from the fault to the first sample in which another node holds the lease. If the same node holds it again after a
-/// restart, with a new identity, that is not a takeover.
+/// restart, with a new identity, that is not a takeover. A late takeover is `unknown` instead of a failure if a slow host explains
+/// the excess, or if the API was silent around the limit.
 fn takeover(record: &Record, limit: &Limit) -> Check {
     let title = match record.drill.target {
         Some(FaultTarget::LoadBalancerHolder) => "time until another worker answers at the service's address",
