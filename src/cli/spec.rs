@@ -43,6 +43,7 @@ pub(crate) fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec,
     }
     match wanted {
         Ok((spec, files)) if messages.is_empty() => {
+            // This gives each new node a host if the cluster runs on other computers, and may connect to them for that.
             let spec = placement::choose(&global.env_of(spec.name.clone())?, &raw, spec, cluster.as_ref())?;
             Ok(RequestedSpec { spec, existing: cluster, files })
         }

@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Begins TLS with a user's application. Like the kubelet's probes, it accepts every certificate: most are issued inside the cluster,
-/// and a probe sends no secret.
+/// Begins TLS with a user's application. Like the kubelet's probes, it accepts every certificate, because most are issued inside the
+/// cluster. A probe's headers therefore go to a server that has not been verified.
 ///
 /// # Errors
 /// `name` is neither a DNS name nor an IP address, or the handshake fails. There is no timeout.

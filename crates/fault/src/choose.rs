@@ -303,6 +303,7 @@ pub fn data_turns(fault: &Fault, pods: &[PodView]) -> Vec<Vec<TargetPod>> {
 }
 
 /// Chooses the running pods that the target means. The error says why there is none.
+/// Where the target means one of several, `seed` is not random: consecutive seeds take the candidates in turn.
 fn choose_pods(
     TargetRequest { fault, target, .. }: &TargetRequest,
     pods: &[PodView],

@@ -90,8 +90,8 @@ fn display_name(target: &str) -> &str {
     if target == VIP { "the VIP" } else { target }
 }
 
-/// A target must be ready for all nodes that reach it, and at least one must reach it. A node that cannot reach it, while others can,
-/// fails in `judge_reach` instead.
+/// A target, which is one API server or the VIP, must be ready for all nodes that reach it, and at least one must reach it. A
+/// node that cannot reach it, while others can, fails in `judge_reach` instead.
 fn judge_target(target: &str, rows: &[Row]) -> Finding {
     let mut ready = 0;
     let mut not_ready = Vec::new();

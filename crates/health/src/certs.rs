@@ -129,6 +129,7 @@ fn judge_node(plan: &Plan, node: &NodePlan, found: &PublicFiles, trust: Trust<'_
     let mut valid = Vec::new();
     for cert in plan.certs.iter().filter(|cert| cert.node.as_ref() == Some(&node.name)) {
         let problems = match found.locate(plan, node, cert) {
+            // The plan does not store this certificate on the node. A missing file is `Some(Err(_))`.
             None => continue,
             Some(Err(what)) => vec![TrustProblem { what, warning: false }],
             Some(Ok(StoredCertificate { pem, ca_pem })) => {

@@ -323,7 +323,8 @@ fn judge_learners(plan: &Plan, members: &[MemberAnswers]) -> Finding {
     summarize(members, &complaints.lines(), &missing, "no learners").hint(hint(plan, "etcdctl member list -w table"))
 }
 
-/// All members must name the same leader and term, and that leader must be in a member list.
+/// All members must name the same leader and term, and that leader must be in a member list. `names` comes from those lists, so
+/// it is empty if no member has sent one.
 fn judge_leader(plan: &Plan, members: &[MemberAnswers], names: &BTreeMap<Id, String>) -> Finding {
     let mut facts = Vec::new();
     let mut leaders_and_terms = BTreeSet::new();
@@ -397,7 +398,8 @@ fn judge_read(node: &NodeName, replies: &Replies, token: &str) -> Finding {
     }
 }
 
-/// All members must have the same hash of their data up to `revision`.
+/// All members must have the same hash of their data up to `revision`. It is 0 if no common revision was found, and then no
+/// member has a hash.
 fn judge_hashes(plan: &Plan, members: &[MemberAnswers], revision: i64) -> Finding {
     // A hash covers the data since the last compaction, so only hashes with the same compaction revision can be compared.
     let mut by_compaction: BTreeMap<i64, BTreeMap<u32, Vec<&NodeName>>> = BTreeMap::new();

@@ -37,6 +37,7 @@ use ktcw_model::plan::Plan;
 
 /// Checks all nodes concurrently. Never fails: a check without an answer is `Unknown`. Takes one or two seconds on a healthy cluster, and
 /// at most three times `script::Deadlines::script`. `since` names recent events, after which some data must have been renewed.
+/// With `since.leases`, it also waits for the leaders to renew their leases. The checks also write to etcd.
 pub async fn verify(
     plan: &Plan,
     guest: &dyn Guest,

@@ -29,7 +29,9 @@ pub fn table(report: &HealthReport) -> String {
     text(report, Show { all: false, colour: true })
 }
 
-/// A table by group. Nodes that passed the same check share a line. Checks that did not pass, or passed with a hint, have their own.
+/// A table by group. Nodes that passed the same check share a line. Checks that did not pass, or passed with a hint, have their
+/// own, except that many unknown checks of one node share a line if they have the same reason. With `show.all`, no line is
+/// shared.
 pub fn text(report: &HealthReport, show: Show) -> String {
     let rows = rows(&report.checks, show);
     let id_width = rows.iter().map(|row| row.id.chars().count()).max().unwrap_or(0);

@@ -292,7 +292,7 @@ pub(super) fn may_be_crash_looping(restarts: u32, up_s: f64, uptime_s: f64) -> b
 }
 
 /// A unit must be loaded and running. If it has restarted, it must also have stayed up for the time that `min_uptime` demands.
-/// The node has booted `uptime_s` seconds ago.
+/// A shorter time gives an unknown result, or a failure after many restarts. The node has booted `uptime_s` seconds ago.
 fn judge_unit(unit: &Unit, uptime_s: f64, min_uptime: MinUptime) -> Finding {
     let Unit { load, active, sub, since_us, service } = unit;
     let Some(service) = service else {

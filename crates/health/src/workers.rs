@@ -225,7 +225,8 @@ fn is_running(pod: &Pod) -> bool {
 }
 
 /// Checks the Node and the smoke-test pod of each worker, then that there are no other Nodes, and finally the optional add-ons.
-/// While all Nodes wait for a pod network of the user's own, a single passing check says so instead.
+/// While all Nodes wait for a pod network of the user's own, a single passing check says so instead. Here, a worker is any node
+/// with a kubelet, which can be a controller.
 pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     let workers: Vec<&NodePlan> = plan.kubelets().collect();
@@ -290,6 +291,7 @@ fn is_deleted(plan: &Plan, seen: &Observed, workload: &Workload) -> bool {
 }
 
 /// The workloads of an optional add-on must be ready. The user may delete them, unless the built-in pod network depends on them.
+/// One deleted workload makes the check pass, whatever the state of the others.
 fn judge_addon(plan: &Plan, seen: &Observed, addon: &AddonPlan) -> Finding {
     let mut ready = Vec::new();
     let mut waiting = Vec::new();
@@ -403,7 +405,7 @@ fn node_of_tests(ran: &ExecResult) -> Option<String> {
 }
 
 /// Checks a worker's smoke-test pod: its log, `exec`, the route from the API server, and what the pod reaches itself.
-/// All of these are unknown if the worker has no such pod.
+/// All of these are unknown if the worker has no such pod. `workers` are all nodes with a kubelet, including `worker`.
 fn pod_checks(plan: &Plan, worker: &NodePlan, workers: &[&NodePlan], seen: &Observed) -> Vec<HealthCheck> {
     let pod = seen.pods.get(&worker.name).ok_or_else(|| "no running smoke-test pod: see pods.witness".to_owned());
     let pod_name = pod.as_ref().map_or(WITNESS, |pod| &pod.pod);

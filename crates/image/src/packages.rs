@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 const STAGE: &str = "packages";
 const ARCHIVE: &str = "packages.tar";
 
-/// Returns a tar archive with the `.deb` files that a node of this image needs to install the packages. It stays in the cache.
+/// Returns a tar archive with the `.deb` files that a node of this image needs to install the packages. It stays in the cache. A
+/// download first waits for the lock of the cache, which a build may hold.
 ///
 /// # Errors
 /// [`ImageError::Packages`] if a package is unknown, or if the mirror, apt or the image is not available.

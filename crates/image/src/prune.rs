@@ -26,8 +26,8 @@ pub enum Current {
 }
 
 /// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with [`Current::Keep`], the
-/// image that [`find`](crate::find) returns and the stages that the next build can reuse. Does not affect running clusters: their disks
-/// are copies in libvirt volumes.
+/// image that [`find`](crate::find) returns and the stages that the next build can reuse. Even a kept image loses its memory
+/// images. Does not affect running clusters: their disks are copies in libvirt volumes.
 ///
 /// # Errors
 /// [`ImageError::Busy`] if another process keeps the cache locked; nothing is removed then. [`ImageError::Io`] if the cache cannot be

@@ -40,7 +40,8 @@ impl Keyring {
     }
 
     /// Loads the planned keys and certificates from `dir` and creates those that are missing. Writes each key before its certificate,
-    /// so that the next run can complete an interrupted one.
+    /// so that the next run can complete an interrupted one. Also creates or updates the host's kubeconfig. An existing
+    /// certificate is never renewed: an expired one is a mismatch.
     ///
     /// # Errors
     /// Before any file is written: the errors of [`Keyring::load`], [`PkiError::Lost`] if an existing certificate lacks its key or that of
@@ -85,7 +86,8 @@ impl Keyring {
         Ok((keyring, done))
     }
 
-    /// Loads the planned keys and certificates that exist. `check` reports the missing ones.
+    /// Loads the planned keys and certificates that exist, except the CAs' keys, and renders the kubeconfigs in memory. `check`
+    /// reports the missing ones.
     ///
     /// # Errors
     /// [`PkiError::File`] if `dir` is missing, or if it or a file is unreadable or has an unsafe owner or mode. [`PkiError::Unusable`]

@@ -75,7 +75,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How often the locked file may turn out to be deleted before the cluster counts as removed.
 const REPLACED_LIMIT: u32 = 8;
 
-/// Takes the lock. `command` is what the user typed; other processes show it in their error message.
+/// Takes the lock, and does not wait for its holder to finish. `command` is what the user typed; other processes show it in their
+/// error message.
 ///
 /// # Errors
 /// [`StoreError::Busy`] if another process has the lock. Its `holder` is `None` if that process has not written its entry within

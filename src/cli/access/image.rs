@@ -33,6 +33,7 @@ pub(crate) async fn run(global: &Global, command: &ImageCommand) -> Result<u8, O
             }
         }
         ImageCommand::Export { file, versions } => {
+            // `export` first builds whatever the cache lacks, and always includes all add-ons.
             let record = export(&build_options(cache), &other_releases(versions)?, file, &mut on_event)?;
             render::print_line(&match format {
                 Format::Json => json_line(&record),
@@ -127,7 +128,7 @@ fn list_loaded(global: &Global) -> Result<(), OpError> {
 /// Lists the node images in the cache, and whether this program or a cluster uses them.
 fn list(global: &Global, cache: &Path) -> Result<(), OpError> {
     let images = ktcw_image::list(cache)?;
-    // An unreadable cluster must not prevent listing images.
+    // An unreadable cluster must not prevent listing images. Then no cluster at all is shown as a user.
     let used = global.env().and_then(|env| users(&env.state_dir)).unwrap_or_default();
 
     if global.format == Format::Json {

@@ -54,6 +54,7 @@ impl ChangeOutput<'_> {
             }
             render::print(&text_summary(&outcome, begin.elapsed()));
         }
+        // `as_recorded` is false only if a restore of the golden snapshot left other members or clocks than recorded.
         let is_healthy = outcome.report.as_ref().is_none_or(|report| report.verdict() == Verdict::Pass);
         Ok(exit::of_checks(is_healthy && outcome.as_recorded))
     }

@@ -10,6 +10,7 @@ use ktcw_model::plan::{Content, NodePlan, Plan, user_data};
 use ktcw_model::spec::NodeName;
 
 /// Prints the plan and its steps, or one planned file, or the schema of the config file.
+/// The steps are always those that create the cluster from nothing, even if it exists.
 pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
     if args.config_schema {
         render::print_pretty_json(&ktcw_model::spec::schema())?;

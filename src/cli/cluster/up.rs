@@ -15,6 +15,7 @@ use ktcw_model::event::Events;
 use ktcw_model::spec::ClusterSpec;
 
 /// Creates or updates the cluster that the settings describe. With `--preflight`, only checks whether this host could create it.
+/// A cluster that is shut down to its golden snapshot is restored, or deleted and recreated if the snapshot does not fit.
 pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;

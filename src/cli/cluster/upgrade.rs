@@ -28,6 +28,7 @@ pub(crate) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpErr
         return Ok(exit::of_checks(restored.is_healthy()));
     }
     let goal = if args.back { Goal::Rollback } else { Goal::Versions(args.versions.wanted()) };
+    // With `ignore_requests`, it is no obstacle that clients have used APIs which the new release lacks.
     let prepared = upgrade::prepare(&env, goal, args.ignore_requests).await?;
     let mut printer = Printer { format: global.format, cluster: env.cluster.as_str() };
     printer.preview(&prepared)?;
@@ -38,6 +39,7 @@ pub(crate) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpErr
     let options = RunOptions { stop_after: args.stop_after.map(Into::into), cut_power: args.cut_power };
     let upgraded = upgrade::run(&prepared, options, &mut printer).await?;
     printer.summary(&prepared, &upgraded, begin);
+    // `measured` judges what happened during the steps, and is `None` if no step was left to run.
     Ok(match (upgraded.health.verdict(), upgraded.measured) {
         (Verdict::Pass, None | Some(DrillOutcome::Pass)) => exit::OK,
         (Verdict::Pass, Some(DrillOutcome::Invalid)) => exit::INVALID,

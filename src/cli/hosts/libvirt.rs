@@ -21,6 +21,7 @@ pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
             render::status("the private libvirt keeps running because this shell uses it; type exit, then repeat the command");
         }
         LibvirtCommand::Stop => {
+            // This first starts the libvirt if it is down, because only a running one can list its VMs.
             let vms = libvirt.remove_if_empty()?;
             if vms.is_empty() {
                 render::status(&format!("deleted {}", describe(&libvirt)));
@@ -34,6 +35,7 @@ pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
         LibvirtCommand::Exec { command } => {
             let shell = std::env::var_os("SHELL").unwrap_or_else(|| "bash".into());
             let (program, args) = command.split_first().unwrap_or((&shell, &[]));
+            // This replaces the process. Without a private libvirt, the program simply runs on the host.
             libvirt.exec(program, args)?;
         }
     }

@@ -21,6 +21,7 @@ const MAX_OUTPUT: usize = 4 << 20;
 const TIMED_OUT: i32 = 124;
 
 /// Runs the tour from the requested or the remembered step, and remembers the next step after each one.
+/// With `--yes`, it neither reads nor saves that progress, and the first unexpected result is an error.
 pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     let steps = steps().map_err(OpError::failed)?;
     if args.list {
@@ -35,7 +36,7 @@ pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     let env = global.env()?;
     let guide = Guide::open(&env)?;
     let cluster = &env.cluster;
-    // With --yes, always start at the first step.
+    // With --yes, start at the first step unless --step names another.
     let place: Option<TourProgress> = if global.yes { None } else { guide.place()? };
     let Some(first) = begin(args.step, place, count).map_err(OpError::usage)? else {
         render::print_line(&format!("you have finished the tour; to start again: ktcw-vm tour --step 1 -c {cluster}"));

@@ -28,6 +28,7 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
     for name in existing {
         render::status(&format!("keeping the existing fork {name}; to check it: ktcw-vm verify -c {name}"));
     }
+    // `new_forks` only drives a warning that the time dilation is too small; memory is checked for every fork anyway.
     // Each fork of a paused series runs only until the next one starts.
     let new_forks = if args.paused { 1 } else { names.len() };
     for (done, name) in names.iter().enumerate() {
@@ -36,7 +37,7 @@ pub(crate) async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError
             verify: !args.no_verify,
             pause: args.paused,
             share_memory: !args.no_ksm,
-            // The first fork has checked the whole series.
+            // 0 skips the warning, which the first fork has considered for the whole series.
             new_forks: if done == 0 { new_forks } else { 0 },
         };
         let began = host_time::now();

@@ -75,7 +75,8 @@ impl Api {
     }
 
     /// Installs an add-on, or makes the changes since its last manifest. The user's edits and deletions stay.
-    /// `definitions` is a manifest of the standard APIs that the add-on needs.
+    /// `definitions` is a manifest of the standard APIs that the add-on needs; only the first installation creates missing ones.
+    /// Objects that the new manifest no longer has are not deleted.
     ///
     /// # Errors
     /// [`ApiError::Invalid`] if a manifest is not YAML, status 409 if an object changes during its update. Also the
@@ -156,7 +157,7 @@ impl Api {
         self.force_apply(&record(addon)).await
     }
 
-    /// Replaces an edited object with its document. If an immutable field differs, deletes it instead, and the caller creates it anew.
+    /// Replaces an edited object with its document. If an immutable field differs, deletes it instead, and the caller recreates it.
     async fn discard_edits(&self, live: &Value, document: &Value) -> Result<(), ApiError> {
         let mut original = document.clone();
         original["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();

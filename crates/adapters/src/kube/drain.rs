@@ -87,6 +87,7 @@ impl Drain {
     }
 
     /// Repeats `evict`, which is usually [`Api::evict`], until no pod remains. Calls `on_status` whenever the status changes.
+    /// An error of `evict` only becomes the status, and `evict` is tried again.
     ///
     /// # Errors
     /// No pod has ended for `patience`, and none is within its grace period plus `patience`.

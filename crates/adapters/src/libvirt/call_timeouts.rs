@@ -44,6 +44,7 @@ pub(crate) fn tracked_call<T>(name: &'static str, uri: &str, timeout: Duration, 
 }
 
 /// Runs blocking libvirt calls on a thread of their own. The thread cannot be stopped: it continues if this future is dropped.
+/// Only the calls that `work` makes through `tracked_call` have a timeout, each its own; `work` as a whole has none.
 ///
 /// # Errors
 /// [`HostError::TimedOut`] if a call exceeds its timeout in real time; its change may still take effect later. [`HostError::Libvirt`] if

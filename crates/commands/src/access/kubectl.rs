@@ -27,6 +27,7 @@ pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpEr
 }
 
 /// `etcdctl` of the image, with every member's endpoint and the host's own client certificate.
+/// The caller runs the command. VMs that are paused or off only cause a warning.
 ///
 /// # Errors
 /// `Kind::Failed` if the program is not in the image cache, or a certificate or key is not in the key store.

@@ -116,6 +116,7 @@ async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<appl
 }
 
 /// Shuts the cluster down to its golden snapshot after asking the user. Returns the size of the remaining disks in bytes.
+/// This deletes all other snapshots of the VMs and the network, and closes an open lab.
 ///
 /// # Errors
 /// `Kind::Failed` if there is no golden snapshot or the user declines, `Kind::Host` if `up` could not restore it; nothing is changed then.

@@ -87,6 +87,7 @@ pub struct Resumed {
 }
 
 /// Resumes all paused VMs, or only that of `node`, and corrects their clocks.
+/// If they all run already, it checks the clocks of all running VMs. A clock that cannot be set is reported in the result.
 ///
 /// # Errors
 /// `Kind::Failed` if none of the requested VMs is paused, and not all of them run. `Reason::Unreachable` if a host does not answer; the VMs

@@ -57,6 +57,7 @@ pub async fn start(
     refusals.extend(network::refusal(&facts, &seen, &plan, network::Subnet::Fixed, events).await);
     refuse(&refusals)?;
     resolve::dilation::estimate_start(&plan, events);
+    // This removes the fault of an interrupted drill, if the journal has one.
     DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), "start").await?;
     // The image files are needed only if the volumes in libvirt are missing.
     let files = resolve::cached_files(&plan);

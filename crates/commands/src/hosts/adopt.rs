@@ -55,6 +55,7 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
     for theirs in &copy.registry.hosts {
         ensure_same_host(env, known.find(&theirs.name), theirs)?;
     }
+    // Once the hosts have the higher count, the previous computer refuses to change the cluster.
     copy.count_adoption();
     let added = unknown_hosts(&copy, &known);
     Registry::edit(&env.state_dir, |registry| added.iter().cloned().for_each(|entry| registry.put(entry)))?;

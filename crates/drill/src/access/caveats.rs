@@ -97,6 +97,7 @@ pub async fn pending_pods(api: &Api, plan: &Plan, scope: &Scope) -> Vec<PendingP
 /// Warns if none of the target pods has a lasting volume. An `emptyDir` beside a claim is fine, because most pods have one for
 /// temporary files.
 fn storage_warning(pods: &[PodView]) -> Option<Warning> {
+    // The pods of Jobs have no `owner`, so they do not count as targets.
     let targets: Vec<&PodView> = pods.iter().filter(|pod| pod.is_match && pod.owner.is_some()).collect();
     let has_lasting_volume = targets.iter().flat_map(|view| &view.volumes).any(|volume| !matches!(volume, Volume::EmptyDir(_)));
     if targets.is_empty() || has_lasting_volume {

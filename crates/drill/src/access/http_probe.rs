@@ -54,7 +54,8 @@ impl HttpProbe {
         self.router.connect(self.resolve(&self.request.address, turn).await?).await.map(drop)
     }
 
-    /// Follows the redirects to the last page, and returns its body. `turn` is the number of the attempt.
+    /// Follows the redirects to the last page, and returns its body. `turn` is the number of the attempt, and chooses among the
+    /// endpoints of a Service.
     ///
     /// # Errors
     /// The request fails, or ends on another page than before the fault.

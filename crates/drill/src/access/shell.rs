@@ -99,7 +99,7 @@ impl Shell {
         self.execute(line, String::new(), timeout, |code| !matches!(code, Some(126 | 127))).await
     }
 
-    /// Runs a line to its end or to the timeout, with `input` on its standard input. Returns its standard output.
+    /// Runs a line to its end or to the timeout, with `input` on its standard input. Returns the last MiB of its standard output.
     ///
     /// If it fails, `blames_application` decides whether the application or the user is responsible. It gets the exit code, or
     /// `None` after a signal or the timeout.

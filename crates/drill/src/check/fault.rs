@@ -21,6 +21,7 @@ use ktcw_model::spec::{NodeName, Role};
 
 /// V1: every effect of each fault was observed, after the injection and again before the repair, and the first targets still matched
 /// the drill's rule when the fault began. Returns `None` if the run has only commands, or faults that have failed.
+/// It never fails: a missing proof or a wrong target makes it `unknown`.
 pub(crate) fn proven(record: &Record) -> Option<Check> {
     if !record.steps.is_empty() && record.steps.iter().all(|step| step.fault.is_none() || step.failure.is_some()) {
         return None;

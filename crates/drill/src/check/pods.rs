@@ -12,6 +12,7 @@ use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::plural::examples;
 
 /// Checks that no replica is missing and no pod restarts, from the start of the observation to the end of the run.
+/// The observation follows the recovery, so restarts during the fault do not count. A control run is checked from its start.
 /// Returns `None` if the run ended before its observation.
 pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
     let observation = application.observation?;
@@ -53,6 +54,7 @@ pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option
         // Kubernetes' own probes time out on a starved host.
         _ => starved(record, trouble).or_else(|| node_became_not_ready(application, period.from)),
     };
+    // With an excuse, the failure becomes `unknown`.
     Some(failure.unless_explained(excuse))
 }
 

@@ -215,6 +215,7 @@ fn samples() -> Vec<Sample> {
     for at in (100..7000).step_by(100) {
         for member in 0..3 {
             let away = member == 0 && (2000..5300).contains(&at);
+            // The leader is given by its ID, which is its index plus one. 0 means that there is none.
             let (leader, term) = match at {
                 0..2000 => (1, 2),
                 2000..3200 => (0, 2),

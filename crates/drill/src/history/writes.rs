@@ -288,6 +288,7 @@ impl Writes {
             }
         }
         let settled = self.settled_reads().count();
+        // A value is lost only if every settled read lacks it. Otherwise it is intermittent, which is a finding too.
         (all.lost, all.intermittent) = misses.keys().partition(|value| misses[value] == settled);
         for values in [&mut all.duplicated, &mut all.unexpected].into_iter().chain(all.behind.values_mut()) {
             values.sort_unstable();
@@ -318,6 +319,7 @@ impl Writes {
     }
 
     /// Compares one read with the writes. It counts how often each replica has each value, and then judges the values one by one.
+    /// An acknowledged value is `lost` only if no replica has it. If just some replicas lack a value, they are `behind`.
     fn check_read(&self, read: &Read) -> Findings {
         let expected = self.expected_in(read);
         let first_value = self.first_value();

@@ -71,6 +71,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Returns the records of a Service: its alias, or its cluster IP and ports, or, if it is headless, those of its ready endpoints.
+    /// `turn` rotates the order of the endpoints. A headless Service is also noted in `self.headless`, so that it counts as used.
     fn service_records(
         &mut self,
         names: &Names,

@@ -263,6 +263,7 @@ pub(crate) fn latency(report: &Report) -> String {
         let _ = writeln!(out, "<line x1=\"{LEFT}\" x2=\"{:.0}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"grid\"/>", WIDTH - RIGHT);
         let _ = writeln!(out, "<text x=\"{:.0}\" y=\"{:.1}\" class=\"name\">{}</text>", LEFT - 8.0, y + 4.0, human(latency));
     }
+    // Writes of unknown outcome are drawn as failed too.
     let (acked, failed): (Vec<_>, Vec<_>) =
         record.ops.iter().filter(|op| op.is_write() && op.inv >= scale.start).partition(|op| op.acked());
     for (class, writes) in [("acked", acked), ("failed", failed)] {

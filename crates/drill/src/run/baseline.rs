@@ -39,6 +39,7 @@ fn next(baseline: &Baseline, election: Duration, retries_left: u32) -> Next {
 
 impl RunState<'_> {
     /// Measures the latency of etcd under the load until it is acceptable, or until neither less load nor more time can help.
+    /// A latency that stays too high is not an error: it is recorded as the baseline, and the check V2 judges it later.
     pub(super) async fn measure_baseline(&mut self) -> Result<(), Failure> {
         let election = self.etcd_cluster.environment.timing.election();
         let mut retries_left = MAX_RETRIES;

@@ -81,6 +81,7 @@ pub async fn run(
     let mut repaired = repaired.and(cleaned);
     if repaired.is_ok() && !record.is_control {
         // A node that hangs for another reason must not be blamed on the application.
+        // So this undoes what any drill has left behind, on all nodes.
         repaired = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &[], &mut Vec::new()).await;
     }
     if let Err(error) = repaired {

@@ -129,7 +129,7 @@ impl RunState<'_> {
     }
 
     /// Plans a fault like `plan_now`, but with another seed to choose among several targets. Fails if the fault would have no
-    /// effect.
+    /// effect, or would destroy the user's work.
     pub(super) async fn plan_with_seed(
         &self,
         fault: &Fault,

@@ -192,12 +192,13 @@ impl Precheck<'_> {
         Ok(self.drill.check_size(view.members.len(), view.control_planes.len(), view.workers.len())?)
     }
 
-    /// Plans the first fault, if there is one, and checks that the disks have room for it. If it would have no effect, the step
-    /// has that as its failure.
+    /// Plans the first fault, if there is one, and checks that the disks have room for it. If it would have no effect,
+    /// or would destroy the user's work, the step has that as its failure.
     async fn plan_first_fault(&self, view: &ClusterView) -> Result<Option<StepRecord>, RunError> {
         let Precheck { drill, etcd_cluster, injector, options } = *self;
         let Some((fault, target, hold)) = drill.first_fault() else { return Ok(None) };
         if drill.watches_etcd() {
+            // This injects nothing. It marks the moment from which the logs are searched for alarming lines.
             injector.begin().await?;
         }
         if *target == FaultTarget::PodTakingWrites {

@@ -58,7 +58,7 @@ impl RunState<'_> {
     }
 
     /// Waits after the last fault, first for the probes and the client, and then for the pods. Records in the history how these
-    /// two waits have ended.
+    /// two waits have ended. The pods are not awaited if a probe or the client has had no recent success at all.
     async fn await_recovery(&self, load: &ApplicationLoad) {
         let timing = &self.record.environment.timing;
         let waiter = Waiter { state: self, load, record: &self.record, poll_interval: POLL_INTERVAL };
@@ -149,6 +149,7 @@ impl RunState<'_> {
         } else {
             Wait::Skipped
         };
+        // Pods that recover late end the rounds too, even though a slow boot may explain the delay.
         if pods_wait == Wait::Recovered {
             return true;
         }

@@ -85,6 +85,7 @@ impl RunState<'_> {
         if let Err(error) = self.with_load_backoff(self.await_writes(timeout)).await {
             self.report_progress(&error.to_string());
         }
+        // The check I8 fails without this mark. It is set even if the wait for writes has timed out.
         self.record.marks.settled = Some(self.clock.now());
         self.report_progress("all etcd members follow one leader again");
         if patience == Patience::Brief {

@@ -86,8 +86,8 @@ impl Runner<'_> {
         explain(&self.cluster.session.plan, why.into())
     }
 
-    /// Does a run with faults, and publishes its report. If its verdict rests on a reused control run, it repeats that control
-    /// run first, and updates `control`. The run is INVALID if the repetition does not pass.
+    /// Does a run with faults, and publishes its report. If the run has not passed, and a new control run might excuse that, it
+    /// repeats a reused control run before publishing, and updates `control`. The run is INVALID if the repetition does not pass.
     ///
     /// The inner error means that the cluster lacks the drill's targets, so nothing was done.
     pub async fn run_against(

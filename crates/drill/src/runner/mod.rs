@@ -102,7 +102,7 @@ impl<'a> Runner<'a> {
         Ok(runner)
     }
 
-    /// Connects to the cluster anew, because a restore breaks the old connections.
+    /// Reconnects to the cluster, because a restore breaks the old connections.
     pub fn context(&self) -> Result<DrillContext, OpError> {
         let mut context =
             DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
@@ -116,7 +116,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs a drill once, from the snapshot `start` or else from the current state. The caller must [`publish`](Self::publish)
-    /// the report. If the repair fails, the report is published here.
+    /// the report. If the repair or the cleanup fails, the report is published here.
     ///
     /// The inner error means that the cluster lacks the drill's targets, so nothing was done.
     pub async fn run(

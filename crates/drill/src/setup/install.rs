@@ -217,7 +217,7 @@ impl Installer<'_> {
         }
     }
 
-    /// Tries each probe once. It joins the network anew, because an operator may have created more Services, which commands need
+    /// Tries each probe once. It joins the network again, because an operator may have created more Services, which commands need
     /// variables for.
     async fn probe(&self) -> Result<(), Failure> {
         let Connection { context, drill, .. } = self.connection;

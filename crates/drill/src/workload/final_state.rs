@@ -38,6 +38,7 @@ pub(crate) async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &
 
 /// Reads the log from the best source that there is: the keys themselves if each was written once, or else a replay of etcd's
 /// history, or else, if that was compacted, the watches of the run. The error says why there is none.
+/// In the last case, it returns only the keys that are still stored, and the caller builds the log from the watches.
 async fn try_read_log(
     etcd_cluster: &EtcdCluster,
     prefix: &str,

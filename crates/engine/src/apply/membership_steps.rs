@@ -10,8 +10,8 @@ use ktcw_model::plan::{DiskKind, Plan};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 
-/// Updates files and restarts services node by node, controllers first. A joining or leaving member is first added to etcd, and
-/// the files of the other nodes change afterwards. Returns the last steps, for others to depend on.
+/// Updates files and restarts services node by node, controllers first. A joining member is promoted before the files of the
+/// other nodes change, and a leaving one is removed afterwards. Returns the last steps, for others to depend on.
 ///
 /// If an API server is not ready, its certificate may have expired, and waiting for it would never end. New certificates then go
 /// to all nodes at once, before anything else. Old and new certificates work together, because the CA stays the same. The same
@@ -128,8 +128,9 @@ fn joins_or_leaves(plan: &Plan, node: &NodeName) -> bool {
     membership.joining.as_ref() == Some(node) || membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *node)
 }
 
-/// Steps that remove a node: drain it or remove its etcd member, delete the VM, then delete the node object. The object goes
-/// last, because a restarted kubelet would register it again.
+/// Steps that remove a node: drain it, remove its etcd member, delete the VM, then delete the node object. The object goes
+/// last, because a restarted kubelet would register it again. `rolled` is the result of [`roll_steps`].
+/// A dependency on a step that is not in the list counts as done.
 pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], list: &mut Vec<ApplyStep>) {
     let (Some(node), Some(observed), Some(leaving)) = (&plan.leaving, &seen.leaving, &plan.spec.membership.leaving) else {
         return;

@@ -81,9 +81,11 @@ async fn perform_on_node(context: StepContext<'_>, node: &NodePlan) -> Result<bo
         Action::InstallReleases => install_releases(plan, node, world).await,
         Action::SetClock => set_clock(plan, node, world).await,
         Action::AwaitBoot => await_boot(context, node).await,
+        // `read` means that systemd first reloads its unit files.
         Action::StartUnits { units, read } => start_units(plan, node, units, *read, world).await,
         Action::LoadImages => load_images(plan, node, world).await,
         Action::AwaitApiserver => context.await_apiserver(node).await,
+        // This restarts the kubelet if the node object is missing, and does not wait for it to register.
         Action::Register => rollout_effects::ensure_registered(plan, node, &*world.api, &*world.guest).await,
         Action::InstallPackages => debian::install(plan, &*world.guest, &node.name).await,
         Action::LabelNode => {

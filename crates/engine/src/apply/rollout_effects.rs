@@ -25,6 +25,7 @@ pub(super) fn unit_start_deadline(plan: &Plan) -> Duration {
 
 /// Writes the planned files at `paths` on a running node. The `restarts` that they require are stored on the node first, so that
 /// a crash cannot lose one.
+/// Nothing is restarted here: [`roll`] does that.
 pub(super) async fn put_files(
     context: StepContext<'_>,
     node: &NodePlan,
@@ -66,6 +67,7 @@ pub(super) async fn roll(context: StepContext<'_>, node: &NodePlan, restarts: &[
             context.await_apiserver(node).await?;
         }
     }
+    // With other control planes, this script stops keepalived to move the VIP away. `restart_others` starts it again.
     if let Some(script) = files::restart_apiserver(&restarts, has_other_control_planes) {
         run_ok(&*world.guest, &node.name, Cmd::script(script, deadline)).await?;
         await_unit("kube-apiserver.service", plan, node, world).await?;

@@ -225,6 +225,7 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<ApplyStep>)
 
 /// Adds the steps that start a node's API server, wait until it is ready, and then start its clients. The API server starts after
 /// etcd, and after the control plane of the node `predecessor`.
+/// A predecessor only spares the host's CPUs while all control planes boot. Without one, the node waits only for etcd.
 fn control_plane_node_steps(
     plan: &Plan,
     node: &NodePlan,

@@ -87,7 +87,8 @@ struct Reached {
 }
 
 impl<'a> Convergence<'a> {
-    /// Finishes interrupted stops and snapshots, and journals the changes that will span several steps.
+    /// Finishes interrupted stops, deletes incomplete snapshots, and journals the changes that will span several steps.
+    /// It also checks the command's preconditions, and adopts the encryption keys of running nodes into the key store.
     pub(crate) async fn begin(env: &Env, request: ConvergeRequest, events: &'a Events) -> Result<Self, OpError> {
         let ConvergeRequest { dir, lock, plans, command, only, .. } = &request;
         let (journal, history) = dir.journal(lock, ktcw_state::random_id(), command.words())?;
@@ -161,6 +162,7 @@ impl<'a> Convergence<'a> {
     }
 
     /// Resizes VMs, and closes the changes that have now reached every node.
+    /// Only `up` resizes. A run for a single node (`only`) does neither, and is not failed by an unreachable host.
     pub(crate) async fn finish(self) -> Result<Converged<'a>, OpError> {
         let Convergence { request, mut run, events, outage, reached, has_unread_keys, .. } = self;
         let dir = &request.dir;

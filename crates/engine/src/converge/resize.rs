@@ -147,6 +147,7 @@ impl Run {
         let inventory = self.observe(plan, world).await?;
         self.run_steps(plan, apply::steps(plan, &inventory), world, events).await?;
         // The boot has installed the files for the new size.
+        // With no files, this call only tells the user about edited files of which the boot has kept a copy.
         Ok(apply::replace_files(plan, &*world.guest, name, &[], &on_progress).await?)
     }
 

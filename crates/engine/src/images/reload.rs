@@ -13,6 +13,7 @@ use ktcw_pki::Keyring;
 use ktcw_state::ClusterDir;
 
 /// Loads missing images again, and updates their admission policy. `show` gets a line for each image and each failure.
+/// These are only the images that the user has loaded. A node that cannot list its images counts as missing all of them.
 ///
 /// # Errors
 /// `Kind::Failed` if the record of loaded images or the credentials for the API are unusable. A failed import or policy update is only

@@ -126,7 +126,7 @@ pub async fn stop(
     Ok(all)
 }
 
-/// Stops the control plane services on those of `nodes` that run.
+/// Stops the control plane services on those of `nodes` that run. etcd and the kubelet keep running.
 async fn stop_units(
     vms: &Vms,
     guest: &dyn Guest,
@@ -155,6 +155,7 @@ async fn stop_units(
 }
 
 /// Shuts down the VMs of `names` together, and waits until they are off. VMs on an unreachable host are left out.
+/// A paused VM is resumed first. One that does not shut down in time has its power cut, which is no error.
 async fn power_off(
     vms: &Vms,
     guest: &dyn Guest,

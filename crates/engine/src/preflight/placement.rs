@@ -127,6 +127,7 @@ fn extend(env: &Env, dir: &ClusterDir, placement: &mut Placement, wanted: &[Host
 }
 
 /// Adds a host to an existing cluster, unless the cluster has it.
+/// Only `placement` changes: nothing is stored, and no node is placed on the host.
 ///
 /// # Errors
 /// `Reason::NotFound` or `Reason::Unreachable` if the host is not registered or does not answer. `Reason::InvalidSettings` if it is drained

@@ -42,6 +42,7 @@ const REGISTRIES: &str = "/etc/containerd/certs.d";
 const PULL_PROXY: &str = "/etc/systemd/system/containerd.service.d/proxy.conf";
 
 /// Reads the files that `raw` names and adds them to `spec`. Tables that `raw` does not have keep their files.
+/// `spec` gets only their checksums. The result has their contents, and the registry URLs that must be reachable.
 ///
 /// # Errors
 /// All problems at once: files that are unreadable, larger than 256 KiB or badly named, and invalid settings of registries or the proxy.

@@ -9,6 +9,7 @@ use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{ClusterName, NodeName};
 
 /// Shows the user everything that is lost with the worker. Changes nothing.
+/// Without `--force`, it refuses the removal if data would be lost. The node may also be a controller that runs a kubelet.
 ///
 /// # Errors
 /// Without `--force`: `Reason::WouldLoseData` if the node has persistent volumes or pods that no controller recreates, and `Kind::Failed`

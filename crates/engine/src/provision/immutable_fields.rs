@@ -65,6 +65,7 @@ fn has_same_files(old: &NodePlan, new: &NodePlan) -> bool {
 }
 
 /// Lists the changed settings that affect every VM or the network, each with its flag and current value.
+/// Each entry is a reason to refuse the change, so allowed changes, such as a larger root disk, are not listed.
 fn changed_settings(old: &Plan, new: &Plan) -> Vec<String> {
     let current = &old.spec;
     let wanted = &new.spec;

@@ -112,6 +112,7 @@ fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str
 }
 
 /// Restores a record that `may_restore` returned.
+/// If the snapshot has other versions than the cluster, this also rewrites the seeds and the stored plan, before any revert.
 ///
 /// # Errors
 /// `Reason::Incompatible` if a VM does not have the snapshot; then none is reverted. If libvirt or the journal fails, VMs may be paused at

@@ -145,6 +145,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
 }
 
 /// Checks once whether a claim is true now. Refuses the claims that the judge checks after the run, in the samples of etcd.
+/// A false claim is `Ok`, with `held` set to `false`. An error means that the claim could not be checked.
 pub(super) async fn prove(vms: &TargetVms, claim: &Claim) -> Result<Proof, FaultError> {
     match claim {
         Claim::Down { node, process } => kill::prove_down(vms, node, *process).await,

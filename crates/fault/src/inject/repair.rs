@@ -47,6 +47,7 @@ pub struct FailedActs {
 pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Sync);
 
 /// Undoes everything that drills have left behind, and returns descriptions of what was undone.
+/// That includes injected faults whose time is not over yet.
 ///
 /// First undoes leftovers that are not in the journal (a VM must be on before anything else can be undone in it), then runs
 /// the repair scripts from the journal, then undoes what is still found.

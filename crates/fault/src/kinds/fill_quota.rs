@@ -120,7 +120,7 @@ async fn write_until_refused(etcd_cluster: &EtcdCluster) -> Result<(), FaultErro
 }
 
 /// Repairs a full quota as etcd's documentation prescribes: deletes the filler keys, compacts the history, defragments each member to
-/// shrink its file, and clears the alarms. It is safe to repeat.
+/// shrink its file, and clears the NOSPACE alarms. It is safe to repeat. The compaction drops Kubernetes' history too.
 pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
     // After an interrupted run a member may still be starting.
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;

@@ -148,7 +148,7 @@ pub trait FaultKind {
 }
 
 impl Fault {
-    /// The implementation of this fault, with its options. Each is in the file of `kinds` that has its name.
+    /// The implementation of this fault, with its options. A `stall_ms` that is not set becomes 0, which means no stall.
     pub fn kind(&self) -> Box<dyn FaultKind> {
         match *self {
             Fault::Kill { process } => Box::new(kill::Kill { process, graceful: false }),

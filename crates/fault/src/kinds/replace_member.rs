@@ -131,7 +131,8 @@ pub(crate) async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, 
 }
 
 /// Looks a node up in the member list, and takes the next step towards making it a voting member: an absent node is added as a learner
-/// and started, and a learner is promoted. The result names the step that was taken, or is `Ready` if the node already votes.
+/// and started, and a learner is promoted. The result names the step that was taken, or is `Ready` if the node already votes, in
+/// which case its etcd is started. After an error, the caller tries again.
 async fn rejoin_step(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,

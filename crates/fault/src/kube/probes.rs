@@ -246,6 +246,7 @@ fn lease_holders(leases: BTreeMap<String, Lease>) -> BTreeMap<String, NodeName> 
 }
 
 /// Why Kubernetes is not ready for a drill, one reason per entry. `kubelets` are all nodes that run one, whatever their role.
+/// `nodes` has the status of each registered Node's condition `Ready`.
 fn unready(
     servers: &[(NodeName, Result<(), FaultError>)],
     kubelets: &[NodeName],

@@ -40,7 +40,8 @@ pub(crate) fn probe_all(
         .map(weakest)
 }
 
-/// Tests one host, unless its verdict is cached. The kernel and the initrd go into a temporary directory there, which is removed
+/// Tests one host, unless its verdict is cached. `try_models` caches the verdict until the host reboots or QEMU or `boot`
+/// changes, but it never caches `Forbidden`. The kernel and the initrd go into a temporary directory there, which is removed
 /// afterwards.
 fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<KvmVerdict, HostError> {
     let key = Key::of_member(member, boot)?;

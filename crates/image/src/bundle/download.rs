@@ -21,7 +21,8 @@ const CANNOT_RESUME: &str = "curl: (33)";
 const HTTP_ERROR: &str = "curl: (22)";
 
 /// Downloads `url` into the cache `root`, and checks its digest. Returns the file, which is named after the digest, so a download
-/// resumes only with the same content.
+/// resumes only with the same content. Without `sha256`, the digest comes from the file SHA256SUMS next to `url`, and it is an
+/// error if there is none.
 pub(crate) fn fetch(
     root: &Path,
     url: &str,

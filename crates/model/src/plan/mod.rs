@@ -447,6 +447,7 @@ impl Plan {
 /// Creates the plan. The same input always gives the same plan, byte for byte.
 pub fn plan(spec: &ClusterSpec, resolved: &Resolved) -> Plan {
     let addresses = AddressPlan::new(resolved.subnet, &spec.network);
+    // The templates get the default timers. `Plan::timers` also reflects the user's arguments.
     let timers = units::timers();
     // A fork's VMs keep the names and certificates of the original cluster.
     let guest_spec = ClusterSpec { name: resolved.fork_of.as_ref().unwrap_or(&spec.name).clone(), ..spec.clone() };

@@ -144,7 +144,8 @@ impl ClusterSpec {
         }
     }
 
-    /// Starts the removal of a node, which may still be joining.
+    /// Starts the removal of a node, which may still be joining. This only returns a new specification, in which the node is
+    /// `leaving` and no longer counted.
     ///
     /// # Errors
     /// A [`RemovalError`] if the node does not exist, is the only etcd member or runs the only control plane, or if another node is

@@ -19,7 +19,7 @@ pub fn validate(raw: &RawSpec) -> Result<ClusterSpec, Vec<Problem>> {
 }
 
 /// Like `validate`, for changes to an existing cluster: its current etcd size is valid even if it is even, and its nodes keep
-/// their names.
+/// their names. Values such as counts and sizes get their defaults if `raw` lacks them, so the caller fills in the existing ones.
 ///
 /// # Errors
 /// The problems of [`validate()`]. Also a [`Problem`] if an argument changes that only a new cluster can get, if `controller-kubelet` is
@@ -168,7 +168,8 @@ fn resized(existing: &ClusterSpec, wanted: &ClusterSpec) -> Result<ClusterSpec, 
 }
 
 /// The settings that can change on a running cluster: those of `raw`, and the existing ones of each table that it does not have. Files are
-/// the caller's task, because they have to be read.
+/// the caller's task, because they have to be read. So are the registries and the pull proxy. Add-ons are only added: an existing
+/// one stays even if `raw` leaves it out.
 fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Problem>) -> Settings {
     let mut settings = existing.cloned().unwrap_or_else(Settings::of_new_cluster);
     if let Some(names) = &raw.addons {

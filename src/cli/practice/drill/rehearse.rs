@@ -9,6 +9,7 @@ use ktcw_engine::OpError;
 use serde_json::json;
 
 /// Tries the probes, clients and checks of a drill file without a fault. Fails if any of them fails.
+/// First installs the drill's setup in the cluster, unless it is installed already and `fresh_setup` is false.
 pub(crate) async fn run(global: &Global, file: &str, fresh_setup: bool) -> Result<u8, OpError> {
     let mut attempts = 0;
     let mut failures = 0;

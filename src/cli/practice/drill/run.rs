@@ -46,6 +46,7 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
     }
     match ended {
+        // A failed run decides the exit code even if an ordinary error follows it, such as a failed repair.
         Err(error) if report_if_outranked(&error, exit_code(&runs), cases) => Ok(exit::CHECK_FAILED),
         Err(error) => report_error(error, global.format == Format::Json && !runs.is_empty(), cases),
         Ok(()) => Ok(exit_code(&runs)),

@@ -38,7 +38,8 @@ fn case_of_run(summary: &Summary, name: &str, run: &RunRow) -> Case {
     Case::of_run(&format!("{}, {name}", summary.drill), run.result, lines.join("\n"))
 }
 
-/// Runs random schedules of faults, and prints what was found even if an error has ended the search. Returns the exit code.
+/// Runs random schedules of faults, and prints what was found even if an error has ended the search. Returns the exit code,
+/// which is no success if nothing has run or a report could not be saved.
 async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
     let mut searcher =
@@ -76,6 +77,7 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
 /// Looks for a smaller drill that still fails the same check, and prints the smallest one so far. Fails if the drill has never failed.
 pub(crate) async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
     let file = args.out.clone().unwrap_or_else(|| format!("{}-shrunk.toml", args.file.trim_end_matches(".toml")).into());
+    // `shrink::run` below writes the smallest failing drill so far to `file`, which must not exist yet.
     let mut shrinker = shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?;
     let env = global.env()?;
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;

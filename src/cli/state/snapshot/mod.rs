@@ -104,6 +104,7 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
     Ok(exit::OK)
 }
 
+/// Replaces the data of every etcd member with the snapshot's, and prints the result.
 async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<u8, OpError> {
     let begin = host_time::now();
     let cluster = &env.cluster;

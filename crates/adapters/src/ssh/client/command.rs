@@ -72,6 +72,7 @@ impl Drop for OpenChannel {
 
 /// Runs the command to its end, and sends its input while it collects the output.
 /// Dropping the future aborts it; the caller does that after the deadline.
+/// `Ok` does not mean success: the exit is `Exit::Lost` if none arrived, as when too much output ends the command early.
 pub(super) async fn run(
     channel: Channel<Msg>,
     link: Arc<Link>,

@@ -99,6 +99,7 @@ async fn load_one(
     let importing = import_on_all(&*guests, &plan, dir, &archive);
     let imported = or_interrupted(&opened.stop, "Some workers may have the image.", importing).await;
     let done = imported.as_ref().is_ok_and(Vec::is_empty);
+    // `save` also deletes the archives that the list does not name, so after a failure it removes the new copy.
     save(dir, lock, &if done { with_archive(&before, &archive) } else { before })?;
     let failed = imported?;
     if done {
@@ -111,7 +112,7 @@ async fn load_one(
         .hint(format!("ktcw-vm doctor --running -c {0}; then: ktcw-vm image load {source} -c {0}", plan.cluster)))
 }
 
-/// Removes a loaded image from all workers and from the host.
+/// Removes a loaded image from all workers, unless an add-on needs it. The host keeps its archive while that has other images.
 ///
 /// # Errors
 /// `Kind::Usage` if no image of that name was loaded. `Kind::Failed` if the API or a worker fails: workers may keep the image, but it is

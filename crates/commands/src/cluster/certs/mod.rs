@@ -120,6 +120,7 @@ pub async fn renew(env: &Env, renewal: Renewal, verification: Verification, even
     let Renewal { opened, chosen, now } = renewal;
     let (journal, _) = opened.journal(Command::RenewCerts.words())?;
     let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
+    // Nothing is chosen if only an interrupted renewal is left to finish. `converge` below does the work on the nodes.
     if !chosen.is_empty() {
         report_copies(keyring.keep_edited_certs(&chosen, now)?, events);
         let ids: Vec<&String> = chosen.iter().map(|cert| &cert.id).collect();

@@ -82,6 +82,7 @@ pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered
 }
 
 /// Issues or fails every approved request of the built-in signers. Calls `report` for each.
+/// A request that another client changes during each attempt stays unanswered, without a report or an error.
 ///
 /// # Errors
 /// `Kind::Failed` if the API fails or the CA cannot sign. Earlier answers stay. A refused request is an [`Answer::Failed`], not an error.

@@ -108,7 +108,8 @@ pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Pre
     Ok(Prepared { cluster, upgrade, is_midway, steps, obstacles })
 }
 
-/// Finds the leaders and the obstacles, and notes in a new `upgrade` which workers are cordoned.
+/// Finds the leaders and the obstacles, and notes in a new `upgrade` which workers are cordoned. With `ignore_requests`, it is no
+/// obstacle that clients have used APIs which the new release lacks.
 async fn inspect(
     cluster: &LockedCluster,
     upgrade: &mut Upgrade,
@@ -144,6 +145,7 @@ async fn inspect(
             guests: &*context.vms.guest,
             etcd: &context.etcd_cluster,
             upgrade,
+            // Once an upgrade has begun, only compatibility is checked, because one node may be broken.
             is_midway: unfinished.is_some(),
             ignore_requests,
         };

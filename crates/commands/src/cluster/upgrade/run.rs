@@ -45,7 +45,8 @@ pub struct Upgraded {
     pub health: ktcw_health::HealthReport,
 }
 
-/// Performs the steps under load, and verifies the cluster.
+/// Performs the steps under load, and verifies the cluster. A failed verdict or health check is no error: the caller must read it
+/// in the result.
 ///
 /// # Errors
 /// `Kind::CheckFailed` if there are obstacles; nothing is changed then. After a failed step or Ctrl-C, nodes may run different versions,

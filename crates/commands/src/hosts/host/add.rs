@@ -44,7 +44,8 @@ pub struct AddRequest {
     pub power_on: Option<String>,
 }
 
-/// Checks a host, and returns the results of all checks. The host is recorded unless one of them is a missing requirement.
+/// Checks a host, and returns the results of all checks. The host is recorded unless one of them is a missing requirement. Adding
+/// a known host again updates its entry, and cancels its drain.
 ///
 /// # Errors
 /// `Kind::Usage` if the URI, the key file or a usable address is missing, `Reason::Unreachable` if SSH cannot connect,

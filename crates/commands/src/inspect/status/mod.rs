@@ -165,6 +165,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         cluster: plan.cluster.to_string(),
         api: format!("https://{}:6443", plan.network.vip),
         vms: power.summary(),
+        // This is true from `down --keep-golden` until the cluster is restored.
         golden_only: golden_record::is_down(&history),
         vip_holder,
         nodes: nodes.into_iter().map(|answer| answer.status).collect(),

@@ -56,7 +56,8 @@ fn inclusion_policy(subdirectory: &str, name: &str) -> Option<Oversize> {
     }
 }
 
-/// Reads the allowed files as text, even if they are damaged. The entry `left-out.txt` lists each file that is missing or shortened.
+/// Reads the allowed files as text, even if they are damaged. The entry `left-out.txt` lists each file that is not allowed, too
+/// large or shortened.
 pub(crate) fn of_directory(dir: &Path) -> Entries {
     let mut entries = Entries::new();
     let mut left_out = ABOUT.to_owned();

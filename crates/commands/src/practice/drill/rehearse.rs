@@ -70,6 +70,7 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
     }
     // No run counts this far.
     let unused_value = Timestamp::now().as_second().unsigned_abs();
+    // `unused_value` is only a fallback, for when the client cannot read the application's values.
     let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, &|text| env.status(text), on_answer).await;
     if let Some(check) = &drill.check {
         let input = values.iter().map(|value| format!("{value}\n")).collect();

@@ -120,7 +120,8 @@ impl Searcher {
         Ok(())
     }
 
-    /// Finds the roles in the snapshot, checks that the earlier runs were about the same application, and does the control run.
+    /// Finds the roles in the snapshot, checks that the earlier runs were about the same application, and does the control run. A
+    /// control run that does not pass is no error: it sets `progress.failed_control`.
     async fn prepare(&mut self, runner: &mut Runner<'_>, start: &Name) -> Result<Space, OpError> {
         let SearchRequest { seed, shard, faults, .. } = &self.request;
         let drill = &self.progress.drill;

@@ -25,6 +25,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1800);
 pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
     // A new session, so that Ctrl-C and the end of the terminal do not kill the watchdog.
     let _ = nix::unistd::setsid();
+    // The run holds the other end of standard input, and sends a dismissal before closing it, unless it dies.
     let died = tokio::task::spawn_blocking(|| abandoned(std::io::stdin().lock())).await.map_err(OpError::failed)?;
     if !died {
         return Ok(());

@@ -98,7 +98,8 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         return Err(OpError::failed(why).reason(Reason::ActiveFault).left("No fault was injected.").hint(hint));
     }
 
-    // A pod may take half an hour to end, and other faults must expire meanwhile. Without a repair, there is nothing to journal.
+    // A fault without a repair has nothing to journal, so the lock is released here. A pod may take half an hour to end, and
+    // other faults need the lock to expire meanwhile.
     let needs_repair = !script.repair.is_empty();
     let _lock = needs_repair.then_some(lock);
     let injection = Injection {

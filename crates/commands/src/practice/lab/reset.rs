@@ -30,8 +30,9 @@ pub struct Closed {
     pub restored: Option<Restored>,
 }
 
-/// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is. With `Verification::Run`, the
-/// restored cluster must pass the health checks. Each phase is recorded before it begins, so that another reset can continue.
+/// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is, unless an
+/// interrupted restore must be finished. With `Verification::Run`, the restored cluster must pass the health checks. Each phase
+/// is recorded before it begins, so that another reset can continue.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.

@@ -72,7 +72,8 @@ pub(crate) fn directory(
     Ok(LockedCluster { session, lock, host, vms, stop: origin.stop.clone() })
 }
 
-/// Creates the network, disks and VMs. Returns how the VMs will start: as `wanted`, except that all boot if one cannot load its memory.
+/// Creates the network, disks and VMs. Returns how the VMs will start: as `wanted`, except that all boot if one cannot load its
+/// memory. They do not run yet: those with loaded memory are paused, and the others are off.
 pub(crate) async fn vms(origin: &Plan, fork: &LockedCluster, snapshot: &Name, wanted: Startup) -> Result<Startup, OpError> {
     let vms = &fork.vms;
     let Vms { plan, host, owner } = vms.clone();

@@ -92,7 +92,8 @@ fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
     Ok(is_interrupted_fork(&history) || (history.records.is_empty() && dir.load_plan()?.is_none()))
 }
 
-/// Creates cluster `name` from a snapshot of the cluster of `env`.
+/// Creates cluster `name` from a snapshot of the cluster of `env`. Failed health checks are no error: the fork stays, and the
+/// caller must read its report.
 ///
 /// # Errors
 /// The errors of [`check_name`]. `Reason::NotFound` for an unknown snapshot. `Reason::Incompatible` if it has only etcd's data or no longer

@@ -126,6 +126,7 @@ impl Violation {
 }
 
 impl fmt::Display for Violation {
+    /// The messages do not name the member, which is only an index here, and no caller adds it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |value: &Option<u64>| value.map_or("nothing".to_owned(), |v| v.to_string());
         match self {

@@ -42,7 +42,8 @@ pub(super) fn check(record: &Record, figures: &Figures, silence: Duration) -> Ve
     checks
 }
 
-/// Checks each of etcd's times for which the drill sets a limit.
+/// Checks each of etcd's times for which the drill sets a limit. An event that never happened fails its check. An excess that a
+/// slow host or a lost connection explains makes it `unknown`.
 fn time_limits(record: &Record, figures: &Figures) -> Vec<Check> {
     let expect = &record.drill.expect;
     let Gap { from: inject, to: repair } = record.marks.fault();
@@ -142,7 +143,7 @@ fn leader_is_lost(record: &Record, silence: Duration) -> Check {
     check.expecting("no leader")
 }
 
-/// Checks that each member in `scope` answered nearly all serializable reads while the fault was active.
+/// Checks that each member in `scope` answered nearly all serializable reads while the run's first fault was active.
 fn serial_reads(record: &Record, scope: MemberScope, silence: Duration) -> Check {
     let question = Question::new(CheckId::SerialReads, "serializable reads must still work (they may return old data)");
     let active = record.first_marks().active();

@@ -180,6 +180,7 @@ fn unseen(from: Duration, to: Duration) -> String {
 }
 
 /// Checks that the pods on the targets have all kept running, or have all restarted, as the drill expects.
+/// Only the nodes of the first fault count, and pods that were already unhealthy before it are left out.
 fn pods(record: &Record, expectation: PodExpectation) -> Check {
     let (title, expected) = match expectation {
         PodExpectation::Stay => ("pods on the affected nodes must keep running", "same pods, not restarted"),

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 
 /// Whether some order of the writes and linearizable reads of one key explains all responses.
 /// Writes of unknown outcome may have happened at any time after their start, or never.
+/// Only tests use this search, as a second opinion on the checker that judges real runs.
 ///
 /// The caller must pass the requests of one key only, and leave out serializable reads: this function looks at no key, and treats
 /// every read as linearizable. It drops rejected writes and unanswered reads itself, and panics if more than 128 requests remain.

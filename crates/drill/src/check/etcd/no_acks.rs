@@ -15,6 +15,7 @@ use ktcw_model::plural::examples;
 /// While the fault is active, members without a quorum must not acknowledge writes or answer linearizable reads. The drill may
 /// name more members that must not acknowledge writes. Returns `None` if this applies to no member.
 pub(super) fn i9_no_acks(record: &Record, step: &StepRecord) -> Option<Check> {
+    // Members that are down are among these only if no member at all has a quorum.
     let no_quorum = without_quorum(&step.script, &record.member_nodes());
     let mut must_not_ack = no_quorum.clone();
     match record.drill.expect.no_acks.filter(|_| step == record.first_step()) {

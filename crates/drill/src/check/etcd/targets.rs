@@ -24,7 +24,8 @@ pub(crate) enum TargetRole {
     Nothing,
 }
 
-/// The property by which this rule has chosen its targets.
+/// The role by which this rule chooses its targets, and which they may lose before the fault begins. `Nothing` means that the
+/// choice is not checked again then, and that planning does not wait for a role to be filled.
 pub(crate) fn target_role(target: &FaultTarget) -> TargetRole {
     match target {
         FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {

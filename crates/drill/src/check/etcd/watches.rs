@@ -11,7 +11,7 @@ use ktcw_model::plural::{counted, examples};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Compares each watch with the final log. A wrong, missing or reordered change is a failure. A watch that has ended early, or a
-/// member without a watch, only leaves the question open.
+/// member without a watch, only leaves the question open. If the final log could not be read, a pass becomes `unknown`.
 pub(super) fn i10_watches(record: &Record) -> Check {
     let question = Question::new(CheckId::I10, "watches must deliver every change once and in order");
     let mut problems = Problems::default();

@@ -40,6 +40,7 @@ impl<'a> Timeline<'a> {
         // Both may wait for a node, and the fault is due now.
         let (armed, ()) = tokio::join!(arming, self.note_write_pod(step));
         armed?;
+        // This moves our own connections, and does not change the targets.
         self.avoid_disturbed_nodes();
         self.stall_disks(step, &script).await?;
 
@@ -57,6 +58,7 @@ impl<'a> Timeline<'a> {
 
         let (is_proven, noted) = tokio::join!(self.prove(step, ProofTime::AfterInjection), self.note_crashed_containers(step));
         noted?;
+        // A power cut follows only after a crash that the old file system has survived.
         let is_proven = is_proven || self.fall_back_to_power_cut(step, hold).await?;
         step.mark(Milestone::ProofEnded);
         if is_proven { Ok(()) } else { Err(Stop::Unproven) }

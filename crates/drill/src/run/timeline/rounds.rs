@@ -19,7 +19,7 @@ const WRITING_MS: RangeInclusive<u64> = 1000..=3000;
 
 impl Timeline<'_> {
     /// Performs the rounds after the first. Each begins when the previous fault is repaired and the application works again, and
-    /// chooses its targets anew. Ends early if the application does not come back. The judge then finds fewer steps than rounds.
+    /// chooses its targets again. Ends early if the application does not come back. The judge then finds fewer steps than rounds.
     pub(super) async fn run_later_rounds(&self, fault: &Fault, target: &FaultTarget, hold: &DurationExpr) -> Result<(), Stop> {
         let RunState { record, options, application: Some(load), .. } = self.state else { return Ok(()) };
         let mut random = StdRng::seed_from_u64(options.seed);

@@ -22,8 +22,8 @@ pub type OnAnswer<'a> = &'a mut dyn FnMut(&str, Result<String, Failure>);
 /// Starts the client, and asks it to read, to write one value, and to read again. Reports each answer to `on_answer`, and returns
 /// the values that the application should have now.
 ///
-/// `fallback_value` is written if the existing values cannot be read. Nothing is written if the first read has been answered by
-/// something other than the application.
+/// `fallback_value` is written if the first read fails and the application is to blame. Nothing is written if it fails for
+/// another reason, or has been answered by something other than the application.
 pub async fn rehearse(
     application: Arc<dyn Application>,
     drill: &Drill,

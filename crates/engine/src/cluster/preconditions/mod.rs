@@ -81,7 +81,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// The command as the user types it.
+    /// The command as the user types it, or with a remark in parentheses. The journal stores these words, and later runs
+    /// compare them.
     pub fn words(self) -> &'static str {
         match self {
             Command::Up => "up",
@@ -292,6 +293,7 @@ impl ClusterState {
             all.push(Condition::UnfinishedUpgrade);
         }
         let faults = ktcw_fault::journal::open(history).map_err(OpError::failed)?;
+        // A fault is wanted until the end time that it was injected with. One without an end time counts as forgotten.
         let (injected, forgotten): (Vec<_>, Vec<_>) =
             faults.into_iter().partition(|fault| fault.is_wanted(jiff::Timestamp::now()));
         if !injected.is_empty() {

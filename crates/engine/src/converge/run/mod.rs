@@ -69,7 +69,8 @@ impl Run {
         Ok(PreparedWorld { world: Arc::new(world), has_new_keys: created_ssh + created > 0 })
     }
 
-    /// Observes the cluster and runs steps until it matches this plan.
+    /// Observes the cluster and runs the steps that it lacks to match this plan. The result is not verified here.
+    /// With `self.only`, it starts just that node.
     pub(crate) async fn apply_plan(
         &mut self,
         dir: &ClusterDir,

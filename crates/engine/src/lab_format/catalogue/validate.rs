@@ -108,7 +108,8 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
     problems
 }
 
-/// The smallest cluster on which a rule finds its targets.
+/// The smallest cluster on which a rule finds its targets, which a lab's `needs` must reach. Rules for hosts, pods, a named node
+/// or all workers just get the smallest cluster of all.
 pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
     match hit {
         FaultTarget::Follower | FaultTarget::LeaderAndFollower => Needs { members: 2, workers: 0 },
@@ -151,6 +152,7 @@ fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
 }
 
 /// How many controllers get the faults at most, in a cluster with this number of `members`.
+/// A rule whose count is not known counts as hitting all of them. The result shows whether `on = "others"` has any node left.
 pub(super) fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
     match hit {
         FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => 0,

@@ -82,6 +82,7 @@ impl<'a> Preparation<'a> {
             None => (Found::default(), None),
         };
         let decision = decide(found);
+        // Only a cluster that is shut down to an unusable golden snapshot is recreated. Nothing is deleted yet.
         if let (Decision::Recreate { .. }, Some(dir)) = (&decision, dir) {
             old = None;
             seen = without_cluster(seen, &dir.owner());
@@ -360,6 +361,7 @@ pub(crate) struct CheckedPlan {
 
 impl CheckedPlan {
     /// Creates the directory of a new cluster, or repairs what a crashed drill left in an existing one.
+    /// It also stores the user's files, and returns the request with the plans to apply in order.
     pub(crate) async fn open(self, env: &Env, request: &UpRequest<'_>) -> Result<ConvergeRequest, OpError> {
         let CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files } = self;
         cluster_time::set_dilation(plan.resolved.dilation);

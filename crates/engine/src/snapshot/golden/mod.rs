@@ -155,6 +155,7 @@ fn others(dir: &ClusterDir) -> Result<Vec<String>, OpError> {
 
 /// Shuts a cluster down to its golden snapshot: powers VMs off, deletes all other snapshots and the network, closes an open lab.
 /// Returns the size of the remaining disks in bytes.
+/// It neither saves nor checks the golden snapshot, and the VMs get no clean shutdown.
 ///
 /// # Errors
 /// A call to libvirt or an access to the cluster's directory fails: see [`OpError`]. VMs may then be off and other snapshots deleted. The
@@ -239,6 +240,7 @@ pub(crate) struct RestoreRequest<'a> {
 
 /// Restores the golden snapshot for `up`: reverts the VMs, corrects their clocks, compares the etcd members with the record,
 /// reloads the user's container images, and verifies the cluster.
+/// Failed checks and members that differ from the record are no error: the caller must read `report` and `as_recorded`.
 pub(crate) async fn restore_golden(
     env: &Env,
     request: RestoreRequest<'_>,

@@ -6,7 +6,8 @@ use crate::model::packets::Barrier;
 use ktcw_model::spec::NodeName;
 
 impl Act {
-    /// The nodes that the act affects. The list is empty for requests to the etcd cluster as a whole.
+    /// The nodes that the act affects. The list is empty for waits and for acts on the etcd cluster as a whole, even for `Flap`,
+    /// which kills leaders.
     pub fn nodes(&self) -> Vec<&NodeName> {
         match self {
             Act::Down { node, .. }

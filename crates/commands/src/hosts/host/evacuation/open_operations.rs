@@ -44,8 +44,9 @@ fn snapshot_of_open_lab(dir: &ClusterDir) -> Result<Option<Name>, OpError> {
     Ok(name.filter(|name| lookup::named(dir, name).is_ok_and(|record| record.state == State::Complete)))
 }
 
-/// Restores the snapshot of [`snapshot_to_restore`] on the remaining nodes, and closes the lab. Also marks the unfinished upgrade steps of
-/// lost nodes as done. The hosts must already be recorded as lost.
+/// Restores the snapshot of [`snapshot_to_restore`] on the remaining nodes, and closes the lab. Also marks the unfinished upgrade
+/// steps of lost nodes as done. The hosts must already be recorded as lost. If the snapshot has only etcd's data, restoring it is
+/// all that happens.
 pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
     let name = snapshot_to_restore(&dir)?;

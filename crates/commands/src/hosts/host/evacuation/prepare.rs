@@ -94,7 +94,8 @@ fn mark_drained(registry: &mut Registry, request: &Evacuation, clusters: &[Clust
     }
 }
 
-/// Refuses an evacuation that cannot be finished, or that loses data or the tolerance of a failure. Returns the number of nodes to replace.
+/// Refuses an evacuation that cannot be finished, or that loses data or the tolerance of a failure. Returns the number of nodes
+/// to replace. The loss of data is accepted with `force`, and for lost hosts.
 async fn check_cluster(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usize, OpError> {
     let cluster = dir.name();
     let spec = request.starting_spec(env, dir)?;

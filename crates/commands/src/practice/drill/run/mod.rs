@@ -75,7 +75,7 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
 }
 
 /// Does the setup and the control run of one drill, and then its runs with faults. Each of those advances `seed`. Returns what
-/// the cluster lacks for the drill, if anything.
+/// the cluster lacks for the drill, if anything. A control run that does not pass ends the drill early, also with `None`.
 async fn run_repeatedly(
     runner: &mut Runner<'_>,
     drill: &Drill,

@@ -61,6 +61,7 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
 async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Result<(Manifest, Vec<(PathBuf, File)>), OpError> {
     let DrillContext { env, dir, plan, .. } = context;
 
+    // This copies the nodes' encryption keys into the cluster's directory if it lacks them, and returns only their SHA-256.
     let encryption = Some(etcd_only::adopt_keys(context).await?);
     env.status("saving etcd's data");
     // No snapshot of the user can have this name.
