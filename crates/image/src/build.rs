@@ -26,7 +26,8 @@ use std::{fs, io};
 /// Free disk space needed by a build, in MiB, without Go's own build cache.
 const ROOM_MIB: u64 = 6 * 1024;
 
-/// Builds the image of the sources that are embedded in this program. Returns at once if it exists already.
+/// Builds the image of the sources that are embedded in this program. Returns at once if the cache has one, whichever Go has
+/// built it, so that a team needs only one build.
 ///
 /// # Errors
 /// See [`preflight`] for the checks before the build. [`ImageError::Tool`] if a step fails; finished steps stay in the cache.
@@ -34,7 +35,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     // Report an invalid URL even if there is nothing to do.
     opts.mirror.as_deref().map_or(Ok(()), mirror::check)?;
     if !opts.force
-        && let Some(image) = existing_image(opts)?
+        && let Some(image) = cache::find(&opts.cache)?
     {
         on(ImageEvent::Present { key: image.key.clone() });
         return Ok(image);
@@ -44,7 +45,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     let cache = Cache::open(&opts.cache, on)?;
     // Another build may have finished while we waited for its lock.
     if !opts.force
-        && let Some(image) = existing_image(opts)?
+        && let Some(image) = cache::find(&opts.cache)?
     {
         on(ImageEvent::Present { key: image.key.clone() });
         return Ok(image);
@@ -136,18 +137,6 @@ pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(
 /// `wanted`: what is to be built.
 fn go_version(wanted: &str) -> Result<String, ImageError> {
     toolchain::version().map_err(|reason| ImageError::NoCompiler { wanted: wanted.to_owned(), reason })
-}
-
-/// The image that this build would create, if it exists. Without Go no image can be built, so one built by any Go version is
-/// accepted.
-fn existing_image(opts: &BuildOptions) -> Result<Option<Image>, ImageError> {
-    match toolchain::version() {
-        Err(_) => cache::find(&opts.cache),
-        go => {
-            let keys = Inputs::embedded(go.unwrap_or_default()).keys();
-            cache::load(&opts.cache.join("images").join(keys.image))
-        }
-    }
 }
 
 /// The output directories of the stages.

@@ -41,7 +41,7 @@ fn cache_dir_from(variable: impl Fn(&str) -> Option<PathBuf>) -> PathBuf {
 }
 
 /// Finds the newest image of the sources that are embedded in this program, built by any Go version. This way, a Go update alone
-/// does not force a rebuild; `image build` still builds a new image.
+/// does not force a rebuild, and an imported image counts; `image build --force` builds a new one.
 ///
 /// # Errors
 /// [`ImageError::Damaged`] if the only such image has missing, truncated or unreadable files. Does not compute checksums, see

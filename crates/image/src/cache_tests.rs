@@ -311,6 +311,15 @@ fn only_one_build_can_use_the_cache_at_a_time() {
     open(directory.path());
 }
 
+#[test]
+fn an_image_from_another_go_version_is_not_built_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let keys = Inputs::embedded("go1.26.99").keys();
+    store_image(&open(directory.path()), &keys.image, "disk");
+    let built = crate::build(&crate::BuildOptions::new(directory.path()), &mut |_| {});
+    assert_eq!(built.unwrap().key, keys.image);
+}
+
 /// No lock is taken and nothing is written, so this also works with a read-only cache.
 #[test]
 fn building_an_existing_image_does_nothing() {
