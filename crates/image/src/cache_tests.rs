@@ -10,14 +10,18 @@ fn open(root: &Path) -> Cache {
     Cache::open(root, &mut |_| {}).unwrap()
 }
 
-/// An image directory as `build` leaves it.
+/// An image directory as `build` leaves it, of other sources than this program's.
 fn store_image(cache: &Cache, key: &str, content: &str) -> PathBuf {
+    store_image_of(cache, key, &format!("sources of {key}"), content)
+}
+
+fn store_image_of(cache: &Cache, key: &str, sources_key: &str, content: &str) -> PathBuf {
     let make = |fresh: &Path| {
         fs::write(fresh.join("base.qcow2"), content).unwrap();
         let files = records(fresh)?;
         let image = Image {
             key: key.into(),
-            sources_key: format!("sources of {key}"),
+            sources_key: sources_key.into(),
             dir: PathBuf::new(),
             disk: "base.qcow2".into(),
             disk_sha256: files["base.qcow2"].sha256.clone(),
@@ -191,7 +195,7 @@ fn pruning_keeps_the_current_image_and_its_stages() {
     let directory = tempfile::tempdir().unwrap();
     let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     let cache = open(directory.path());
-    store_image(&cache, &keys.image, "mine");
+    store_image_of(&cache, &keys.image, &keys.sources, "mine");
     store_image(&cache, "old", "old");
     let write = |fresh: &Path| {
         fs::write(fresh.join("file"), "content").unwrap();
@@ -233,9 +237,7 @@ fn an_image_is_found_by_its_sources_for_any_go_version() {
     let keys = Inputs::embedded("").keys();
     let other = store_image(&cache, "other", "disk");
     assert!(find(directory.path()).unwrap().is_none());
-    let dir = store_image(&cache, "mine", "disk");
-    let text = fs::read_to_string(dir.join("image.json")).unwrap();
-    fs::write(dir.join("image.json"), text.replace("sources of mine", &keys.sources)).unwrap();
+    store_image_of(&cache, "mine", &keys.sources, "disk");
     assert_eq!(find(directory.path()).unwrap().unwrap().key, "mine");
     fs::remove_file(other.join("base.qcow2")).unwrap();
     assert_eq!(find(directory.path()).unwrap().unwrap().key, "mine", "another image's damage does not matter");
@@ -258,9 +260,9 @@ fn the_image_that_up_uses_is_listed_as_current_and_never_pruned() {
     let cache = open(directory.path());
     let keys = Inputs::embedded("").keys();
     let built = |key: &str, at: &str| {
-        let dir = store_image(&cache, key, "disk");
+        let dir = store_image_of(&cache, key, &keys.sources, "disk");
         let text = fs::read_to_string(dir.join("image.json")).unwrap();
-        let text = text.replace(&format!("sources of {key}"), &keys.sources).replace("1970-01-01T00:00:00Z", at);
+        let text = text.replace("1970-01-01T00:00:00Z", at);
         fs::write(dir.join("image.json"), text).unwrap();
         dir
     };
@@ -315,7 +317,7 @@ fn only_one_build_can_use_the_cache_at_a_time() {
 fn an_image_from_another_go_version_is_not_built_again() {
     let directory = tempfile::tempdir().unwrap();
     let keys = Inputs::embedded("go1.26.99").keys();
-    store_image(&open(directory.path()), &keys.image, "disk");
+    store_image_of(&open(directory.path()), &keys.image, &keys.sources, "disk");
     let built = crate::build(&crate::BuildOptions::new(directory.path()), &mut |_| {});
     assert_eq!(built.unwrap().key, keys.image);
 }
@@ -326,7 +328,7 @@ fn building_an_existing_image_does_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     let cache = open(directory.path());
-    store_image(&cache, &keys.image, "disk");
+    store_image_of(&cache, &keys.image, &keys.sources, "disk");
     let first = load(&cache.image_dir(&keys.image)).unwrap().unwrap();
     drop(cache);
     for gone in ["lock", "tmp", "stages", "logs"] {
