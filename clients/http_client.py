@@ -3,17 +3,28 @@
 # ///
 """A skeleton for your own HTTP API: change `add` and `read`. As it stands, it POSTs each value to the URL, and GETs a JSON list of them.
 
-http://[USER:PASSWORD@]HOST[:PORT]/PATH, or https:// for TLS.
+http://[USER:PASSWORD@]HOST[:PORT]/PATH, or https:// for TLS. tls_cert and tls_key are the PEM files of a client certificate.
 """
 import base64, contextlib, http.client, json, os, signal, ssl, sys, time
-from urllib.parse import unquote_to_bytes, urlsplit
+from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 URL = urlsplit(os.environ["KTCW_URL"])
-PATH = (URL.path or "/") + (f"?{URL.query}" if URL.query else "")
+DEFAULTS = {"tls_cert": "", "tls_key": ""}
+OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
+# The server gets all other parameters, exactly as they are written.
+QUERY = "&".join(pair for pair in URL.query.split("&") if pair.partition("=")[0] not in DEFAULTS)
+PATH = (URL.path or "/") + (f"?{QUERY}" if QUERY else "")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    if URL.scheme != "https":
+        sys.exit("tls_cert and tls_key need TLS: write https:// instead of http://")
+    try:
+        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 HEADERS = {"Content-Type": "application/json"}
 if URL.username:
     HEADERS["Authorization"] = "Basic " + base64.b64encode(unquote_to_bytes(f"{URL.username}:{URL.password or ''}")).decode()

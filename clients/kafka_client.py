@@ -4,15 +4,16 @@
 """Produces each value to a topic in Kafka. Its only partition has `replicas` copies; -1 is the broker's default.
 
 kafka://[USER:PASSWORD@]HOST[:PORT][,HOST…], with tls=true for TLS. A login uses the SASL `mechanism`, such as SCRAM-SHA-512.
+tls_cert and tls_key are the PEM files of a client certificate.
 """
-import functools, json, os, sys, time
+import functools, json, os, ssl, sys, time
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 URL = urlsplit(os.environ["KTCW_URL"])
-DEFAULTS = {"acks": "all", "replicas": "-1", "mechanism": "PLAIN", "tls": "false"}
+DEFAULTS = {"acks": "all", "replicas": "-1", "mechanism": "PLAIN", "tls": "false", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
@@ -21,6 +22,12 @@ TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TOPIC = "ktcw-values"
 refusals = []
 last_arrival = float("-inf")
+# The driver would notice a wrong file only when it connects, and not name the parameter.
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 
 
 def note_refusal(error):
@@ -29,7 +36,7 @@ def note_refusal(error):
         refusals.append(error)
 
 
-PROTOCOL = "ssl" if json.loads(OPTIONS["tls"]) else "plaintext"
+PROTOCOL = "ssl" if json.loads(OPTIONS["tls"]) or OPTIONS["tls_cert"] else "plaintext"
 SETTINGS = {
     "bootstrap.servers": URL.netloc.rpartition("@")[2],
     "security.protocol": f"sasl_{PROTOCOL}" if URL.username else PROTOCOL,
@@ -40,6 +47,8 @@ SETTINGS = {
 }
 if URL.username:
     SETTINGS |= {"sasl.mechanism": OPTIONS["mechanism"], "sasl.username": unquote(URL.username), "sasl.password": unquote(URL.password)}
+if OPTIONS["tls_cert"]:
+    SETTINGS |= {"ssl.certificate.location": OPTIONS["tls_cert"], "ssl.key.location": OPTIONS["tls_key"] or OPTIONS["tls_cert"]}
 
 
 @functools.cache

@@ -3,17 +3,41 @@
 # ///
 """Inserts each value as a document in MongoDB. The driver's retries stay on, because they store a write only once.
 
-mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE]. The driver gets all parameters, such as w, journal, replicaSet and tls=true.
+mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE]. tls_cert and tls_key are the PEM files of a client certificate.
+The driver gets all other parameters, such as w, journal, replicaSet and tls=true.
 """
-import contextlib, json, os, signal, sys, time, warnings
+import contextlib, json, os, signal, ssl, sys, time, warnings
+from pathlib import Path
+from urllib.parse import parse_qsl
 
 import pymongo
 
-URL = os.environ["KTCW_URL"]
+ADDRESS, _, QUERY = os.environ["KTCW_URL"].partition("?")
+DEFAULTS = {"tls_cert": "", "tls_key": ""}
+OPTIONS = DEFAULTS | dict(parse_qsl(QUERY))
+DRIVER_QUERY = "&".join(pair for pair in QUERY.split("&") if pair.partition("=")[0] not in DEFAULTS)
+URL = ADDRESS + (f"?{DRIVER_QUERY}" if DRIVER_QUERY else "")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TLS = {"tlsInsecure": True} if any(sign in URL.lower() for sign in ["tls=true", "ssl=true"]) else {}
 last_arrival = float("-inf")
+# The driver would notice a wrong file only when it connects, and not name the parameter.
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
+
+
+def join_in_memory(*paths):
+    """The driver needs a certificate and its key in one file. A file on disk would outlive a client that is killed."""
+    descriptor = os.memfd_create("certificate")
+    os.write(descriptor, b"\n".join(Path(path).read_bytes() for path in paths if path))
+    return f"/proc/self/fd/{descriptor}"
+
+
+if OPTIONS["tls_cert"]:
+    TLS = {"tls": True, "tlsInsecure": True, "tlsCertificateKeyFile": join_in_memory(OPTIONS["tls_cert"], OPTIONS["tls_key"])}
 
 
 def open_collection():

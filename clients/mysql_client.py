@@ -3,7 +3,7 @@
 # ///
 """Inserts each value into a table in MySQL or MariaDB. The value has no unique key, which would hide duplicates.
 
-mysql://USER[:PASSWORD]@HOST[:PORT]/DATABASE, with tls=true for TLS.
+mysql://USER[:PASSWORD]@HOST[:PORT]/DATABASE, with tls=true for TLS. tls_cert and tls_key are the PEM files of a client certificate.
 """
 import contextlib, functools, json, os, signal, ssl, sys, time
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
@@ -12,22 +12,28 @@ import pymysql
 from pymysql.constants.ER import NO_SUCH_TABLE
 
 URL = urlsplit(os.environ["KTCW_URL"])
-DEFAULTS = {"tls": "false"}
+DEFAULTS = {"tls": "false", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BATCH = 1000  # values
+USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 last_arrival = float("-inf")
 
 
 def connect(read_timeout=TIMEOUT):
     return pymysql.connect(
         host=URL.hostname, port=URL.port or 3306, database=unquote(URL.path[1:]),
-        **({"ssl": TLS} if json.loads(OPTIONS["tls"]) else {"ssl_disabled": True}),
+        **({"ssl": TLS} if USES_TLS else {"ssl_disabled": True}),
         user=unquote(URL.username or "root"), password=unquote_to_bytes(URL.password or ""),
         # By default, PyMySQL commits nothing, and waits for ever.
         autocommit=True, connect_timeout=TIMEOUT, read_timeout=read_timeout, write_timeout=TIMEOUT,

@@ -4,6 +4,7 @@
 """Publishes each value to a stream of NATS JetStream, which keeps it in files.
 
 nats://[USER:PASSWORD@]HOST[:PORT] or nats://TOKEN@HOST[:PORT], with tls=true for TLS.
+tls_cert and tls_key are the PEM files of a client certificate.
 """
 import asyncio, contextlib, itertools, json, os, ssl, sys, time
 from functools import partial
@@ -13,14 +14,20 @@ import nats
 from nats.js.errors import NotFoundError
 
 URL = urlsplit(os.environ["KTCW_URL"])
-DEFAULTS = {"replicas": "1", "tls": "false"}
+DEFAULTS = {"replicas": "1", "tls": "false", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 STREAM, SUBJECT = "ktcw", "ktcw.values"
 NO_SUCH_MESSAGE, NO_SUCH_STREAM = 10037, 10059
 USER = unquote(URL.username or "") or None
@@ -35,7 +42,7 @@ async def ignore(_error):
 
 async def connect():
     return await nats.connect(
-        f"nats://{URL.hostname}:{URL.port or 4222}", tls=TLS if json.loads(OPTIONS["tls"]) else None,
+        f"nats://{URL.hostname}:{URL.port or 4222}", tls=TLS if USES_TLS else None,
         allow_reconnect=False, connect_timeout=TIMEOUT, error_cb=ignore, **LOGIN,
     )
 

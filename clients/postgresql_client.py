@@ -4,9 +4,10 @@
 """Inserts each value into a table in PostgreSQL. The value has no unique key, which would hide duplicates.
 
 postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE. Parameters that DEFAULTS lacks go to libpq, such as sslmode=require for TLS.
+tls_cert and tls_key are the PEM files of a client certificate.
 Like a connection pool, the client keeps its connection until that fails, so it stays with an isolated primary.
 """
-import contextlib, functools, json, os, signal, sys, time
+import contextlib, functools, json, os, signal, ssl, sys, time
 from urllib.parse import parse_qsl, urlsplit
 
 import psycopg
@@ -14,10 +15,19 @@ from psycopg.sql import quote
 
 URL = urlsplit(os.environ["KTCW_URL"])
 # `standbys` lists further hosts to read from, such as db-0,db-1:5432. Those that are not standbys at that moment are left out.
-DEFAULTS = {"synchronous_commit": "default", "standbys": ""}
+DEFAULTS = {"synchronous_commit": "default", "standbys": "", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 # From a database in the encoding SQL_ASCII, psycopg would return text as bytes.
 LIBPQ = {"client_encoding": "utf8"} | {name: value for name, value in OPTIONS.items() if name not in DEFAULTS}
+# libpq would connect without a certificate whose file is missing.
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
+    LIBPQ |= {"sslcert": OPTIONS["tls_cert"], "sslkey": OPTIONS["tls_key"] or OPTIONS["tls_cert"]}
+    if not LIBPQ.get("sslmode", "").startswith("verify-"):
+        LIBPQ["sslmode"] = "require"
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 # The level lasts for one transaction, because a pooler shares its sessions among clients. NULL stands for the server's level.

@@ -4,6 +4,7 @@
 """Publishes each value as a persistent message to a durable queue of RabbitMQ. A read consumes nothing.
 
 amqp://USER:PASSWORD@HOST[:PORT][/VHOST], or amqps:// for TLS. queue_type is classic or quorum.
+tls_cert and tls_key are the PEM files of a client certificate. Without a USER, the certificate is the login.
 """
 import asyncio, contextlib, json, logging, os, ssl, sys, time
 from urllib.parse import parse_qsl, urlsplit
@@ -11,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 import aio_pika
 
 URL = urlsplit(os.environ["KTCW_URL"])
-DEFAULTS = {"queue_type": "classic"}
+DEFAULTS = {"queue_type": "classic", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
@@ -19,6 +20,14 @@ DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    if URL.scheme != "amqps":
+        sys.exit("tls_cert and tls_key need TLS: write amqps:// instead of amqp://")
+    try:
+        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
+MECHANISM = "external" if OPTIONS["tls_cert"] and not URL.username else "plain"
 QUEUE = "ktcw.values"
 # By default, a quorum queue drops a message after 20 deliveries, and each read is one.
 ARGUMENTS = {
@@ -35,7 +44,7 @@ logging.disable()
 
 async def connect():
     # The server's clock may run slower than ours, so its heartbeats would seem late.
-    return await aio_pika.connect(URL._replace(query="heartbeat=0").geturl(), ssl_context=TLS)
+    return await aio_pika.connect(URL._replace(query=f"heartbeat=0&auth={MECHANISM}").geturl(), ssl_context=TLS)
 
 
 async def close(connection):

@@ -4,16 +4,19 @@
 """Appends each value to a list in Redis or Valkey. Unlike a set, a list also shows duplicates.
 
 redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. In a Redis Cluster, HOST is any node.
-redis+sentinel://[USER:PASSWORD@]HOST[:PORT]/MASTER asks a Sentinel for the primary.
+redis+sentinel://[USER:PASSWORD@]HOST[:PORT]/MASTER asks a Sentinel for the primary. If that has a login of its own, add
+sentinel_password and perhaps sentinel_username. tls_cert and tls_key are the PEM files of a client certificate.
 """
-import contextlib, functools, json, os, signal, sys, time
+import contextlib, functools, json, os, signal, ssl, sys, time
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
 
 import redis
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"wait": "0", "waitaof_local": "0", "waitaof_replicas": "0"}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
+DEFAULTS |= {"sentinel_username": "", "sentinel_password": "", "tls_cert": "", "tls_key": ""}
+# A password may have bytes that are not UTF-8.
+OPTIONS = DEFAULTS | dict(parse_qsl(URL.query, errors="surrogateescape"))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
@@ -21,6 +24,18 @@ TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 KEY = "ktcw:values"
 BATCH = 1000  # values
 LOGIN = {"username": unquote(URL.username or ""), "password": unquote_to_bytes(URL.password or "")}
+SENTINEL_LOGIN = {name: OPTIONS[f"sentinel_{name}"].encode(errors="surrogateescape") for name in ["username", "password"]}
+USES_SENTINEL = URL.scheme.endswith("+sentinel")
+if any(SENTINEL_LOGIN.values()) and not USES_SENTINEL:
+    sys.exit(f"sentinel_username and sentinel_password need a Sentinel: write {URL.scheme}+sentinel://HOST/MASTER")
+USES_TLS = URL.scheme.startswith(("rediss", "valkeys"))
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    if not USES_TLS:
+        sys.exit(f"tls_cert and tls_key need TLS: write {'rediss+sentinel' if USES_SENTINEL else 'rediss'}:// instead of {URL.scheme}://")
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 REPLICAS, ON_DISK = int(OPTIONS["wait"]), [int(OPTIONS["waitaof_local"]), int(OPTIONS["waitaof_replicas"])]
 ACKNOWLEDGED = "RPUSH has returned" + "".join([
     f", and WAIT has counted {REPLICAS} of the replicas" if REPLICAS else "",
@@ -34,7 +49,8 @@ def open_connection(host, port, **settings):
     settings.update(host=host, port=int(port), socket_timeout=TIMEOUT, socket_connect_timeout=TIMEOUT, protocol=2)
     # Otherwise the driver sends CLIENT SETINFO, at which twemproxy closes the connection.
     settings.update(driver_info=None)
-    if URL.scheme.startswith(("rediss", "valkeys")):
+    if USES_TLS:
+        settings.update(ssl_certfile=OPTIONS["tls_cert"] or None, ssl_keyfile=OPTIONS["tls_key"] or None)
         return redis.SSLConnection(ssl_cert_reqs="none", ssl_check_hostname=False, **settings)
     return redis.Connection(**settings)
 
@@ -51,19 +67,25 @@ def call_once(connection, *command):
         connection.disconnect()
 
 
+def call_sentinel(*command):
+    """Unless the URL has a login for the Sentinel, this tries none, and then that of the primary."""
+    for login in [SENTINEL_LOGIN] if any(SENTINEL_LOGIN.values()) else [{}, LOGIN]:
+        try:
+            return call_once(open_connection(URL.hostname, URL.port or 26379, **login), *command)
+        except redis.AuthenticationError as error:
+            refusal = error
+    raise redis.AuthenticationError(f"the Sentinel has refused the login, which sentinel_password and sentinel_username set: {refusal}")
+
+
 def ask_sentinel():
-    sentinel, query = (URL.hostname, URL.port or 26379), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", URL.path[1:])
-    try:
-        address = call_once(open_connection(*sentinel), *query)
-    except redis.AuthenticationError:
-        address = call_once(open_connection(*sentinel, **LOGIN), *query)
+    address = call_sentinel("SENTINEL", "GET-MASTER-ADDR-BY-NAME", URL.path[1:])
     if not address:
         raise LookupError(f"the Sentinel knows no master with the name {URL.path[1:]!r}")
     return address[0].decode(), address[1]
 
 
 def connect():
-    if URL.scheme.endswith("+sentinel"):
+    if USES_SENTINEL:
         return open_connection(*ask_sentinel(), **LOGIN)
     connection = open_connection(URL.hostname, URL.port or 6379, db=int(URL.path[1:] or 0), **LOGIN)
     try:

@@ -3,9 +3,9 @@
 # ///
 """Stores each value as an object below ktcw/ in a bucket of a server that speaks S3.
 
-s3://ACCESS_KEY:SECRET_KEY@HOST[:PORT]/BUCKET, with tls=true for TLS.
+s3://ACCESS_KEY:SECRET_KEY@HOST[:PORT]/BUCKET, with tls=true for TLS. tls_cert and tls_key are the PEM files of a client certificate.
 """
-import contextlib, functools, json, os, signal, sys, time, warnings
+import contextlib, functools, json, os, signal, ssl, sys, time, warnings
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -14,13 +14,21 @@ from botocore import UNSIGNED
 from botocore.config import Config
 
 URL = urlsplit(os.environ["KTCW_URL"])
-DEFAULTS = {"region": "us-east-1", "tls": "false"}
+DEFAULTS = {"region": "us-east-1", "tls": "false", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BUCKET, PREFIX = URL.path.strip("/"), "ktcw/"
+USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
+CERTIFICATE = (OPTIONS["tls_cert"], OPTIONS["tls_key"] or None) if OPTIONS["tls_cert"] else None
+# The driver would notice a wrong file only when it connects, and not name the parameter.
+if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
+    except OSError as error:
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
 last_arrival = float("-inf")
 
 warnings.filterwarnings("ignore", "Unverified HTTPS request")
@@ -29,9 +37,10 @@ warnings.filterwarnings("ignore", "Unverified HTTPS request")
 def connect(read_timeout):
     return boto3.client(
         "s3", OPTIONS["region"], verify=False,
-        endpoint_url=f"{'https' if json.loads(OPTIONS['tls']) else 'http'}://{URL.netloc.rpartition('@')[2]}",
+        endpoint_url=f"{'https' if USES_TLS else 'http'}://{URL.netloc.rpartition('@')[2]}",
         aws_access_key_id=unquote(URL.username or ""), aws_secret_access_key=unquote(URL.password or ""),
         config=Config(
+            client_cert=CERTIFICATE,
             # By default, boto3 resends a request in silence.
             retries={"total_max_attempts": 1}, connect_timeout=TIMEOUT, read_timeout=read_timeout,
             # Without a login in the URL, your own credentials for AWS must not go to this server.

@@ -54,6 +54,16 @@ def certificate(directory):
     return paths
 
 
+def client_certificate(directory):
+    """The paths of a new authority's certificate, of a certificate that it has signed for the user `app`, and of that one's key."""
+    request = "openssl req -x509 -newkey rsa:2048 -nodes -days 1".split()
+    authority = "-subj /CN=authority -out authority.crt -keyout authority.key"
+    client = "-subj /CN=app -out client.crt -keyout client.key -CA authority.crt -CAkey authority.key -addext basicConstraints=CA:FALSE"
+    for options in [authority, client]:
+        subprocess.run(request + options.split(), cwd=directory, check=True, capture_output=True)
+    return [directory / name for name in ["authority.crt", "client.crt", "client.key"]]
+
+
 class Client:
     """One of the scripts in clients/, started as ktcw-vm starts it."""
 

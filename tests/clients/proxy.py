@@ -1,10 +1,28 @@
-"""A TCP proxy on the loopback interface that loses, delays, slows down or cuts off answers."""
-import contextlib, math, re, socket, struct, threading, time
+"""A TCP proxy on the loopback interface that loses, delays, slows down or cuts off answers, and one that ends TLS."""
+import asyncio, contextlib, math, re, socket, struct, threading, time
 
 
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return listener.getsockname()[1]
+
+
+def tls_gateway(server_port, context):
+    """Returns a port that accepts TLS with this context, and passes the plain text on, as an Ingress does."""
+
+    async def copy(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+
+    async def serve(from_client, to_client):
+        from_server, to_server = await asyncio.open_connection("127.0.0.1", server_port)
+        await asyncio.gather(copy(from_client, to_server), copy(from_server, to_client))
+
+    loop = asyncio.new_event_loop()
+    listener = loop.run_until_complete(asyncio.start_server(serve, "127.0.0.1", 0, ssl=context))
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    return listener.sockets[0].getsockname()[1]
 
 
 class Proxy:

@@ -1,4 +1,7 @@
-"""Each function runs a real server with a login, behind a proxy, and yields a `Server`."""
+"""Each function runs a real server with a login, behind a proxy, and yields a `Server`.
+
+With an `authority`, which is the path of its certificate, the server accepts TLS only from clients with a certificate that it has signed.
+"""
 import asyncio, contextlib, dataclasses, http.server, json, os, shutil, ssl, subprocess, threading
 from base64 import b64encode
 from typing import Callable
@@ -8,7 +11,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from harness import LOGIN, PASSWORD, SERVERS, certificate, eventually, process
-from proxy import Proxy, free_port
+from proxy import Proxy, free_port, tls_gateway
 
 POSTGRESQL = SERVERS / "postgresql/bin"
 # PostgreSQL and PgBouncer refuse to run as root, so they get a user namespace in which they are someone else.
@@ -28,6 +31,8 @@ class Server:
     admin: object = None
     # Stores a list of values at once, where the client would need too long for several batches.
     fill: Callable = None
+    # The path and query of each request to the web server.
+    paths: list = None
 
 
 def ports():
@@ -36,14 +41,24 @@ def ports():
     return port, free_port(), Proxy(port)
 
 
+def server_context(cert, key, authority):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cert, key)
+    if authority:
+        context.load_verify_locations(authority)
+        context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
 def valkey_process(directory, port, *options):
     command = [SERVERS / "valkey-server/bin/valkey-server", *options, "--port", port, "--bind", "127.0.0.1", "--save", ""]
     return process(command, port, directory)
 
 
-def valkey(directory):
+def valkey(directory, authority=None):
     (port, tls_port, proxy), (cert, key) = ports(), certificate(directory)
-    tls = ["--tls-port", tls_port, "--tls-cert-file", cert, "--tls-key-file", key, "--tls-auth-clients", "no"]
+    tls = ["--tls-port", tls_port, "--tls-cert-file", cert, "--tls-key-file", key]
+    tls += ["--tls-ca-cert-file", authority] if authority else ["--tls-auth-clients", "no"]
     with valkey_process(directory, port, "--appendonly", "yes", *tls):
         admin = redis.Redis(port=port)
         admin.acl_setuser("app", enabled=True, passwords=[f"+{PASSWORD}"], categories=["+@all", "-@admin"], keys=["ktcw:*"])
@@ -51,12 +66,16 @@ def valkey(directory):
         yield Server("redis", *urls, proxy, admin.flushall, fill=lambda values: redis.Redis(port=port, db=2).rpush("ktcw:values", *values))
 
 
-def postgresql(directory):
+def postgresql(directory, authority=None):
     port, _, proxy = ports()
     initdb = [POSTGRESQL / "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--auth-host=scram-sha-256", directory / "data"]
     subprocess.run(UNPRIVILEGED + initdb, check=True, capture_output=True)
     certificate(directory / "data")
-    with process([*UNPRIVILEGED, POSTGRESQL / "postgres", "-D", "data", "-p", port, "-k", directory, "-c", "ssl=on"], port, directory):
+    tls = ["-c", "ssl=on"]
+    if authority:
+        tls += ["-c", f"ssl_ca_file={authority}"]
+        (directory / "data/pg_hba.conf").write_text("local all all trust\nhostssl all all all scram-sha-256 clientcert=verify-full\n")
+    with process([*UNPRIVILEGED, POSTGRESQL / "postgres", "-D", "data", "-p", port, "-k", directory, *tls], port, directory):
         admin = eventually(lambda: psycopg.connect(host=str(directory), port=port, user="postgres", autocommit=True))
         admin.execute(psycopg.sql.SQL("CREATE USER app PASSWORD {}; GRANT CREATE ON SCHEMA public TO app").format(PASSWORD))
         url = f"postgresql://{LOGIN}@127.0.0.1:{proxy.port}/postgres?sslmode="
@@ -93,14 +112,15 @@ def pgbouncer(directory, server_port, user, password, server_host="127.0.0.1"):
         yield port
 
 
-def mysql_family(directory, program, initialize):
+def mysql_family(directory, authority, program, initialize):
     (port, _, proxy), (cert, key) = ports(), certificate(directory)
     options = ["--no-defaults", f"--datadir={directory}/data", *(["--user=root"] if os.geteuid() == 0 else [])]
     subprocess.run([initialize[0], *options, *initialize[1:]], check=True, capture_output=True)
     options += [f"--port={port}", "--bind-address=127.0.0.1", f"--socket={directory}/socket", f"--pid-file={directory}/pid", "--loose-mysqlx=0"]
+    options += [f"--ssl-ca={authority}"] if authority else []
     with process([program, *options, f"--ssl-cert={cert}", f"--ssl-key={key}", "--skip-name-resolve"], port, directory):
         admin = eventually(lambda: pymysql.connect(unix_socket=f"{directory}/socket", user="root", autocommit=True)).cursor()
-        admin.execute("CREATE USER app IDENTIFIED BY %s", [PASSWORD])
+        admin.execute(f"CREATE USER app IDENTIFIED BY %s REQUIRE {'X509' if authority else 'NONE'}", [PASSWORD])
         for sql in ["CREATE DATABASE app", "GRANT CREATE, INSERT, SELECT ON app.* TO app"]:
             admin.execute(sql)
         url = f"mysql://{LOGIN}@127.0.0.1:{proxy.port}/app"
@@ -108,20 +128,21 @@ def mysql_family(directory, program, initialize):
         yield Server("mysql", url, url + "?tls=true", proxy, lambda: admin.execute("DROP TABLE IF EXISTS app.ktcw_values"), admin, fill)
 
 
-def mariadb(directory):
+def mariadb(directory, authority=None):
     initialize = ["mariadb-install-db", "--skip-test-db", "--cross-bootstrap", "--auth-root-authentication-method=normal"]
-    yield from mysql_family(directory, shutil.which("mariadbd", path="/usr/sbin:/usr/bin"), initialize)
+    yield from mysql_family(directory, authority, shutil.which("mariadbd", path="/usr/sbin:/usr/bin"), initialize)
 
 
-def mysql(directory):
+def mysql(directory, authority=None):
     program = SERVERS / "mysql-server/bin/mysqld"
-    yield from mysql_family(directory, program, [program, "--initialize-insecure"])
+    yield from mysql_family(directory, authority, program, [program, "--initialize-insecure"])
 
 
-def mongodb(directory):
+def mongodb(directory, authority=None):
     (port, _, proxy), (cert, key) = ports(), certificate(directory)
     (directory / "both.pem").write_text(cert.read_text() + key.read_text())
-    tls = ["--tlsMode=allowTLS", "--tlsCertificateKeyFile=both.pem", f"--tlsCAFile={cert}", "--tlsAllowConnectionsWithoutCertificates"]
+    tls = ["--tlsMode=allowTLS", "--tlsCertificateKeyFile=both.pem"]
+    tls += [f"--tlsCAFile={authority}"] if authority else [f"--tlsCAFile={cert}", "--tlsAllowConnectionsWithoutCertificates"]
     # The driver retries writes only in a replica set.
     with process([SERVERS / "mongodb/bin/mongod", "--port", port, "--dbpath=.", "--replSet=rs", "--nounixsocket", *tls], port, directory):
         admin = pymongo.MongoClient(port=port, directConnection=True)
@@ -132,10 +153,12 @@ def mongodb(directory):
         yield Server("mongodb", url, url + "&tls=true", proxy, admin.app.ktcw_values.drop, fill=fill)
 
 
-def jetstream(directory):
+def jetstream(directory, authority=None):
     (port, _, proxy), (cert, key) = ports(), certificate(directory)
     config = {"listen": f"127.0.0.1:{port}", "jetstream": {"store_dir": "."}, "authorization": {"user": "app", "password": PASSWORD}}
     config |= {"tls": {"cert_file": str(cert), "key_file": str(key)}, "allow_non_tls": True}
+    if authority:
+        config["tls"] |= {"ca_file": str(authority), "verify": True}
     (directory / "config").write_text(json.dumps(config, ensure_ascii=False))
 
     async def wipe():
@@ -148,9 +171,14 @@ def jetstream(directory):
         yield Server("nats", url, url + "?tls=true", proxy, lambda: asyncio.run(wipe()))
 
 
-def rabbitmq(directory):
+def rabbitmq(directory, authority=None):
     (port, tls_port, proxy), (cert, key), home = ports(), certificate(directory), SERVERS / "rabbitmq-server"
-    config = f"listeners.tcp.1 = 127.0.0.1:{port}\nlisteners.ssl.1 = 127.0.0.1:{tls_port}\nssl_options.verify = verify_none\n"
+    config = f"listeners.tcp.1 = 127.0.0.1:{port}\nlisteners.ssl.1 = 127.0.0.1:{tls_port}\n"
+    config += f"ssl_options.verify = {'verify_peer' if authority else 'verify_none'}\n"
+    if authority:
+        config += f"ssl_options.cacertfile = {authority}\nssl_options.fail_if_no_peer_cert = true\n"
+        config += "auth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = EXTERNAL\nssl_cert_login_from = common_name\n"
+        (directory / "plugins").write_text("[rabbitmq_auth_mechanism_ssl].")
     # The configuration file would not keep all characters of the password.
     user = {"name": "app", "password": PASSWORD, "tags": []}
     permission = {"user": "app", "vhost": "/", **dict.fromkeys(["configure", "write", "read"], ".*")}
@@ -183,7 +211,7 @@ def rabbitmq(directory):
             yield Server("rabbitmq", *urls, proxy, lambda: asyncio.run(wipe()), fill=lambda values: asyncio.run(fill(values)))
 
 
-def kafka(directory):
+def kafka(directory, authority=None):
     (port, tls_port, proxy), (cert, key), controller, internal = ports(), certificate(directory), free_port(), free_port()
     (directory / "both.pem").write_text(key.read_text() + cert.read_text())
     listeners = lambda plain: f"SASL_PLAINTEXT://127.0.0.1:{plain},SASL_SSL://127.0.0.1:{tls_port},PLAINTEXT://127.0.0.1:{internal}"
@@ -196,6 +224,8 @@ def kafka(directory):
         "sasl.enabled.mechanisms": "PLAIN", "ssl.keystore.type": "PEM", "ssl.keystore.location": "both.pem",
         **{f"listener.name.{name}.plain.sasl.jaas.config": login for name in ["sasl_plaintext", "sasl_ssl"]},
     }
+    if authority:
+        config |= {"listener.name.sasl_ssl.ssl.client.auth": "required", "ssl.truststore.type": "PEM", "ssl.truststore.location": authority}
     (directory / "config").write_text("".join(f"{name}={value}\n" for name, value in config.items()))
     java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp", f"{SERVERS}/kafka/*"]
     storage = ["kafka.tools.StorageTool", "format", "--config", "config", "--cluster-id", "A" * 21 + "g"]
@@ -218,8 +248,10 @@ def kafka(directory):
         yield Server("kafka", *urls, proxy, wipe, fill=fill)
 
 
-def minio(directory):
+def minio(directory, authority=None):
     (port, tls_port, proxy), (cert, key) = ports(), certificate(directory)
+    # MinIO cannot demand a certificate, so a gateway in front of it does.
+    gateway_port = authority and tls_gateway(port, server_context(cert, key, authority))
     (directory / "certs").mkdir()
     cert.rename(directory / "certs/public.crt"), key.rename(directory / "certs/private.key")
     environment = {"MINIO_ROOT_USER": "app", "MINIO_ROOT_PASSWORD": PASSWORD, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "HOME": str(directory)}
@@ -237,16 +269,18 @@ def minio(directory):
 
     with start(port, "plain"), start(tls_port, "--certs-dir=certs", "encrypted"):
         eventually(bucket.meta.client.list_buckets)
-        urls = [f"s3://{LOGIN}@127.0.0.1:{proxy.port}/drill", f"s3://{LOGIN}@127.0.0.1:{tls_port}/drill?tls=true"]
+        urls = [f"s3://{LOGIN}@127.0.0.1:{proxy.port}/drill", f"s3://{LOGIN}@127.0.0.1:{gateway_port or tls_port}/drill?tls=true"]
         yield Server("s3", *urls, proxy, wipe, bucket)
 
 
-def web(directory):
+def web(directory, authority=None):
     """The API that the skeleton for HTTP expects."""
     (port, tls_port, proxy), values = ports(), []
+    paths = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
+            paths.append(self.path)
             body = self.rfile.read(int(self.headers["Content-Length"] or 0))
             if self.headers["Authorization"] != "Basic " + b64encode(f"app:{PASSWORD}".encode()).decode():
                 return self.send_error(401)
@@ -258,13 +292,11 @@ def web(directory):
         do_GET = do_POST
 
     plain, encrypted = (http.server.ThreadingHTTPServer(("127.0.0.1", it), Handler) for it in [port, tls_port])
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(*certificate(directory))
-    encrypted.socket = context.wrap_socket(encrypted.socket, server_side=True)
+    encrypted.socket = server_context(*certificate(directory), authority).wrap_socket(encrypted.socket, server_side=True)
     for server in [plain, encrypted]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
     urls = [f"http://{LOGIN}@127.0.0.1:{proxy.port}/values", f"https://{LOGIN}@127.0.0.1:{tls_port}/values"]
-    yield Server("http", *urls, proxy, values.clear, fill=values.extend)
+    yield Server("http", *urls, proxy, values.clear, fill=values.extend, paths=paths)
 
 
 ALL = [valkey, postgresql, mariadb, mysql, mongodb, jetstream, rabbitmq, kafka, minio, web]

@@ -45,7 +45,7 @@ const REDIS: KnownClient = KnownClient {
     script: script!("redis"),
     port: 6379,
     parameters: &[("wait", "0"), ("waitaof_local", "0"), ("waitaof_replicas", "0")],
-    other_parameters: Some(&[]),
+    other_parameters: Some(&["sentinel_username", "sentinel_password", "tls_cert", "tls_key"]),
     ..HTTP
 };
 
@@ -54,7 +54,7 @@ const RABBITMQ: KnownClient = KnownClient {
     script: script!("rabbitmq"),
     port: 5672,
     parameters: &[("queue_type", "classic")],
-    other_parameters: Some(&[]),
+    other_parameters: Some(&["tls_cert", "tls_key"]),
     settle_s: 30,
     ..HTTP
 };
@@ -71,7 +71,7 @@ pub(super) const ALL: [KnownClient; 12] = [
         schemes: &["mysql", "mariadb"],
         script: script!("mysql"),
         port: 3306,
-        other_parameters: Some(&["tls"]),
+        other_parameters: Some(&["tls", "tls_cert", "tls_key"]),
         path: Some("DATABASE"),
         ..HTTP
     },
@@ -94,7 +94,7 @@ pub(super) const ALL: [KnownClient; 12] = [
         script: script!("nats"),
         port: 4222,
         parameters: &[("replicas", "1")],
-        other_parameters: Some(&["tls"]),
+        other_parameters: Some(&["tls", "tls_cert", "tls_key"]),
         settle_s: 30,
         ..HTTP
     },
@@ -105,14 +105,14 @@ pub(super) const ALL: [KnownClient; 12] = [
         script: script!("kafka"),
         port: 9092,
         parameters: &[("acks", "all"), ("replicas", "-1")],
-        other_parameters: Some(&["mechanism", "tls"]),
+        other_parameters: Some(&["mechanism", "tls", "tls_cert", "tls_key"]),
         settle_s: 30,
         ..HTTP
     },
     KnownClient {
         schemes: &["s3"],
         script: script!("s3"),
-        other_parameters: Some(&["region", "tls"]),
+        other_parameters: Some(&["region", "tls", "tls_cert", "tls_key"]),
         path: Some("BUCKET"),
         settle_s: 60,
         ..HTTP
@@ -129,7 +129,7 @@ mod tests {
     fn the_defaults_are_those_of_the_scripts() {
         // MongoDB's driver has its own, and gets every parameter.
         for client in ALL.iter().filter(|client| client.schemes != ["mongodb"]) {
-            let defaults = client.script.lines().find(|line| line.starts_with("DEFAULTS = ")).unwrap_or_default();
+            let defaults: String = client.script.lines().filter(|line| line.starts_with("DEFAULTS ")).collect();
             if let Some(others) = client.other_parameters {
                 assert_eq!(defaults.matches(": ").count(), client.parameters.len() + others.len(), "{defaults}");
                 assert!(others.iter().all(|name| defaults.contains(name)), "{defaults}");
