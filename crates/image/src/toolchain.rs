@@ -5,6 +5,9 @@ use super::command::Tool;
 use super::inputs::SOURCES;
 use std::collections::BTreeMap;
 
+/// These set the number of a version apart from other words, as in `go1.26.2-X:nodwarf5` and `go1.26.2 (Red Hat 1.26.2-1.el9)`.
+const SEPARATORS: [char; 3] = [' ', '-', '+'];
+
 /// The Go version that compiles the modules, such as `go1.26.8`: the installed one or, if a module requires a newer one, that
 /// one. Go downloads it when needed.
 ///
@@ -16,10 +19,11 @@ pub(crate) fn version() -> Result<String, String> {
     if installed.is_empty() { Err("printed no version".to_owned()) } else { Ok(select(&installed, &required_version())) }
 }
 
-/// The value of `GOTOOLCHAIN` that makes Go use exactly this version. Only releases can be selected by name; for any other
-/// version the installed toolchain is used.
+/// The value of `GOTOOLCHAIN` that makes Go use exactly this version. Only the Go project's own releases and their candidates can be
+/// selected by name. A development version, or the build of a distribution, must be the installed toolchain.
 pub(crate) fn gotoolchain(version: &str) -> &str {
-    if parse_release(version).is_some() { version } else { "local" }
+    let is_published = Number::parse(version).is_some() && !version.contains(SEPARATORS);
+    if is_published { version } else { "local" }
 }
 
 /// Parses the output of `go version -m`: the path and version of each module that is linked into a program, after replacements.
@@ -38,22 +42,34 @@ pub(crate) fn linked_modules(output: &str) -> Option<BTreeMap<String, String>> {
 fn required_version() -> String {
     let lines = SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")).flat_map(|source| source.text.lines());
     let required = lines.filter_map(|line| line.strip_prefix("go "));
-    required.max_by_key(|version| parse_release(version)).unwrap_or_default().trim().to_owned()
+    required.max_by_key(|version| Number::parse(version)).unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the installed version unless both are releases and it is too old.
+/// Returns the installed version, unless its number shows that it is too old.
 fn select(installed: &str, required: &str) -> String {
-    match (parse_release(installed), parse_release(required)) {
+    match (Number::parse(installed), Number::parse(required)) {
         (Some(have), Some(want)) if have < want => format!("go{required}"),
         _ => installed.to_owned(),
     }
 }
 
-/// The numbers of a release; `None` for release candidates and development versions.
-fn parse_release(version: &str) -> Option<[u32; 3]> {
-    let mut parts = version.strip_prefix("go").unwrap_or(version).trim().split('.').map(|part| part.parse().ok());
-    let numbers = [parts.next()??, parts.next()??, parts.next().unwrap_or(Some(0))?];
-    parts.next().is_none().then_some(numbers)
+/// The number of a Go version. An older one compares as less.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Number {
+    major: u32,
+    minor: u32,
+    /// It is `None` for the candidates and development versions that precede the first release, such as `go1.26rc1`.
+    patch: Option<u32>,
+}
+
+impl Number {
+    /// Parses the output of `go env GOVERSION`, or the version in a `go` line. Returns `None` if the text has no number.
+    fn parse(version: &str) -> Option<Number> {
+        let name = version.trim().trim_start_matches("devel ").split(SEPARATORS).next()?;
+        let digits = name.trim_start_matches("go").split(char::is_alphabetic).next()?;
+        let mut parts = digits.split('.').map(|part| part.parse().ok());
+        Some(Number { major: parts.next()??, minor: parts.next()??, patch: parts.next().flatten() })
+    }
 }
 
 #[cfg(test)]
@@ -80,11 +96,30 @@ mod tests {
             ("go1.26.0", "1.26.6", "go1.26.6"),
             ("go1.9.7", "1.26.6", "go1.26.6"),
             ("go1.27", "1.26.6", "go1.27"),
-            ("go1.26rc1", "1.26.6", "go1.26rc1"),
-            ("devel go1.28-5f3a Mon", "1.26.6", "devel go1.28-5f3a Mon"),
         ];
         for (installed, required, expected) in table {
             assert_eq!(select(installed, required), expected, "{installed}");
+        }
+    }
+
+    #[test]
+    fn the_go_of_a_distribution_is_replaced_only_if_it_is_too_old() {
+        for suffix in ["-X:nodwarf5", " X:nodwarf5", " (Red Hat 1.26.2-1.el9)", "-microsoft", "+custom"] {
+            for too_old in ["go1.26.2", "go1.25.11"] {
+                assert_eq!(select(&format!("{too_old}{suffix}"), "1.26.6"), "go1.26.6", "{too_old}{suffix}");
+            }
+            let new_enough = format!("go1.26.6{suffix}");
+            assert_eq!(select(&new_enough, "1.26.6"), new_enough);
+        }
+    }
+
+    #[test]
+    fn a_version_before_a_release_is_older_than_that_release() {
+        for too_old in ["go1.26rc1", "go1.26beta1", "go1.26rc2-X:nodwarf5", "go1.26-devel_5f3a Mon", "devel go1.25-5f3a Mon"] {
+            assert_eq!(select(too_old, "1.26.0"), "go1.26.0", "{too_old}");
+        }
+        for kept in ["go1.27rc1", "go1.27-devel_5f3a Mon", "devel go1.28-5f3a Mon", "devel +5f3a Mon"] {
+            assert_eq!(select(kept, "1.26.0"), kept);
         }
     }
 
@@ -93,16 +128,18 @@ mod tests {
         assert_eq!(gotoolchain("go1.26.8"), "go1.26.8");
         assert_eq!(gotoolchain("devel go1.28-5f3a Mon"), "local");
         assert_eq!(gotoolchain("go1.26.8 X:nodwarf5"), "local");
+        assert_eq!(gotoolchain("go1.26.8-X:nodwarf5"), "local");
+        assert_eq!(gotoolchain("go1.27rc1"), "go1.27rc1");
     }
 
     #[test]
     fn no_module_requires_a_newer_go_than_the_required_version() {
-        let required = parse_release(&required_version()).expect("a version");
+        let required = Number::parse(&required_version()).expect("a version");
         let modules: Vec<_> = SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")).collect();
         assert!(!modules.is_empty());
         for source in modules {
             let line = source.text.lines().find_map(|line| line.strip_prefix("go ")).expect("a go line");
-            assert!(parse_release(line).expect("a version") <= required, "{}", source.path);
+            assert!(Number::parse(line).expect("a version") <= required, "{}", source.path);
             assert!(!source.text.contains("\ntoolchain "), "{} has a toolchain line, which is not supported here", source.path);
         }
     }
