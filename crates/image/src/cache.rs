@@ -147,6 +147,9 @@ pub fn list(cache: &Path) -> Result<Vec<CachedImage>, ImageError> {
 /// The directory in an image's directory where `up` keeps its memory images.
 pub const MEMORY_IMAGES: &str = "memory";
 
+/// The directory in an image's directory that lists the stages that were imported with it. It has an empty directory for each.
+pub(super) const IMPORTED_STAGES: &str = "imported";
+
 /// Loads an image from its directory, and checks the sizes of its files. Returns `None` if the directory does not exist.
 pub(super) fn load(dir: &Path) -> Result<Option<Image>, ImageError> {
     let key = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -1,6 +1,6 @@
 //! Deletes the images and build stages that nothing needs.
 
-use crate::cache::{Cache, DOWNLOADS, MEMORY_IMAGES, current_key, directories, disk_bytes, remove};
+use crate::cache::{Cache, DOWNLOADS, IMPORTED_STAGES, MEMORY_IMAGES, current_key, directories, disk_bytes, remove};
 use crate::inputs::addon_programs::ON_DEMAND;
 use crate::{ImageError, Inputs, addons, release, toolchain};
 use ktcw_model::version::Product;
@@ -26,8 +26,8 @@ pub enum Current {
 }
 
 /// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with [`Current::Keep`], the
-/// image that [`find`](crate::find) returns and the stages that the next build can reuse. Even a kept image loses its memory
-/// images. Does not affect running clusters: their disks are copies in libvirt volumes.
+/// image that [`find`](crate::find) returns, the releases that were imported with it, and the stages that the next build can reuse.
+/// Even a kept image loses its memory images. Does not affect running clusters: their disks are copies in libvirt volumes.
 ///
 /// # Errors
 /// [`ImageError::Busy`] if another process keeps the cache locked; nothing is removed then. [`ImageError::Io`] if the cache cannot be
@@ -63,13 +63,16 @@ pub fn prune(cache: &Path, current: Current, in_use: &[String]) -> Result<Pruned
     Ok(pruned)
 }
 
-/// The keys of the current image, and of the stages that the next build can reuse.
+/// The keys or names of the current image, of the stages that were imported with it, and of those that the next build can reuse.
 fn current_keys(cache: &Path) -> Result<Vec<String>, ImageError> {
     let go = toolchain::version().ok();
     let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
-    let mut current = vec![current_key(cache)?];
+    let image_key = current_key(cache)?;
+    let imported = directories(&cache.join("images").join(&image_key).join(IMPORTED_STAGES))?;
+    let mut current = vec![image_key];
+    current.extend(imported.iter().filter_map(|note| Some(note.file_name()?.to_str()?.to_owned())));
     current.extend(ON_DEMAND.map(addons::key));
-    // Without Go, the releases were imported and cannot be built again.
+    // Without Go, no release can be built again.
     if go.is_none() {
         for product in Product::ALL {
             current.extend(release::built(cache, product).into_iter().flat_map(|version| release::key(product, version)));

@@ -1,13 +1,13 @@
 //! Reads a bundle into a temporary directory of the cache, checks all of it, and only then moves its directories into place.
 
 use super::{BundleError, MANIFEST, Manifest, download, sources_key};
-use crate::cache::{self, Cache, IMAGE_FILE};
+use crate::cache::{self, Cache, IMAGE_FILE, IMPORTED_STAGES};
 use crate::{Image, ImageError, ImageEvent, recipes};
 use flate2::read::GzDecoder;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
@@ -98,19 +98,31 @@ fn install(cache: &Cache, root: &Path, work: &Path) -> Result<Image, ImageError>
     // Rewrite the description, because it must be the newest file, see `modified_since_build`.
     let description = image.dir.join(IMAGE_FILE);
     fs::read(&description).and_then(|text| fs::write(&description, text)).map_err(ImageError::io("writing", &description))?;
-    for stage in cache::directories(&work.join("stages"))? {
-        recipes::link_aliases(&stage)?;
+    let stages = cache::directories(&work.join("stages"))?;
+    for stage in &stages {
+        recipes::link_aliases(stage)?;
         let target = root.join("stages").join(stage.file_name().unwrap_or_default());
         if !cache::is_intact_stage(&target) {
-            cache.move_into_place(&stage, &target)?;
+            cache.move_into_place(stage, &target)?;
         }
     }
     let target = cache.image_dir(&image.key);
     if let Some(existing) = cache::load(&target).ok().flatten().filter(|existing| cache::verify_image(existing).is_ok()) {
+        note_imported(&existing, &stages)?;
         return Ok(existing);
     }
+    note_imported(&image, &stages)?;
     cache.move_into_place(&image.dir, &target)?;
     cache::load(&target)?.ok_or_else(|| damaged("the image was deleted after the import"))
+}
+
+/// Notes that these stages came with the image, so that `prune` keeps them as long as the image is current.
+fn note_imported(image: &Image, stages: &[PathBuf]) -> Result<(), ImageError> {
+    for name in stages.iter().filter_map(|stage| stage.file_name()) {
+        let note = image.dir.join(IMPORTED_STAGES).join(name);
+        fs::create_dir_all(&note).map_err(ImageError::io("creating", &note))?;
+    }
+    Ok(())
 }
 
 /// The only image below `work`. Its description must refer to its own files.

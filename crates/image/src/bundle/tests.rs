@@ -102,6 +102,22 @@ fn an_imported_image_has_its_programs_and_add_ons_but_no_memory_images() {
 }
 
 #[test]
+fn pruning_keeps_the_releases_that_came_with_the_image_but_no_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let [origin, bundle, cache] = ["origin", "image.tar.gz", "cache"].map(|name| dir.path().join(name));
+    let make_release =
+        |root: &Path, key| Cache::open(root, &mut drop).unwrap().make_stage("release-etcd-3.6.1", key, |_| Ok(())).unwrap();
+    export(&origin, &store_image(&origin, "disk"), &[make_release(&origin, "imported")], &bundle, &mut drop).unwrap();
+    // The second import finds the image in the cache, but not its list of stages.
+    for _ in 0..2 {
+        let image = import(&cache, bundle.to_str().unwrap(), None, &mut drop).unwrap();
+        let built_here = make_release(&cache, "built-here");
+        assert_eq!(prune::prune(&cache, prune::Current::Keep, &[]).unwrap().directories, [built_here]);
+        fs::remove_dir_all(image.dir.join(cache::IMPORTED_STAGES)).unwrap();
+    }
+}
+
+#[test]
 fn an_existing_image_is_replaced_only_if_it_is_damaged() {
     let fixture = Fixture::new();
     let disk = store_image(&fixture.cache, "mine").disk;
