@@ -35,6 +35,8 @@ version_at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = 
 # The same settings as `ktcw-vm image build` (crates/image/src/go.rs), to share its compiler cache.
 use_image_go_settings() {
   export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
+  # Some distributions keep their Go from downloading the newer version that a module requires.
+  [ "${GOTOOLCHAIN:-local}" != local ] || export GOTOOLCHAIN=auto
 }
 
 # Whether a VM image was built or imported, of any version.

@@ -97,7 +97,7 @@ toolchains() {
     bad=1
   fi
   want=$(sed -n 's/^go \([0-9.]*\)$/\1/p' "$root"/images/*/go.mod | sort -V | tail -n 1)
-  have=$(cd / && GOTOOLCHAIN=local go env GOVERSION 2>/dev/null | sed 's/^go//; s/[ -].*//') || have=
+  have=$(cd / && GOTOOLCHAIN=local go env GOVERSION 2>/dev/null | sed 's/^devel //; s/^go//; s/[ +-].*//') || have=
   if ! wants image && ! wants test; then
     :
   elif [ -z "$have" ]; then
@@ -110,8 +110,8 @@ toolchains() {
   [ "$bad" -eq 0 ] || die "$EX_HOST" "no packages were installed"
 }
 
-# Whether go can download the required version itself (since 1.21, unless disabled).
-go_switches() { (cd / && GOTOOLCHAIN="go$1+auto" go version >/dev/null 2>&1); }
+# Whether go can download the required version itself. Before 1.21, it ignores the request, and reports its own version.
+go_switches() { [ "$(cd / && GOTOOLCHAIN="go$1" go env GOVERSION 2>/dev/null)" = "go$1" ]; }
 
 # Without KVM, Linux 6.12 crashes on older versions of QEMU (double fault after cmpxchg16b). A test checks that the program has the same
 # limit (crates/image/src/accel/qemu.rs).

@@ -158,3 +158,17 @@ fn the_first_make_up_announces_the_documented_build_time() {
     let range = rest.split_inclusive("minutes").next().expect("a range");
     assert!(range.contains(" to ") && include_str!("../docs/build-times.md").contains(range), "{output}");
 }
+
+#[test]
+fn a_go_that_is_too_old_is_accepted_only_if_it_downloads_a_newer_one() {
+    let host = Host::new("fedora");
+    host.install(&packages_in(&host.run(&["setup/install.sh", "run"]).1));
+    for version in ["go1.19.8", "go1.26.2-X:nodwarf5", "go1.26.2 (Red Hat 1.26.2-1.el9)", "go1.26rc1", "devel go1.25-5f3a Mon"] {
+        host.add(&format!("usr/bin/go {version}"));
+        let (succeeded, output) = host.run(&["setup/install.sh", "run"]);
+        assert!(!succeeded && output.contains("too old"), "{version}: {output}");
+
+        host.write("usr/bin/go", &format!("[ \"$GOTOOLCHAIN\" = local ] && echo '{version}' || echo \"$GOTOOLCHAIN\""));
+        assert_eq!(host.run(&["setup/install.sh", "run"]), (true, String::new()), "{version}");
+    }
+}
