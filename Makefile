@@ -13,6 +13,11 @@ ARGS ?=
 export MIRROR ?=
 # Other versions than the default ones: make up VERSIONS="--kubernetes 1.36 --etcd-version 3.6"
 VERSIONS ?=
+# A file or an address of `ktcw-vm image export`, instead of a build of the VM image: make up IMAGE=image.tar.gz [IMAGE_SHA256=DIGEST]
+# Many environments have a variable IMAGE for something else, so only the command line counts.
+from_command_line = $(if $(findstring command line,$(origin $1)),$(value $1))
+export KTCW_IMAGE_SOURCE := $(patsubst ~/%,$(HOME)/%,$(call from_command_line,IMAGE))
+export KTCW_IMAGE_SHA256 := $(call from_command_line,IMAGE_SHA256)
 
 ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
@@ -73,7 +78,7 @@ build: ## build the program (bin/ktcw-vm)
 	$(if $(KTCW_PROGRAM),@:,cargo build --locked --bin ktcw-vm)
 
 .PHONY: images
-images: build ## build the VM image
+images: build ## build the VM image, or import it (IMAGE=FILE or IMAGE=URL)
 	$(progress)
 	@$(if $(temporary_go_cache),GOCACHE="$$(realpath -m "$(temporary_go_cache)")") \
 	  setup/images.sh $(program) $(VERSIONS)

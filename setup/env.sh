@@ -42,6 +42,9 @@ use_image_go_settings() {
 # Whether a VM image was built or imported, of any version.
 has_image() { [ -n "$(find "$cache/images" -maxdepth 2 -name image.json -print -quit 2>/dev/null)" ]; }
 
+# Whether the VM image comes from a file or an address: make up IMAGE=…
+imports_image() { [ -n "${KTCW_IMAGE_SOURCE:-}" ]; }
+
 # built_program NAME: the path of the newest etcd, hyperkube or pause that `ktcw-vm image build` has compiled.
 built_program() {
   local newest

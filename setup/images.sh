@@ -2,6 +2,7 @@
 # Usage: setup/images.sh PROGRAM [OPTIONS of `ktcw-vm image build`]
 # Builds the VM image with the given ktcw-vm program. If ordinary users may not create user namespaces (Ubuntu since 23.10), builds it
 # as root. MIRROR selects the Debian mirror if apt has none.
+# If the cache lacks something, first imports the file or address KTCW_IMAGE_SOURCE, whose digest may be in KTCW_IMAGE_SHA256.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
@@ -9,6 +10,15 @@ set -euo pipefail
 program=$(realpath -- "${1:?usage: setup/images.sh PROGRAM [OPTIONS]}")
 shift
 [ -z "${MIRROR:-}" ] || set -- "$@" --mirror "$MIRROR"
+
+if imports_image; then
+  # Without any tools, a build succeeds only if the cache has an intact image that fits this program, and the requested versions.
+  if PATH=/nonexistent "$program" image build "$@" >/dev/null 2>&1; then
+    say "the cache has a VM image that fits, so nothing is imported"
+  else
+    "$program" image import ${KTCW_IMAGE_SHA256:+--sha256 "$KTCW_IMAGE_SHA256"} -- "$KTCW_IMAGE_SOURCE"
+  fi
+fi
 
 [ "$EUID" -ne 0 ] || exec "$program" image build "$@"
 

@@ -102,6 +102,7 @@ toolchains() {
     :
   elif [ -z "$have" ]; then
     say "go is missing: install Go $want or newer (https://go.dev/doc/install); Kubernetes and etcd are built from source"
+    wants test || say "or import a colleague's VM image, which needs no Go: make up IMAGE=FILE"
     bad=1
   elif ! version_at_least "$have" "$want" && ! go_switches "$want"; then
     say "go $have is too old (need $want or newer): https://go.dev/doc/install"
@@ -188,6 +189,12 @@ check_mirror() {
   die "$EX_HOST" "choose one from www.debian.org/mirror/list and run: make up MIRROR=http://ARCHIVE/debian"
 }
 
+# The import comes after the build of ktcw-vm, so a mistyped name would cost minutes. Once there is an image, its file may be gone.
+check_image_file() {
+  case $KTCW_IMAGE_SOURCE in http://* | https://*) return ;; esac
+  [ -e "$KTCW_IMAGE_SOURCE" ] || has_image || die 2 "IMAGE: $(realpath -m -- "$KTCW_IMAGE_SOURCE") does not exist"
+}
+
 # Tells the user what to install, on a distribution where this script cannot.
 explain() {
   local name
@@ -197,7 +204,7 @@ explain() {
   if [ "$column" = 2 ] && [[ " ${packages[*]} " == *-devel\ * ]]; then say "the -devel packages are in the repository CRB (CodeReady Builder)"; fi
   [ "${#unpackaged[@]}" -eq 0 ] || say "no package is known here for: ${unpackaged[*]}; setup/requirements.txt has Debian's"
   if [[ " ${unpackaged[*]} " == *" mmdebstrap "* ]]; then
-    say "to do without the tools for the VM image, build it on Debian, and import it: see docs/installing.md"
+    say "to do without the tools for the VM image, export it on Debian, and run make up IMAGE=FILE: see docs/installing.md"
   fi
   if [[ " ${unpackaged[*]} " == *" chromium "* ]]; then say "to skip the tests that need a browser: make e2e KTCW_NO_BROWSER=1"; fi
   [ "$upgrade" = no ] || say "install QEMU $safe_qemu or newer; older versions crash VMs without KVM"
@@ -208,17 +215,21 @@ for group; do
   case $group in build | run | test | e2e | browser | ci | dist) ;; *) die 2 "unknown group '$group'; use build, run, test, e2e, browser, ci or dist" ;; esac
 done
 groups=("$@") upgrade=no can_install=no
+if imports_image; then check_image_file; fi
 if [ "$column" = 0 ] && command -v apt-get >/dev/null; then can_install=yes; fi
-# Where this script installs, it installs everything. Elsewhere it demands only what this host cannot do without, as `doctor` does.
+# Where this script installs, it installs all that VMs may need. Elsewhere it demands only what this host cannot do without, as `doctor` does.
 if wants run && { [ "$can_install" = yes ] || [ ! -e "$system/dev/kvm" ]; }; then
   groups+=(emulation)
   if qemu_is_unsafe "$(qemu_here)"; then upgrade=yes; fi
 fi
 if wants run && [ "$can_install" = yes ]; then
-  groups+=(image rootless extra)
-elif wants run && ! has_image; then
+  groups+=(extra)
+  # The tests build container images with the tools for the VM image, and a release needs all add-ons.
+  if wants test || wants dist; then groups+=(image rootless); fi
+fi
+if wants run && ! has_image && ! imports_image; then
   groups+=(image)
-  [ "$EUID" -eq 0 ] || groups+=(rootless)
+  if [ "$can_install" = yes ] || [ "$EUID" -ne 0 ]; then groups+=(rootless); fi
 fi
 
 find_missing

@@ -11,8 +11,10 @@ use std::process::Command;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// What the scripts themselves run.
-const SHELL_TOOLS: [&str; 13] =
-    ["bash", "sh", "make", "env", "dirname", "sed", "tr", "grep", "cut", "sort", "head", "tail", "find"];
+const SHELL_TOOLS: [&str; 19] = [
+    "bash", "sh", "make", "env", "dirname", "sed", "tr", "grep", "cut", "sort", "head", "tail", "find", "realpath", "readlink",
+    "mktemp", "tee", "rm", "mkdir",
+];
 
 /// The files of some packages of Fedora and RHEL. A program prints the text after its name.
 const PACKAGES: &[(&str, &[&str])] = &[
@@ -50,6 +52,14 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("tar", &["usr/bin/tar"]),
     ("zstd", &["usr/bin/zstd"]),
 ];
+
+/// Stands in for ktcw-vm, and logs its imports. It cannot build an image.
+const PROGRAM: &str = r#"
+image=$HOME/.cache/ktcw-vm/images/imported
+case "$1 $2" in
+  'image import') echo "$*" >>"$HOME/imports" && mkdir -p "$image" && : >"$image/image.json" ;;
+  'image build') [ -e "$image/image.json" ] ;;
+esac"#;
 
 /// A new installation with Rust and Go.
 struct Host {
@@ -100,6 +110,37 @@ impl Host {
         let output =
             command.env("KTCW_KEYRING", root.join("usr/share/keyrings/debian-archive-keyring.gpg")).output().expect("it starts");
         (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    /// Debian with everything that runs VMs, but without Go and the tools for the VM image. Its `apt-get` fails.
+    fn debian_without_image_tools() -> Host {
+        let host = Host::new("debian");
+        let for_images = ["apt", "mmdebstrap", "debian-keyring", "gnupg2", "e2fsprogs", "zstd", "shadow-utils"];
+        host.install(
+            &PACKAGES.iter().map(|(name, _)| name.to_string()).filter(|name| !for_images.contains(&name.as_str())).collect(),
+        );
+        for program in ["nsenter", "iptables", "ping", "curl", "python3"] {
+            host.add(&format!("usr/bin/{program}"));
+        }
+        host.add("etc/ssl/certs/ca-certificates.crt");
+        // With the mark of a private libvirt, the scripts leave the real one alone.
+        host.add("libvirt/pids/libvirtd");
+        host.write("usr/bin/apt-get", "exit 1");
+        host.write("program", PROGRAM);
+        std::fs::remove_file(host.root.path().join("usr/bin/go")).expect("removed");
+        host
+    }
+
+    /// Like `run`, for a command that starts `make` with the stand-in for ktcw-vm.
+    fn run_with_stand_in(&self, words: &[&str]) -> (bool, String) {
+        let paths = [("KTCW_PROGRAM", "program"), ("KTCW_LIBVIRT_DIR", "libvirt"), ("CARGO_TARGET_DIR", "target")];
+        let variables = paths.map(|(name, path)| format!("{name}={}", self.root.path().join(path).display()));
+        self.run(&[&variables.each_ref().map(String::as_str), words].concat())
+    }
+
+    /// The arguments of each import so far, one import on a line.
+    fn imports(&self) -> String {
+        std::fs::read_to_string(self.root.path().join("imports")).unwrap_or_default()
     }
 
     fn doctor(&self) -> BTreeSet<String> {
@@ -157,6 +198,36 @@ fn the_first_make_up_announces_the_documented_build_time() {
     let (_, rest) = output.split_once(" take ").expect("a time");
     let range = rest.split_inclusive("minutes").next().expect("a range");
     assert!(range.contains(" to ") && include_str!("../docs/build-times.md").contains(range), "{output}");
+}
+
+#[test]
+fn make_up_imports_an_image_once_and_needs_no_go_then_or_later() {
+    let host = Host::debian_without_image_tools();
+    let with_image = ["make", "up", "IMAGE=https://files.example/image.tar.gz?a=1&b=$2", "IMAGE_SHA256=abc"];
+    for words in [&with_image[..], &with_image, &["make", "up"]] {
+        let (succeeded, output) = host.run_with_stand_in(words);
+        assert!(succeeded && output.contains("Step 4"), "{output}");
+        assert_eq!(output.contains("import the VM image"), words == with_image, "{output}");
+        assert_eq!(host.imports(), "image import --sha256 abc -- https://files.example/image.tar.gz?a=1&b=$2\n");
+    }
+}
+
+#[test]
+fn make_up_takes_a_relative_path_and_refuses_a_missing_file_before_the_build() {
+    let host = Host::debian_without_image_tools();
+    let (succeeded, output) = host.run_with_stand_in(&["make", "up", "IMAGE=docs/no such file"]);
+    assert!(!succeeded && output.contains("/docs/no such file") && !output.contains("Step 2"), "{output}");
+    let (succeeded, output) = host.run_with_stand_in(&["make", "up", "IMAGE=docs/installing.md"]);
+    assert!(succeeded, "{output}");
+    assert_eq!(host.imports(), "image import -- docs/installing.md\n");
+}
+
+#[test]
+fn make_up_ignores_a_variable_image_of_the_environment() {
+    let host = Host::debian_without_image_tools();
+    let (succeeded, output) = host.run_with_stand_in(&["IMAGE=README.md", "make", "up"]);
+    assert!(!succeeded && output.contains("go is missing"), "{output}");
+    assert_eq!(host.imports(), "");
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub(crate) mod docs;
 pub(crate) mod drills;
 pub(crate) mod edits;
 pub(crate) mod etcd_verdicts;
+pub(crate) mod exported_image;
 pub(crate) mod faults;
 pub(crate) mod forks;
 pub(crate) mod generated;

@@ -3,9 +3,9 @@
 use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, on_host, up};
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    addons, bad_input, certificates, crashes, creation, disks, drills, edits, faults, forks, generated, growth, hosts, images,
-    killed_drills, kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets, services,
-    settings, snapshots, software, tools, upgrades, verdicts,
+    addons, bad_input, certificates, crashes, creation, disks, drills, edits, exported_image, faults, forks, generated, growth,
+    hosts, images, killed_drills, kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets,
+    services, settings, snapshots, software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -286,5 +286,6 @@ fn release() -> Vec<Test> {
             .injects("upgrade")
             .proves(&["upgrade"]),
         on_host(15.0, scripts::the_package_works_without_a_checkout).with_own_cluster().needs(&["make dist"]),
+        alone(6.0, exported_image::make_up_creates_a_cluster_without_go).with_own_cluster(),
     ]
 }
