@@ -98,11 +98,13 @@ pub fn share_a_repair(a: &Act, b: &Act) -> bool {
     }
 }
 
-/// The disk that a repair works on. Two faults cannot share it: a disk has only one mapping, and it must work to be filled or freed.
+/// The disk that a repair works on. Two faults cannot share it: a disk has only one mapping, and it must work to be filled, freed or emptied.
 fn repaired_disk(repair: &Act) -> Option<(&NodeName, DataDisk)> {
     match repair {
         Act::ReleaseDisk { node, disk } | Act::RecoverDisk { node, disk } => Some((node, *disk)),
-        Act::FreeDisk { node, disk: FilledDisk::Volumes } | Act::RemountVolumes { node } => Some((node, DataDisk::Volumes)),
+        Act::FreeDisk { node, disk: FilledDisk::Volumes } | Act::RemountVolumes { node } | Act::RestartPods { node } => {
+            Some((node, DataDisk::Volumes))
+        }
         _ => None,
     }
 }
@@ -126,7 +128,8 @@ pub fn ended_by<'a>(active: &'a [Pending], acts: &[Act]) -> Vec<&'a Pending> {
 
 /// Whether the fault that this act repairs has ended with the power of these nodes.
 pub fn is_needless_after_power_cut(repair: &Act, off: &[&NodeName]) -> bool {
-    let survives = repair.starts_vms() || matches!(repair, Act::FreeDisk { .. } | Act::Uncordon { .. });
+    let survives =
+        repair.starts_vms() || matches!(repair, Act::FreeDisk { .. } | Act::Uncordon { .. } | Act::RecreateClaims { .. });
     !survives && !repair.nodes().is_empty() && repair.nodes().iter().all(|node| off.contains(node))
 }
 
@@ -144,8 +147,8 @@ pub fn release(fault: &Pending, others: &[Pending]) -> Release {
     let mut acts = Vec::new();
     let mut heirs = others.to_vec();
     for act in &fault.repair {
-        // A cordon is in the API, not on its node.
-        let needs_node = !matches!(act, Act::Uncordon { .. });
+        // Cordons and claims are in the API, not on their node.
+        let needs_node = !matches!(act, Act::Uncordon { .. } | Act::RecreateClaims { .. });
         match heirs.iter_mut().find(|other| needs_node && act.nodes().iter().any(|node| has_stopped(other, node))) {
             Some(heir) => heir.repair.push(act.clone()),
             None => acts.push(act.clone()),
@@ -198,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_disk_has_one_fault_at_a_time() {
-        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk", "fill-disk", "crash"];
+        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk", "fill-disk", "crash", "lose-volume"];
         for (first, second) in faults.into_iter().flat_map(|first| faults.map(|second| (first, second))) {
             assert_eq!([0, 1].map(|worker| conflict(&[active(0, first)], &on(worker, second)).is_some()), [true, false]);
         }

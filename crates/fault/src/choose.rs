@@ -244,11 +244,27 @@ impl Chooser<'_> {
 
     /// Chooses pods, together with the nodes that run them.
     fn pods(&self) -> Result<Chosen, NoTarget> {
-        let pods = choose_pods(self.request, &self.view.pods, self.seed).map_err(|why| self.no_match("a pod", why.message))?;
+        let mut pods =
+            choose_pods(self.request, &self.view.pods, self.seed).map_err(|why| self.no_match("a pod", why.message))?;
+        if let Fault::KillPod { container: Some(name) } = &self.request.fault {
+            for pod in &mut pods {
+                pod.containers = vec![self.container_id(pod, name)?];
+            }
+        }
         let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
         let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
         let why = format!("with {}", names.join(", "));
         Ok(Chosen { nodes: nodes.into_iter().collect(), pods, why })
+    }
+
+    /// The ID of the pod's running container with this name.
+    fn container_id(&self, pod: &TargetPod, name: &str) -> Result<String, NoTarget> {
+        let view = self.view.pods.iter().find(|view| view.pod.uid == pod.uid);
+        let ids = view.map(|view| view.container_ids.clone()).unwrap_or_default();
+        ids.get(name).cloned().ok_or_else(|| {
+            let running = ids.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            self.no_match("a container", format!("pod {} runs none with the name {name}, only {running}", pod.name))
+        })
     }
 
     /// The process of the fault, if it runs only on control plane nodes.

@@ -1,5 +1,6 @@
 //! The presets of sweeps and searches, `fault inject`, and faults that must respect a pod's own specification.
 
+use super::lost_volumes::delete_saved_installation;
 use crate::support::application::Application;
 use crate::support::deployments::{Deployed, busybox, workload};
 use crate::support::kernel_crashes::healthy;
@@ -41,6 +42,8 @@ pub(crate) fn preset_is_proven_and_repaired(rig: &Rig, fault: &Fault) {
     let target = match fault {
         Fault::Partition { together: true, .. } => "replicas = { of = 'app=db', numbers = [0, 1] }".to_owned(),
         _ if fault.kind().accepts(&FaultTarget::Worker).is_ok() => format!("node-of = '{first}'"),
+        // Nothing would refill the replica that has the data.
+        Fault::LoseVolume { .. } => "pod = 'db-1'".to_owned(),
         _ => "pod = 'db-0'".to_owned(),
     };
     let hold = fault.kind().profile().expect("a preset has a profile").min_hold_s.max(1);
@@ -53,6 +56,9 @@ pub(crate) fn preset_is_proven_and_repaired(rig: &Rig, fault: &Fault) {
     assert_eq!(residue(rig), Vec::<String>::new());
     assert_eq!(rig.repair(), Vec::<String>::new());
     healthy(rig);
+    if fault.loses_volumes() {
+        delete_saved_installation(rig);
+    }
 }
 
 pub(crate) fn a_full_system_disk_is_freed_again(rig: &Rig) {

@@ -27,6 +27,7 @@ pub(crate) mod killed_drills;
 pub(crate) mod kubeadm;
 pub(crate) mod kvm;
 pub(crate) mod labs;
+pub(crate) mod lost_volumes;
 pub(crate) mod make_up;
 pub(crate) mod memory_images;
 pub(crate) mod network;

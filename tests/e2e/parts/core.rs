@@ -4,8 +4,8 @@ use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, o
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     addons, bad_input, certificates, crashes, creation, disks, drills, edits, exported_image, faults, forks, generated, growth,
-    hosts, images, killed_drills, kubeadm, labs, make_up, pods, ports, power, power_cuts, recovery, repairs, scripts, secrets,
-    services, settings, snapshots, software, tools, upgrades, verdicts,
+    hosts, images, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power, power_cuts, recovery, repairs,
+    scripts, secrets, services, settings, snapshots, software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -213,6 +213,9 @@ fn faults() -> Vec<Test> {
         up(REPLICAS, 8.0),
         on(REPLICAS, 4.0, faults::several_faults_are_active_and_each_ends_by_itself_or_on_request),
         on(REPLICAS, 9.0, verdicts::a_replica_that_returns_empty_fails),
+        on(PAIR, 3.0, lost_volumes::a_pod_returns_with_a_volume_like_a_new_one_and_its_neighbour_loses_nothing),
+        on(PAIR, 1.0, lost_volumes::one_container_is_killed_while_its_sidecar_lives),
+        on(PAIR, 3.0, lost_volumes::a_killed_drill_leaves_a_working_node),
         on(PAIR, 3.0, faults::a_full_system_disk_is_freed_again),
         on(PAIR, 4.0, verdicts::stale_rules_on_the_controller_do_not_fail_an_application),
         on(PAIR, 8.0, verdicts::a_sweep_without_a_setup_tests_what_is_installed_now).proves(&["drill sweep"]),

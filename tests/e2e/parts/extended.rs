@@ -6,9 +6,9 @@ use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     application, applications, backups, clients, conformance, crashes, creation, data, disks, docs, drills, etcd_verdicts,
-    faults, forks, generated, growth, hosts, images, kvm, labs, memory_images, network, nodes, outages, pod_specs, pods, ports,
-    power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes, snapshots, software, tools,
-    upgrades, verdicts, workloads,
+    faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes, outages, pod_specs,
+    pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes, snapshots, software,
+    tools, upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -235,6 +235,9 @@ fn data() -> Vec<Test> {
         on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_writes_if_it_flushes_once_a_second).needs(&[REDIS]),
         on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_nothing_if_it_always_flushes).needs(&[REDIS]),
         on(REPLICAS, 18.0, data::a_single_copy_that_is_always_flushed_passes_a_cut_of_each_broker).needs(&[NATS]),
+        on(REPLICAS, 10.0, lost_volumes::redis_survives_the_loss_of_a_replica_but_not_of_its_primary).needs(&[REDIS]),
+        on(REPLICAS, 8.0, lost_volumes::the_standby_of_postgresql_copies_its_primary_again).needs(&[POSTGRESQL]),
+        on(REPLICAS, 8.0, lost_volumes::a_member_of_nats_gets_its_stream_from_the_other_two).needs(&[NATS]),
     ];
     tests.extend(data::SEEDS.map(single_copy_with_seed));
     tests

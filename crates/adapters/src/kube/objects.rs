@@ -77,6 +77,14 @@ pub fn has_ended(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
 }
 
+/// Whether the pod's volume with this name is mounted, and no container can write to it.
+pub fn is_read_only(pod: &Pod, volume: &str) -> bool {
+    let containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let all_mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+    let mut mounts = all_mounts.filter(|mount| mount.name == volume).peekable();
+    mounts.peek().is_some() && mounts.all(|mount| mount.read_only == Some(true))
+}
+
 /// Whether the pod is Ready, and is not being deleted.
 pub fn is_serving(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());

@@ -5,7 +5,7 @@ use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{self, Container, ContainerStatus, Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_serving};
+use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_read_only, is_serving};
 use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::target::TargetPod;
@@ -171,13 +171,6 @@ pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
     declared.filter(|volume| !is_read_only(pod, &volume.name)).filter_map(|volume| storage_of(pod, volume)).collect()
 }
 
-/// Whether the volume is mounted, and no container can write to it.
-fn is_read_only(pod: &Pod, volume: &str) -> bool {
-    let all_mounts = container_specs(pod).flat_map(|container| container.volume_mounts.iter().flatten());
-    let mut mounts = all_mounts.filter(|mount| mount.name == volume).peekable();
-    mounts.peek().is_some() && mounts.all(|mount| mount.read_only == Some(true))
-}
-
 /// Where a volume keeps its data. Returns `None` for a volume that is not on any disk, such as a ConfigMap.
 fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Volume> {
     let name = &volume.name;
@@ -204,7 +197,21 @@ pub(crate) fn view(pod: &Pod) -> Option<PodView> {
     }
     let target =
         TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    Some(PodView { pod: target, owner, is_match: false, replica: None, volumes: volumes(pod), is_static: is_mirror(pod) })
+    Some(PodView {
+        pod: target,
+        owner,
+        is_match: false,
+        replica: None,
+        volumes: volumes(pod),
+        container_ids: container_ids(pod),
+        is_static: is_mirror(pod),
+    })
+}
+
+/// The ID of each running container, by its name.
+fn container_ids(pod: &Pod) -> BTreeMap<String, String> {
+    let running = containers(pod).filter(|container| is_running(container));
+    running.filter_map(|container| Some((container.name.clone(), bare_id(container.container_id.as_ref()?)?))).collect()
 }
 
 /// Like `view`, for a pod that matches the selector.

@@ -198,7 +198,7 @@ impl Drill {
     /// A cluster with these numbers of nodes is too small for the drill, or for one of its faults.
     pub fn check_size(&self, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
         // Any cluster is large enough for this fault, so it stands for the drill's own minimums.
-        let mut faults = self.faults().chain([(&Fault::KillPod {}, &FaultTarget::Worker)]);
+        let mut faults = self.faults().chain([(&Fault::KillPod { container: None }, &FaultTarget::Worker)]);
         faults.try_for_each(|(fault, target)| check_size(&self.request(fault, target), members, control_planes, workers))
     }
 }

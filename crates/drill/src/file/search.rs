@@ -1,6 +1,6 @@
 //! The table `[search]` of a drill file. Its doc comments are part of the published JSON schema.
 
-use ktcw_fault::kinds::PRESETS;
+use ktcw_fault::kinds::{LOSE_VOLUME, PRESETS};
 use ktcw_fault::model::time_bounds::DurationExpr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub(crate) const ANY_FAULT: &str = "any";
 pub struct SearchSettings {
     /// What the application promises to survive: how often one schedule may hit the replicas of a role with a fault, as in
     /// `{ power-off = 1, fill-disk = 0 }`. The key `any` limits the number of replicas that are hit at all.
-    /// `crash` and `fail-disk` also count as `power-off`.
+    /// `crash` and `fail-disk` also count as `power-off`. All forms of `lose-volume` count as that, whose default is 1.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) at_most: BTreeMap<String, usize>,
     /// What an administrator may do at any time, such as a switchover.
@@ -37,6 +37,19 @@ pub(crate) struct UserAction {
 impl SearchSettings {
     pub(super) fn is_default(&self) -> bool {
         *self == SearchSettings::default()
+    }
+
+    /// The limit for a key of `at_most`. Few applications promise to survive the loss of several volumes, so that one has a default.
+    pub(crate) fn limit(&self, key: &str) -> Option<usize> {
+        self.at_most.get(key).copied().or((key == LOSE_VOLUME).then_some(1))
+    }
+
+    /// Why sweeps and searches leave out all forms of `lose-volume`, if they do.
+    pub(crate) fn why_no_volume_is_lost(&self, pods_with_claims: usize) -> Option<&'static str> {
+        if self.limit(LOSE_VOLUME) == Some(0) {
+            return Some("search.at_most forbids it");
+        }
+        (pods_with_claims == 1).then_some("only one pod has a claim, so its data would be gone; only a backup would help")
     }
 
     pub(super) fn problems(&self) -> Vec<String> {

@@ -276,9 +276,12 @@ impl<'a> PodHistory<'a> {
         let pods = self.at(injected).into_iter().flat_map(|frame| &frame.pods);
         let without_power = pods.filter(|pod| pod.is_on_any(act.powers_off()));
         self.dead.extend(without_power.flat_map(|pod| &pod.containers).map(String::as_str));
-        if let Act::KillPod { pod } = act {
-            self.dead.extend(pod.containers.iter().map(String::as_str));
-        }
+        let killed = match act {
+            Act::KillPod { pod, .. } => std::slice::from_ref(pod),
+            Act::LoseVolumes { pods, .. } => pods,
+            _ => &[],
+        };
+        self.dead.extend(killed.iter().flat_map(|pod| &pod.containers).map(String::as_str));
     }
 
     /// Adds containers that a fault has ended, although its acts do not name them.

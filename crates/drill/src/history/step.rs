@@ -74,12 +74,12 @@ pub(crate) struct StallSample {
     pub seen: DiskSample,
 }
 
-/// What the fault `crash` has reached.
+/// What the fault `crash` or `lose-volume` has reached.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct CrashRecord {
     /// The IDs of the containers that it has killed.
     pub containers: Vec<String>,
-    /// The application's data on the targets that is not on the volume disk, each like `emptyDir data of db-0`.
+    /// After a crash, the application's data on the targets that is not on the volume disk, each like `emptyDir data of db-0`.
     pub missed: Vec<String>,
 }
 

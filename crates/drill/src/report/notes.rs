@@ -2,13 +2,15 @@
 
 use super::data::Report;
 use crate::check::coverage::Coverage;
+use crate::check::id::CheckId;
 use crate::history::record::Record;
-use crate::history::step::StepRecord;
+use crate::history::step::{StepRecord, injected_acts};
 use crate::history::write_pod::WritePod;
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::disk::DataDisk;
+use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +25,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         refusal_note(record),
         secret_note(record),
         write_pod_note(record),
+        administrator_note(report),
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
     for step in &record.steps {
@@ -90,6 +93,29 @@ fn crash_notes(step: &StepRecord) -> Vec<String> {
         notes.push(format!("a crash does not reach {}; only power-off can lose data there", crash.missed.join(", ")));
     }
     notes
+}
+
+/// Says that a pod has stayed down with its empty volume, unless data was lost, which is the larger problem.
+fn administrator_note(Report { record, judgement, .. }: &Report) -> Option<String> {
+    let has_lost_data = judgement.data.as_ref().is_some_and(|findings| findings.missing().next().is_some());
+    if judgement.result != DrillOutcome::Fail || has_lost_data {
+        return None;
+    }
+    let mut emptied = Vec::new();
+    for (_, act) in injected_acts(&record.steps) {
+        if let Act::LoseVolumes { pods, delete_claim: false, .. } = act {
+            emptied.extend(pods.iter().map(|pod| record.drill.name_of(pod)));
+        }
+    }
+    let last_pods = &record.application.as_ref()?.frames.last()?.pods;
+    let down = last_pods.iter().find(|pod| !pod.ready && emptied.contains(&pod.name))?;
+    let has_kept_data = judgement.checks.iter().any(|check| check.id == CheckId::Lost && check.verdict == Verdict::Pass);
+    Some(format!(
+        "{}{} stays down after the loss of its volume, so it needs an administrator. Some operators refill only a new claim; \
+         to test that, add delete_claim = true to the fault",
+        if has_kept_data { "no data was lost, but " } else { "" },
+        down.name
+    ))
 }
 
 /// Counts the lost writes that the application has acknowledged while its disk could not have stored them.

@@ -96,6 +96,7 @@ mod tests {
             is_match: true,
             replica: None,
             volumes: Vec::new(),
+            container_ids: Default::default(),
             is_static: false,
         }
     }

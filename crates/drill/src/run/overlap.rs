@@ -69,7 +69,8 @@ mod tests {
 
     /// Whether a kill can hit that pod, its neighbour, and a pod on another node.
     fn can_kill(step: StepRecord) -> [bool; 3] {
-        [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
+        [pod("a", 0), pod("b", 0), pod("c", 1)]
+            .map(|pod| can_hit(&Fault::KillPod { container: None }, &pod, std::slice::from_ref(&step)))
     }
 
     #[test]

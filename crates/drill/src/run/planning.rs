@@ -61,7 +61,11 @@ impl StepPlanner<'_> {
         // A crash and a stall only reach the volume disk, so the report names the data that the targets keep elsewhere.
         let pods_on_targets = view.pods.iter().filter(|pod| chosen.nodes.contains(&pod.pod.node));
         let missed = volumes_elsewhere(pods_on_targets, view);
-        let crash = matches!(fault, Fault::Crash { .. }).then(|| CrashRecord { containers: Vec::new(), missed: missed.clone() });
+        let crash = match fault {
+            Fault::Crash { .. } => Some(CrashRecord { containers: Vec::new(), missed: missed.clone() }),
+            Fault::LoseVolume { .. } => Some(CrashRecord::default()),
+            _ => None,
+        };
         let stall = self.plan_stall(&fault, &chosen, view).map(|stall| StallRecord { missed, ..stall });
         Ok(StepRecord { title, fault: Some(fault), chosen, script, stall, crash, ..StepRecord::default() })
     }

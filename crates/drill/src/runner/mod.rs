@@ -134,6 +134,7 @@ impl<'a> Runner<'a> {
         if std::mem::replace(&mut self.must_settle, true) {
             self.interruptible(context.settle()).await?;
         }
+        let way_back = if start.is_none() { Box::pin(self.save_before_loss(drill)).await? } else { None };
         self.snapshots.current = None;
         let earlier_writes = std::mem::take(&mut self.control_writes);
         let connection =
@@ -146,6 +147,7 @@ impl<'a> Runner<'a> {
             options.warnings = warnings.iter().map(|warning| access.mask(warning)).collect();
             options.application = Some(Arc::new(access));
         }
+        options.warnings.extend(way_back);
         // Each snapshot was checked before it was saved, and only a control run follows it without a restore.
         options.may_have_leftovers = start.is_none() && drill.setup.is_none();
         match purpose {

@@ -1,6 +1,7 @@
 //! Saves, restores and deletes the snapshots from which runs start, and asks before the user's work is discarded.
 
 use super::Runner;
+use crate::file::drill::Drill;
 use crate::run::options::RunError;
 use crate::runs::explain;
 use futures::future::try_join_all;
@@ -35,6 +36,8 @@ pub struct Snapshots {
     pub(super) current: Option<Name>,
     /// The snapshots of the setups of this series. Drills with equal setups share one.
     pub(super) in_use: Vec<Name>,
+    /// The installation as it was before the first run that would destroy its data without any other snapshot to return to.
+    before_loss: Option<Name>,
 }
 
 pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
@@ -76,6 +79,27 @@ impl Runner<'_> {
         self.snapshots.saved.push(name.clone());
         self.snapshots.current = Some(name.clone());
         Ok(())
+    }
+
+    /// Saves what is installed now, for drills without a setup. `verb` is the name of the command, such as `sweep`.
+    pub async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
+        let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
+        self.save(&name, &format!("your installation before a {verb}"), Checks::MustPass).await?;
+        Ok(name)
+    }
+
+    /// Makes sure that there is a snapshot to return to, if a drill without a setup loses volumes. Returns a warning that names it.
+    pub(super) async fn save_before_loss(&mut self, drill: &Drill) -> Result<Option<String>, OpError> {
+        if drill.setup.is_some() || !drill.faults().any(|(fault, _)| fault.loses_volumes()) {
+            return Ok(None);
+        }
+        let name = match self.snapshots.before_loss.take() {
+            Some(name) => name,
+            None => self.save_installation("drill").await?,
+        };
+        let restore = format!("ktcw-vm snapshot restore {name} -c {}", self.env.cluster);
+        self.snapshots.before_loss = Some(name);
+        Ok(Some(format!("the drill has no setup, so its lost volumes stay lost; to get them back: {restore}")))
     }
 
     /// Restores a snapshot, unless the cluster is unchanged since it was saved or restored. Fails if that would undo an upgrade,

@@ -10,7 +10,7 @@ use crate::file::search::UserAction;
 use crate::run::overlap::can_overlap_on_pod;
 use crate::search::layout::{Layout, PodRole, Replica};
 use crate::search::patterns::{FIRST_FAULTS, Move, PATTERNS, Pattern};
-use ktcw_fault::kinds::{CRASH, PRESETS};
+use ktcw_fault::kinds::{CRASH, LOSE_VOLUME, PRESETS};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::{Effect, Position, Profile};
 use ktcw_fault::model::target::FaultTarget;
@@ -52,6 +52,8 @@ pub struct Space {
     pub layout: Layout,
     /// The pod that took the writes in the control run, by its name in reports, if it is known.
     pub write_pod: Option<String>,
+    /// A sentence that says why a wanted fault is never drawn.
+    pub skipped: Option<String>,
     faults: Vec<Preset>,
 }
 
@@ -145,12 +147,12 @@ fn random_replica_count(role: &PodRole, random: &mut StdRng) -> Option<usize> {
 
 impl Space {
     /// Makes the space of the [`PRESETS`] with the names in `only`, or of all if that is empty. Leaves out those that
-    /// `search.at_most` forbids.
+    /// `search.at_most` forbids, and the loss of a volume unless several pods have claims.
     pub fn new(drill: Drill, layout: Layout, only: &[String]) -> Space {
         let mut faults = Vec::new();
         for (name, fault) in PRESETS {
             let is_wanted = only.is_empty() || only.iter().any(|wanted| wanted == name);
-            let is_forbidden = drill.search.at_most.get(name) == Some(&0);
+            let is_forbidden = drill.search.limit(name) == Some(0);
             if is_wanted
                 && !is_forbidden
                 && let Some(profile) = fault.kind().profile()
@@ -158,7 +160,14 @@ impl Space {
                 faults.push(Preset { name, fault, profile });
             }
         }
-        Space { faults, drill, layout, write_pod: None }
+        let pods_with_claims = layout.data_replicas().len();
+        let why_not = drill.search.why_no_volume_is_lost(pods_with_claims);
+        let wants_loss = faults.iter().any(|preset| preset.fault.loses_volumes());
+        let skipped = why_not.filter(|_| wants_loss).map(|why| format!("{LOSE_VOLUME} is skipped: {why}"));
+        if why_not.is_some() || pods_with_claims == 0 {
+            faults.retain(|preset| !preset.fault.loses_volumes());
+        }
+        Space { faults, drill, layout, write_pod: None, skipped }
     }
 
     /// The names of its faults, and then of its actions.

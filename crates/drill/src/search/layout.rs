@@ -7,7 +7,7 @@ use crate::file::search::ANY_FAULT;
 use crate::roles::{INSTANCE_LABELS, PLACEMENT_LABELS, has_volumes, roles};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
-use ktcw_fault::kinds::POWER_OFF;
+use ktcw_fault::kinds::{LOSE_VOLUME, POWER_OFF};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::view::{ClusterView, PodView};
@@ -162,7 +162,7 @@ impl Layout {
             }
         }
         *counts.entry(ANY_FAULT).or_default() += fixed_pods.len();
-        drill.search.at_most.iter().all(|(name, most)| counts.get(name.as_str()).is_none_or(|count| count <= most))
+        counts.into_iter().all(|(key, count)| drill.search.limit(key).is_none_or(|most| count <= most))
     }
 
     /// Returns the UIDs of the pods that the fault hits, in the role that suffers most. Returns `None` if it would have no
@@ -180,11 +180,15 @@ impl Layout {
     }
 }
 
-/// Returns the keys of `search.at_most` that count this fault: its own name, and `power-off` if it cuts the power.
+/// Returns the keys of `search.at_most` that count this fault: its own name, `power-off` if it cuts the power, and
+/// `lose-volume` for each form of that.
 fn limit_keys(fault: &Fault) -> BTreeSet<&'static str> {
     let mut keys = BTreeSet::from_iter(fault.preset_name());
     if fault.kind().profile().is_some_and(|profile| profile.cuts_power) {
         keys.insert(POWER_OFF);
+    }
+    if fault.loses_volumes() {
+        keys.insert(LOSE_VOLUME);
     }
     keys
 }

@@ -73,6 +73,9 @@ pub struct Search {
     pub shard: Shard,
     /// The names of all faults and actions that it may try.
     pub vocabulary: Vec<String>,
+    /// A sentence that says why it leaves out a fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
     /// The control run, once it has passed.
     pub control: Option<Control>,
     /// The runs so far, oldest first. A search continues after the schedule of the last one.
@@ -84,7 +87,7 @@ pub struct Search {
 impl Search {
     /// A search without any run, not even its control run.
     pub fn new(vocabulary: Vec<String>, seed: u64, shard: Shard) -> Search {
-        Search { seed, shard, vocabulary, control: None, runs: Vec::new(), invalid: InvalidStreak::default() }
+        Search { seed, shard, vocabulary, skipped: None, control: None, runs: Vec::new(), invalid: InvalidStreak::default() }
     }
 
     /// This shard's usable schedules with a number above `after`.

@@ -66,7 +66,7 @@ const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
 /// All patterns, with the most productive ones first.
-pub(crate) const PATTERNS: [Pattern; 22] = [
+pub(crate) const PATTERNS: [Pattern; 24] = [
     Pattern { tests_flushes: true, ..pattern("all forget", 1, &[Move { start: 0, faults: FORGETS, victims: All, hold: 1 }]) },
     pattern("all crash while the data is young", 1, &[Move { start: 0, faults: CRASHES, victims: All, hold: 1 }]),
     pattern("one forgets", 1, &[Move { start: 0, faults: LOSES_POWER, victims: Nth(0), hold: 1 }]),
@@ -115,6 +115,13 @@ pub(crate) const PATTERNS: [Pattern; 22] = [
             Move { start: 0, faults: IS_AWAY, victims: Nth(0), hold: 15 },
             Move { start: 16, faults: CRASHES, victims: Nth(1), hold: 1 },
         ],
+    ),
+    pattern("one loses its volume", 2, &[Move { start: 0, faults: &["lose-volume", "lose-claim"], victims: Nth(0), hold: 1 }]),
+    // A program that is killed in its first start may later take its incomplete files for a finished installation.
+    pattern(
+        "one loses its volume, and is killed while it starts",
+        2,
+        &[Move { start: 0, faults: &["lose-volume-and-kill"], victims: Nth(0), hold: 1 }],
     ),
     Pattern {
         action_at: Some(8),

@@ -161,7 +161,7 @@ impl Summary {
             runs,
             not_applicable,
             pods: Coverage::together(results.clone().flat_map(|result| &result.coverage)),
-            limits: limits(results),
+            limits: limits(results).into_iter().chain(search.skipped.clone()).collect(),
         }
     }
 

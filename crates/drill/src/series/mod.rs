@@ -8,18 +8,15 @@ use crate::access::scope::Scope;
 use crate::file::drill::Drill;
 use crate::runner::Runner;
 use crate::runner::control::ControlRun;
-use crate::runner::snapshots::snapshot_name;
 use crate::search::result::RunResult;
 use crate::setup::inputs::{digest, script_digests};
 use crate::verdict::DrillOutcome;
 use fingerprint::fingerprint;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::kube::retry_read;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup;
-use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::host_time;
@@ -68,13 +65,6 @@ impl Budget {
 }
 
 impl Runner<'_> {
-    /// Saves what is installed now, for drills without a setup. `verb` is the name of the command, such as `sweep`.
-    pub async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
-        let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
-        self.save(&name, &format!("your installation before a {verb}"), Checks::MustPass).await?;
-        Ok(name)
-    }
-
     /// Says how to get back to `installed`, which a command that ends with an error does not restore.
     pub fn show_way_back(&self, installed: &Name) {
         let undo = format!("ktcw-vm snapshot restore {installed} -c {}", self.env.cluster);

@@ -5,6 +5,7 @@
 mod contacts;
 mod data;
 mod disks;
+mod lost_volumes;
 mod new_clients;
 mod quorum;
 mod recovery;

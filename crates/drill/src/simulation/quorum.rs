@@ -48,6 +48,10 @@ pub(crate) enum Defect {
     LosesYoungData,
     /// A kill loses a value if eight clients have written.
     RacesUnderLoad,
+    /// The others copy a replica that has lost its volume.
+    CopiesAnEmptyReplica,
+    /// The others copy a replica that was killed while it refilled its volume.
+    CopiesAnIncompleteReplica,
     /// Client 2 cannot write after a kill.
     ForgetsAClient,
     ClientCrashes,
@@ -186,6 +190,17 @@ impl Quorum {
                 }
                 let is_young = created.is_some_and(|created| now.since(created).as_secs() < 10);
                 if self.has(Defect::LosesYoungData) && is_young && replicas.iter().all(|replica| replica.runs_from > now) {
+                    log.clear();
+                }
+            }
+            // A healthy replica serves only when it has copied what it had before.
+            Act::LoseVolumes { kill_after_ms, .. } => {
+                replica.runs_from = now.plus(START);
+                replica.restarts += 1;
+                replica.is_paused = false;
+                if self.has(Defect::CopiesAnEmptyReplica)
+                    || self.has(Defect::CopiesAnIncompleteReplica) && kill_after_ms.is_some()
+                {
                     log.clear();
                 }
             }

@@ -404,3 +404,36 @@ fn a_crash_replaces_most_power_cuts_unless_the_pods_have_no_volumes() {
     let [crashes, power_cuts] = count(&pods);
     assert!(crashes == 0 && power_cuts > 20, "{crashes} and {power_cuts}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_spreads_its_lost_volume_is_found() {
+    let space = space(&drill("", ""), &["pause-pod", "lose-volume", "lose-volume-and-kill"]);
+    for defect in [Defect::CopiesAnEmptyReplica, Defect::CopiesAnIncompleteReplica] {
+        let (_, repetition) = first_failure(&space, &[defect], 1, 12).await;
+        assert!(repetition.faults().any(|(fault, _)| fault.loses_volumes()));
+        assert_eq!(verdict(&[], &repetition).await.0, Pass);
+    }
+}
+
+/// The most volumes that one schedule loses.
+fn most_lost_volumes(space: &Space) -> usize {
+    let lost_in = |step: &Step| match step.fault() {
+        Some((fault, target)) if fault.loses_volumes() => json!(target)["replicas"]["numbers"].as_array().expect("numbers").len(),
+        _ => 0,
+    };
+    let schedules = (1..600).filter_map(|number| space.draw(1, number));
+    schedules.map(|schedule| schedule.steps.iter().map(lost_in).sum()).max().expect("a schedule")
+}
+
+#[test]
+fn a_schedule_loses_one_volume_unless_the_drill_promises_otherwise() {
+    let promises = ["", "search.at_most.lose-volume = 0", "search.at_most.lose-volume = 2"];
+    assert_eq!(promises.map(|promise| most_lost_volumes(&space(&drill("", promise), &[]))), [1, 0, 2]);
+}
+
+#[test]
+fn a_search_says_why_it_spares_the_only_claim() {
+    let space = space_of(&drill("", ""), &Quorum::new(&[]).all_pods()[..1], &[]);
+    assert_eq!(most_lost_volumes(&space), 0);
+    assert!(space.skipped.expect("a reason").contains("only a backup would help"));
+}

@@ -139,6 +139,8 @@ pub(crate) enum Trait {
     NoRoom,
     /// The operator asks for a third replica, which never starts.
     OperatorAdds,
+    /// db-1 does not start with an empty volume, unless its claim is new.
+    NeedsANewClaim,
     /// Nothing would bring db-1 back.
     IsBarePod,
     /// A pod that the user's command has created is replaced again, needs 16 s to end, and then drops a request.

@@ -256,6 +256,15 @@ impl World {
                 (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
                 self.start_replica(state, Duration::ZERO);
             }
+            Act::LoseVolumes { delete_claim, .. } => {
+                self.stop_replica(state);
+                if *delete_claim {
+                    (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
+                }
+                if *delete_claim || !self.has(Trait::NeedsANewClaim) {
+                    self.start_replica(state, Duration::from_secs(1));
+                }
+            }
             Act::CutPower { .. } | Act::ShutDown { .. } => self.cut_power(state),
             Act::CrashVolumes { .. } => {
                 self.cut_power(state);
@@ -530,6 +539,7 @@ impl Application for World {
                 owner,
                 is_match,
                 replica: None,
+                container_ids: Default::default(),
                 is_static: false,
                 volumes: vec![if self.has(Trait::UsesEmptyDir) {
                     Volume::EmptyDir("data".into())

@@ -81,15 +81,26 @@ impl<'a> AimPlanner<'a> {
         let pods = self.pods.iter().filter_map(|pod| view_among(pod, &aim.matching)).collect();
         let cluster = ClusterView { pods, ..self.cluster.clone() };
         match choose(&self.drill.request(fault, &aim.target), &cluster, seed) {
-            Ok(chosen) => fault.kind().applies(&chosen, &cluster).err().map(|why| why.message),
+            Ok(chosen) => {
+                fault.kind().applies(&chosen, &cluster).err().map(|why| why.message).or_else(|| self.why_skipped(fault))
+            }
             Err(why) => Some(why.to_string()),
         }
+    }
+
+    /// Returns why a fault that would have an effect is left out all the same.
+    fn why_skipped(&self, fault: &Fault) -> Option<String> {
+        self.drill.search.why_no_volume_is_lost(self.data_pods).filter(|_| fault.loses_volumes()).map(str::to_owned)
     }
 
     /// Returns a row whose single run hits each pod with a claim in turn. Each run creates the client's queue or stream again,
     /// maybe on another broker, so one run for each pod could miss it every time. Returns `None` if the place of the data is
     /// known, or if the fault does not apply to all of these pods.
     fn at_all_claims_in_one_run(&self, fault: &Fault) -> Option<Aim<'a>> {
+        // A run loses only one volume, because a replica may be ready long before it has copied the data again.
+        if fault.loses_volumes() {
+            return None;
+        }
         let is_needed = self.drill.client.is_some() && self.write_pod.is_none() && self.data_pods > 1 && !forms_groups(fault);
         let aim = Aim::new("each pod with a claim", FaultTarget::EachDataNode, Vec::new());
         (is_needed && (0..self.data_pods as u64).all(|seed| self.obstacle(fault, &aim, seed).is_none())).then_some(aim)

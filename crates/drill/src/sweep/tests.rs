@@ -157,3 +157,16 @@ fn without_a_client_each_pod_with_a_claim_has_a_row() {
     let rows: Vec<&str> = cells.iter().filter(|cell| cell.fault == "kill-pod").map(|cell| cell.role.as_str()).collect();
     assert_eq!(rows, ["db-0", "db-1"]);
 }
+
+#[test]
+fn a_sweep_loses_one_volume_at_a_time_and_never_the_only_one() {
+    let drill = parse(&format!("{TEMPLATE}\n[client]\ncommand = 'client'")).expect("valid");
+    let pods = [0, 1].map(|nth| pod(&format!("db-{nth}"), nth, "persistentVolumeClaim", json!({ "app": "db" })));
+    for fault in ["lose-volume", "lose-claim"] {
+        let cells_for = |pods| cells(&drill, pods, &cluster(), None).into_iter().filter(|cell| cell.fault == fault);
+        let rows: Vec<_> = cells_for(&pods[..]).map(|cell| (cell.role, cell.not_applicable)).collect();
+        assert_eq!(rows, [("db-0".to_owned(), None), ("db-1".to_owned(), None)]);
+        let alone = cells_for(&pods[..1]).next().and_then(|cell| cell.not_applicable).expect("a reason");
+        assert!(alone.contains("only a backup would help"), "{alone}");
+    }
+}

@@ -1,11 +1,12 @@
 //! Sends each act and each claim to the file of its fault. No arm is a wildcard, so the compiler finds a forgotten one.
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
+use crate::kinds::lose_volume::LoseVolume;
 use crate::kinds::slow::Slow;
 use crate::kinds::{
     back_off, crash, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
-    move_leader, partition, partition_etcd, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow,
-    slow_disk, stall_disk, writeback,
+    lose_volume, move_leader, partition, partition_etcd, pause, pause_pod, power_off, reboot, replace_member, restore,
+    skew_clock, slow, slow_disk, stall_disk, writeback,
 };
 use crate::model::act::Act;
 use crate::model::claim::Claim;
@@ -93,7 +94,12 @@ pub(super) async fn perform_on_vms(vms: &TargetVms, act: &Act) -> Result<(), Fau
         Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
         Act::ForceDeletePod { pod } => vms.force_delete_pod(pod).await,
-        Act::KillPod { pod } => vms.change_containers(pod, kill_pod::KILL).await,
+        Act::KillPod { pod, .. } => vms.change_containers(pod, kill_pod::KILL).await,
+        &Act::LoseVolumes { ref pods, delete_claim, kill_after_ms } => {
+            lose_volume::inject(vms, pods, LoseVolume { delete_claim, kill_after_ms }).await
+        }
+        Act::RestartPods { node } => lose_volume::restart_pods(vms, node).await,
+        Act::RecreateClaims { pod } => lose_volume::claims::recreate(vms.api()?, pod).await,
         Act::ResetBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::reset()).await.map(drop),
         Act::ShortenBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::shorten()).await.map(drop),
         Act::RestoreBackOff { node } => vms.within(back_off::TIMEOUT, node, back_off::restore()).await.map(drop),
@@ -135,6 +141,7 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::ReleaseDisk { disk, .. } => disk::release(*disk),
         Act::FreeDisk { disk, .. } => fill_disk::free(*disk),
         Act::RemountVolumes { .. } => crash::remount_in_guest(),
+        Act::RestartPods { .. } => lose_volume::restart_pods_script(),
         Act::SetClock { .. } => skew_clock::unskew(),
         Act::RenewCert { .. } => expire_cert::restore_cert(),
         Act::Reconnect { from, .. } => partition::reconnect(*from),
@@ -167,7 +174,10 @@ pub(super) async fn prove(vms: &TargetVms, claim: &Claim) -> Result<Proof, Fault
         Claim::CertExpired { node } => expire_cert::prove(vms, node).await,
         Claim::Wiped { node } => replace_member::prove_wiped(vms, node).await,
         Claim::PodDeleted { pod } => delete_pod::prove(vms, pod).await,
-        Claim::PodKilled { pod } => kill_pod::prove(vms, pod).await,
+        Claim::PodKilled { pod, .. } => kill_pod::prove(vms, pod).await,
+        Claim::VolumesEmptied { pod } => lose_volume::prove_emptied(vms, pod).await,
+        Claim::StartInterrupted { pod } => lose_volume::prove_interrupted(vms, pod).await,
+        Claim::ClaimsDeleted { pod } => lose_volume::claims::prove(vms.api()?, pod).await,
         Claim::PodPaused { pod } => pause_pod::prove(vms, pod).await,
         Claim::Drained { node } => drain::prove(vms, node).await,
         Claim::Partitioned(barrier) => partition::prove(vms, barrier).await,

@@ -11,6 +11,7 @@ if [ -e /etc/etcd/pki/server.pem ]; then echo "cert $(sha256sum </etc/etcd/pki/s
 if [ -e /run/ktcw-drill/skew ]; then echo skew; elif [ -n "$timesync_stopped" ]; then echo timesync_stopped; fi
 if [ -e /var/lib/ktcw-drill-filler ]; then echo filler; fi
 if [ -e /run/ktcw-drill/crash ]; then echo crashed; fi
+if [ -e /run/ktcw-drill/lose-volume ]; then echo lost_volume; fi
 for file in /var/lib/ktcw/drill-settings/*; do echo "setting ${file##*/}"; done
 # Output without this line has been cut short.
 echo end

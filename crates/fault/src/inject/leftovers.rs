@@ -100,6 +100,7 @@ fn parse_line(on: &NodeName, line: &str, cert_sum: Option<&str>) -> Option<Lefto
             (format!("a failing {disk}"), Act::RecoverDisk { node, disk })
         }
         ["crashed"] => ("crashed volumes".to_owned(), Act::RemountVolumes { node }),
+        ["lost_volume"] => ("pods that have lost their volumes".to_owned(), Act::RestartPods { node }),
         ["filler"] => ("a full system disk".to_owned(), Act::FreeDisk { node, disk: FilledDisk::System }),
         ["setting", fill_disk::SETTING] => ("a full volume disk".to_owned(), Act::FreeDisk { node, disk: FilledDisk::Volumes }),
         ["setting", writeback::SETTING] => ("delayed writeback".to_owned(), Act::ResetWriteback { node }),
@@ -293,6 +294,7 @@ mod tests {
             ("volumes: 0 8 delay 254:32 0 0 254:32 0 200", Act::ReleaseDisk { node: node(), disk: DataDisk::Volumes }),
             ("etcd: 0 8 flakey 254:32 0 0 1 1 error_writes", Act::RecoverDisk { node: node(), disk: DataDisk::Etcd }),
             ("unit kubelet failed -\ncrashed", Act::RemountVolumes { node: node() }),
+            ("lost_volume", Act::RestartPods { node: node() }),
             ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
             ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
             ("setting writeback", Act::ResetWriteback { node: node() }),

@@ -75,7 +75,7 @@ mod tests {
     use crate::kinds::skew_clock::unskew;
     use crate::kinds::slow::remove_netem;
     use crate::kinds::slow::{Slow, slow};
-    use crate::kinds::{back_off, crash, disk, fail_disk, fill_disk, slow_disk, writeback};
+    use crate::kinds::{back_off, crash, disk, fail_disk, fill_disk, lose_volume, slow_disk, writeback};
     use crate::model::disk::{DataDisk, FilledDisk};
     use crate::model::fault::Process;
     use crate::model::time_bounds::Timing;
@@ -110,6 +110,7 @@ mod tests {
             fill_disk::fill(FilledDisk::Volumes),
             fill_disk::free(FilledDisk::Volumes),
             crash::remount_in_guest(),
+            lose_volume::restart_pods_script(),
             back_off::shorten(),
             back_off::restore(),
             writeback::delay(),

@@ -19,7 +19,7 @@ use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::ClusterView;
-use crate::vms::TargetVms;
+use crate::vms::{STATE_DIR, TargetVms};
 use futures::future::join_all;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
@@ -148,9 +148,9 @@ pub(crate) async fn prove(vms: &TargetVms, node: &NodeName) -> Result<Proof, Fau
     Ok(Proof { held, evidence: evidence.to_owned() })
 }
 
-/// The IDs of the containers that the current crash has killed.
+/// The IDs of the containers that the current crash or loss of volumes has killed. A node can have only one of these faults.
 pub(crate) async fn killed_containers(vms: &TargetVms, node: &NodeName) -> Result<Vec<String>, FaultError> {
-    Ok(vms.on(node, format!("cat {STATE}/containers\n")).await?.stdout_text().lines().map(str::to_owned).collect())
+    Ok(vms.on(node, format!("cat {STATE_DIR}/*/containers\n")).await?.stdout_text().lines().map(str::to_owned).collect())
 }
 
 /// The script that calls `remount` of `crash.sh`, with `then` appended to that command. If no crash has followed the stall, it only

@@ -92,6 +92,7 @@ mod tests {
                     owner: None,
                     is_match: true,
                     replica: None,
+                    container_ids: Default::default(),
                     is_static: false,
                     volumes: volumes.to_vec(),
                 }],

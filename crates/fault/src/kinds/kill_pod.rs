@@ -1,4 +1,4 @@
-//! `kill-pod`: all processes of pods get SIGKILL. The kubelet restarts their containers.
+//! `kill-pod`: all processes of pods, or of one container of each, get SIGKILL. The kubelet restarts their containers.
 
 use super::only_pods;
 use crate::kinds::{FaultKind, Scene};
@@ -9,14 +9,22 @@ use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
+use crate::model::selector::is_dns_name;
 use crate::model::target::{FaultTarget, TargetPod};
 use crate::vms::TargetVms;
 
-pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod {});
+pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod { container: None });
 
-pub(super) struct KillPod;
+pub(super) struct KillPod {
+    pub container: Option<String>,
+}
 
 impl FaultKind for KillPod {
+    fn problems(&self) -> Vec<String> {
+        let invalid = self.container.iter().filter(|name| !is_dns_name(name));
+        invalid.map(|name| format!("container: {name:?} is not the name of a container")).collect()
+    }
+
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }
@@ -34,7 +42,11 @@ impl FaultKind for KillPod {
     }
 
     fn script(&self, scene: &Scene) -> Script {
-        Script::new(scene.each_pod(|pod| Act::KillPod { pod }), scene.each_pod(|pod| Claim::PodKilled { pod }), Vec::new())
+        Script::new(
+            scene.each_pod(|pod| Act::KillPod { pod, container: self.container.clone() }),
+            scene.each_pod(|pod| Claim::PodKilled { pod, container: self.container.clone() }),
+            Vec::new(),
+        )
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod flap;
 pub(crate) mod freeze;
 pub(crate) mod kill;
 pub(crate) mod kill_pod;
+pub(crate) mod lose_volume;
 pub(crate) mod move_leader;
 pub(crate) mod partition;
 pub(crate) mod partition_etcd;
@@ -47,17 +48,20 @@ use crate::model::view::{ClusterView, HostView};
 use ktcw_model::spec::{NodeName, Role};
 
 /// The faults of sweeps and searches, the most telling ones first. Every fault with a [`Profile`] must be among them.
-pub const PRESETS: [Preset; 22] = [
+pub const PRESETS: [Preset; 25] = [
     kill_pod::PRESET,
     crash::PRESET,
     power_off::PRESET,
     partition::PEERS,
     partition::ISOLATE,
+    lose_volume::PRESET,
     delete_pod::PRESET,
     pause_pod::PRESET,
     drain::PRESET,
     reboot::PRESET,
     delete_pod::FORCED,
+    lose_volume::WITH_CLAIM,
+    lose_volume::THEN_KILL,
     partition::INCOMING,
     partition::OUTGOING,
     partition::GROUPS,
@@ -77,6 +81,9 @@ pub const POWER_OFF: &str = power_off::PRESET.0;
 
 /// The name of the preset that replaces a power cut where the application has volumes.
 pub const CRASH: &str = crash::PRESET.0;
+
+/// The name of the preset under which `search.at_most` counts all forms of `lose-volume`.
+pub const LOSE_VOLUME: &str = lose_volume::PRESET.0;
 
 /// Which pods a fault can delete or evict. Those that no controller recreates would be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,6 +137,11 @@ pub trait FaultKind {
         false
     }
 
+    /// Whether its repair follows its proof, without a hold.
+    fn is_repaired_at_once(&self) -> bool {
+        false
+    }
+
     /// Which pods of its nodes it can delete or evict.
     fn removal(&self) -> Option<Removal> {
         None
@@ -169,7 +181,10 @@ impl Fault {
             Fault::FillDisk { disk } => Box::new(fill_disk::FillDisk { disk }),
             Fault::DeletePod { force } => Box::new(delete_pod::DeletePod { force }),
             Fault::Reboot {} => Box::new(reboot::Reboot),
-            Fault::KillPod {} => Box::new(kill_pod::KillPod),
+            Fault::KillPod { ref container } => Box::new(kill_pod::KillPod { container: container.clone() }),
+            Fault::LoseVolume { delete_claim, kill_after_ms } => {
+                Box::new(lose_volume::LoseVolume { delete_claim, kill_after_ms })
+            }
             Fault::PausePod {} => Box::new(pause_pod::PausePod),
             Fault::Drain {} => Box::new(drain::Drain),
             Fault::Partition { from, direction, together } => Box::new(partition::Partition { from, direction, together }),

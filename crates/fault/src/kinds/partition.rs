@@ -286,6 +286,7 @@ mod tests {
                 owner: Some((*owner).to_owned()),
                 is_match: nth < matching,
                 replica: None,
+                container_ids: Default::default(),
                 is_static: false,
                 volumes: Vec::new(),
             }

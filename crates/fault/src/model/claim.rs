@@ -126,6 +126,24 @@ pub enum Claim {
     PodKilled {
         /// Only the listed containers count, not those that the kubelet has started since.
         pod: TargetPod,
+        /// The name of the only listed container, if the fault spares the others.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        container: Option<String>,
+    },
+    /// The pod has no process left, and the directories of its claims are empty.
+    VolumesEmptied {
+        /// The claims that it only reads do not count.
+        pod: TargetPod,
+    },
+    /// The pod has written files to its emptied volumes, and has no process left again.
+    StartInterrupted {
+        /// It is recognised by its UID, because its containers are new.
+        pod: TargetPod,
+    },
+    /// The API no longer has the claims of the pod.
+    ClaimsDeleted {
+        /// Its claims are recognised by their UIDs, so new ones with the same names do not count.
+        pod: TargetPod,
     },
     /// Each of the pod's containers has a process that a signal has stopped.
     PodPaused {
@@ -186,11 +204,19 @@ pub enum Claim {
 
 impl Claim {
     /// Whether it must hold until the repair. Kubernetes may rightly end the others: it restarts a paused pod, and frees the system disk.
+    /// A lost volume has no hold.
     pub fn must_last(&self) -> bool {
-        use Claim::{DiskFull, Drained, PodDeleted, PodKilled, PodPaused};
+        use Claim::{ClaimsDeleted, DiskFull, Drained, PodDeleted, PodKilled, PodPaused, StartInterrupted, VolumesEmptied};
         !matches!(
             self,
-            PodDeleted { .. } | PodKilled { .. } | PodPaused { .. } | DiskFull { disk: FilledDisk::System, .. } | Drained { .. }
+            PodDeleted { .. }
+                | PodKilled { .. }
+                | PodPaused { .. }
+                | DiskFull { disk: FilledDisk::System, .. }
+                | Drained { .. }
+                | VolumesEmptied { .. }
+                | StartInterrupted { .. }
+                | ClaimsDeleted { .. }
         )
     }
 
@@ -230,7 +256,13 @@ impl fmt::Display for Claim {
             Claim::CertExpired { node } => write!(f, "the etcd certificate of {node} has expired"),
             Claim::Running { node, process } => write!(f, "{process} on {node} is running"),
             Claim::PodDeleted { pod } => write!(f, "pod {} is gone", pod.name),
-            Claim::PodKilled { pod } => write!(f, "the processes of pod {} are gone", pod.name),
+            Claim::PodKilled { pod, container: None } => write!(f, "the processes of pod {} are gone", pod.name),
+            Claim::PodKilled { pod, container: Some(name) } => {
+                write!(f, "the processes of container {name} of pod {} are gone", pod.name)
+            }
+            Claim::VolumesEmptied { pod } => write!(f, "the volumes of pod {} are empty", pod.name),
+            Claim::StartInterrupted { pod } => write!(f, "pod {} was killed while it refilled its volumes", pod.name),
+            Claim::ClaimsDeleted { pod } => write!(f, "the claims of pod {} are gone", pod.name),
             Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
             Claim::Drained { node } => write!(f, "{node} is drained"),
             Claim::Partitioned(barrier) => write!(f, "{} is cut off from {}", barrier.node, barrier.other_side()),

@@ -113,7 +113,21 @@ pub enum Fault {
         force: bool,
     },
     /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
-    KillPod {},
+    KillPod {
+        /// Kills only the container with this name, as the OOM killer does. The others keep running.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        container: Option<String>,
+    },
+    /// Kills pods, and empties the volumes of their claims. The pods start again at once, whatever the `hold` is.
+    LoseVolume {
+        /// Deletes the claims and the pods too, as an administrator would. A claim that no controller recreates is created again.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        delete_claim: bool,
+        /// Kills the pods again while they start: 0 to 30000 ms after they have written the first file to their empty volumes.
+        #[schemars(range(max = MAX_KILL_DELAY_MS))]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        kill_after_ms: Option<u32>,
+    },
     /// Stops all processes of pods (SIGSTOP): their connections stay open, but they do not respond.
     PausePod {},
     /// Cordons the node and evicts its pods.
@@ -185,6 +199,11 @@ impl Fault {
         matches!(self, Fault::PowerOff { .. } | Fault::Crash { .. })
     }
 
+    /// Whether it destroys the data of its targets on purpose.
+    pub fn loses_volumes(&self) -> bool {
+        matches!(self, Fault::LoseVolume { .. })
+    }
+
     /// A power cut or a crash that does not set its stall gets this one. Other faults stay as they are.
     pub fn or_stall(&self, ms: u32) -> Fault {
         match self {
@@ -196,13 +215,14 @@ impl Fault {
 
     /// Whether only the pods of an application can show its effect.
     pub fn is_for_pods(&self) -> bool {
-        use Fault::{Crash, DeletePod, Drain, FillDisk, KillPod, Partition, PausePod, Reboot};
+        use Fault::{Crash, DeletePod, Drain, FillDisk, KillPod, LoseVolume, Partition, PausePod, Reboot};
         matches!(
             self,
             Crash { .. }
                 | DeletePod { .. }
                 | Reboot {}
-                | KillPod {}
+                | KillPod { .. }
+                | LoseVolume { .. }
                 | PausePod {}
                 | Drain {}
                 | Partition { .. }
@@ -347,6 +367,9 @@ pub const DEFAULT_STALL_MS: u32 = 2000;
 
 /// The longest stall before a power cut. It does not count as an outage, so a longer one should be a `stall-disk` of its own.
 pub(crate) const MAX_STALL_MS: u32 = 30_000;
+
+/// The maximum of `kill_after_ms`. A later kill can be a step of its own.
+pub(crate) const MAX_KILL_DELAY_MS: u32 = 30_000;
 
 /// The maximum delay of `slow-disk`. Its proof waits for a flush, which takes a few times as long.
 pub(crate) const MAX_DISK_DELAY_MS: u32 = 5000;

@@ -96,7 +96,7 @@ pub trait Injector: Send + Sync {
     fn hosts(&self) -> Vec<HostView> {
         Vec::new()
     }
-    /// The IDs of the containers that [`Act::CrashVolumes`] has killed on a node. They are known until its repair.
+    /// The IDs of the containers that [`Act::CrashVolumes`] or [`Act::LoseVolumes`] has killed on a node. They are known until its repair.
     fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
         async move { Err(FaultError::ours(format!("{node} has no containers"))) }.boxed()
     }

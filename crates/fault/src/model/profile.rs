@@ -39,7 +39,7 @@ pub enum Effect {
     Disk,
     /// The wall clock jumps.
     Clock,
-    /// The pods with volumes end at once, and lose what they have not flushed.
+    /// Pods with volumes end at once together with their kubelet, and lose what they have not flushed, or everything.
     Crash,
     /// The VM goes off without a shutdown.
     Power,

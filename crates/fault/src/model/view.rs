@@ -116,6 +116,8 @@ pub struct PodView {
     pub replica: Option<usize>,
     /// Where it keeps data, which decides whether a disk fault can affect it.
     pub volumes: Vec<Volume>,
+    /// The ID of each running container, by its name.
+    pub container_ids: BTreeMap<String, String>,
     /// Whether a kubelet runs it from a file, so that the API can neither delete nor evict it.
     pub is_static: bool,
 }

@@ -134,13 +134,17 @@ impl Searcher {
         runner.restore(start).await?;
         let (pods, cluster) = runner.observe(drill).await?;
         let mut space = Space::new(drill.clone(), Layout::of(&pods, &cluster), faults);
-        let search = earlier.map_or_else(
+        let mut search = earlier.map_or_else(
             || Search::new(space.vocabulary(), seed.unwrap_or_else(random_seed), *shard),
             |earlier| earlier.search.clone(),
         );
         if search.vocabulary != space.vocabulary() {
             self.progress.saved = None;
             return Err(another_search(&self.request, "other --faults"));
+        }
+        search.skipped.clone_from(&space.skipped);
+        if let Some(skipped) = &space.skipped {
+            runner.env.status(skipped);
         }
         let roles: Vec<String> = space.layout.roles.iter().map(|role| format!("{} × {}", role.replicas, role.selector)).collect();
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));

@@ -38,6 +38,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// The shortest that a fault may last, in real time.
+const MIN_DURATION: Duration = Duration::from_secs(1);
 /// The longest that a fault may last, in real time.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// How long after a fault's end the timers on its nodes repair it. They only fire if `fault expire` has died.
@@ -91,28 +93,40 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         context.repair_active_fault().await?;
     }
     let random = ktcw_state::random_id().as_fields().0;
-    let FaultPlan { chosen, stall, script } = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
+    let FaultPlan { chosen, stall, script, lost_claims } =
+        plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
     let active = context.log.pending().map_err(OpError::failed)?;
     if let Some(why) = conflict(&active, &script) {
         let hint = format!("ktcw-vm fault repair ID -c {}", env.cluster);
         return Err(OpError::failed(why).reason(Reason::ActiveFault).left("No fault was injected.").hint(hint));
     }
 
+    if !lost_claims.is_empty() && !env.frontend.approves(&format!("destroy all data of {}?", lost_claims.join(", ")))? {
+        let hint = format!("to keep the data: ktcw-vm snapshot save NAME -c {}", env.cluster);
+        return Err(OpError::failed("no fault was injected").hint(hint));
+    }
+
     // A fault without a repair has nothing to journal, so the lock is released here. A pod may take half an hour to end, and
     // other faults need the lock to expire meanwhile.
     let needs_repair = !script.repair.is_empty();
     let _lock = needs_repair.then_some(lock);
+    let is_repaired_at_once = fault.kind().is_repaired_at_once();
     let injection = Injection {
         env,
         context: &context,
         stop: &stop,
         id: format!("{}-{:06x}", request.kind, random >> 8),
         description: script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", "),
-        duration: request.duration,
+        // If this process dies, the process that ends the fault must not wait either.
+        duration: if is_repaired_at_once { MIN_DURATION } else { request.duration },
         needs_repair,
     };
     match injection.run(script, stall.as_ref(), &active).await {
-        Ok((proofs, until)) => {
+        Ok((proofs, mut until)) => {
+            if is_repaired_at_once {
+                repair_one(&context, &injection.id).await?;
+                until = None;
+            }
             let pods = chosen.pods.into_iter().map(|pod| pod.name).collect();
             Ok(Injected { id: injection.id, description: injection.description, nodes: chosen.nodes, pods, proofs, until })
         }
@@ -129,6 +143,8 @@ struct FaultPlan {
     /// The disks that must stall before the script begins.
     stall: Option<Stall>,
     script: Script,
+    /// The claims whose data the fault destroys, each like `claim data-db-0 of pod db-0`.
+    lost_claims: Vec<String>,
 }
 
 /// One fault while it is being injected.
@@ -229,7 +245,7 @@ fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
     for name in request.namespaces.iter().filter(|name| !is_namespace(name)) {
         problems.push(format!("{name:?} is not a namespace"));
     }
-    if request.duration < Duration::from_secs(1) || request.duration > MAX_DURATION {
+    if request.duration < MIN_DURATION || request.duration > MAX_DURATION {
         problems.push("--for: accepted: 1s to 24h".to_owned());
     }
     if problems.is_empty() { Ok(fault) } else { Err(invalid_request(problems.join("\n"))) }
@@ -285,7 +301,17 @@ async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, se
     // These claims need the samples of a drill.
     script.claims.retain(|claim| !claim.observed());
     let stall = fault.kind().stall(&chosen, &view);
-    Ok(FaultPlan { chosen, stall, script })
+    let lost_claims = if fault.loses_volumes() { describe_claims(&chosen, &view) } else { Vec::new() };
+    Ok(FaultPlan { chosen, stall, script, lost_claims })
+}
+
+/// Names each claim of the chosen pods.
+fn describe_claims(chosen: &Chosen, view: &ClusterView) -> Vec<String> {
+    let mut descriptions = Vec::new();
+    for target in view.pods.iter().filter(|it| chosen.pods.contains(&it.pod)) {
+        descriptions.extend(target.claims().iter().map(|claim| format!("claim {claim} of pod {}", target.pod.name)));
+    }
+    descriptions
 }
 
 /// Observes the cluster. It asks only for what the target needs, because an earlier fault may have stopped the API or etcd.

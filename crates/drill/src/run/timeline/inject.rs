@@ -151,7 +151,8 @@ impl<'a> Timeline<'a> {
 
     /// Keeps a fault active for its time, proves that it has lasted, and repairs it. A failed step is repaired at once.
     pub(super) async fn hold_and_repair(&self, step: StepHandle<'_>, hold: &DurationExpr) {
-        if step.read(|step| step.failure.is_none()) {
+        let has_hold = step.read(|step| step.fault.as_ref().is_none_or(|fault| !fault.kind().is_repaired_at_once()));
+        if has_hold && step.read(|step| step.failure.is_none()) {
             let hold = hold.of(self.timing());
             self.report_hold(step, hold);
             sleep(hold).await;

@@ -22,6 +22,7 @@ impl Act {
             // Each round has a kill, an election, a start, and the wait for the member.
             Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
             Act::Drain { .. } | Act::DeletePod { .. } | Act::ForceDeletePod { .. } | Act::ShutDown { .. } => POD_TERMINATION,
+            Act::LoseVolumes { .. } => POD_TERMINATION * 2,
             Act::AwaitHealthy => (election * 20).max(boot),
             Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
             Act::ExpireCert { seconds, .. } => {

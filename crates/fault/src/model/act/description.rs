@@ -61,7 +61,18 @@ impl fmt::Display for Act {
             Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
             Act::ForceDeletePod { pod } => write!(f, "delete pod {} by force", pod.name),
             Act::ShutDown { node } => write!(f, "shut down {node}"),
-            Act::KillPod { pod } => write!(f, "kill pod {}", pod.name),
+            Act::KillPod { pod, container: None } => write!(f, "kill pod {}", pod.name),
+            Act::KillPod { pod, container: Some(name) } => write!(f, "kill container {name} of pod {}", pod.name),
+            Act::LoseVolumes { pods, delete_claim, kill_after_ms } => {
+                let names = pods.iter().map(|pod| pod.name.as_str()).collect::<Vec<_>>().join(", ");
+                match (delete_claim, kill_after_ms) {
+                    (true, _) => write!(f, "delete the claims of {names}"),
+                    (false, None) => write!(f, "empty the volumes of {names}"),
+                    (false, Some(_)) => write!(f, "empty the volumes of {names}, and interrupt the next start"),
+                }
+            }
+            Act::RestartPods { node } => write!(f, "let the killed pods on {node} start again"),
+            Act::RecreateClaims { pod } => write!(f, "make sure that pod {} gets new claims", pod.name),
             Act::PausePod { pod } => write!(f, "pause pod {}", pod.name),
             Act::ContinuePod { pod } => write!(f, "continue pod {}", pod.name),
             Act::Drain { node } => write!(f, "drain {node}"),

@@ -246,6 +246,28 @@ pub enum Act {
     KillPod {
         /// Only the listed containers are hit. The act fails if all of them have already ended.
         pod: TargetPod,
+        /// The name of the only listed container, if the fault spares the others.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        container: Option<String>,
+    },
+    /// Kills pods and their kubelets, and empties the volumes of the claims that the pods can write to.
+    LoseVolumes {
+        /// They all stop before the first one dies.
+        pods: Vec<TargetPod>,
+        /// Whether the pods and their claims are then deleted.
+        delete_claim: bool,
+        /// Lets the pods start, and kills them again this many milliseconds of cluster time after their first new files.
+        kill_after_ms: Option<u32>,
+    },
+    /// Starts the kubelet after `LoseVolumes`. It first empties a volume whose loss was interrupted.
+    RestartPods {
+        /// Stays as it is if it has lost no volume.
+        node: NodeName,
+    },
+    /// Completes the deletion of the claims of a pod, and creates those again that no controller does.
+    RecreateClaims {
+        /// The pod that `LoseVolumes` has deleted.
+        pod: TargetPod,
     },
     /// Makes a kubelet forget earlier restarts of its containers, after which it would wait longer and longer.
     ResetBackOff {

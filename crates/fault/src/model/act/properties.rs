@@ -4,6 +4,7 @@ use super::Act;
 use crate::model::fault::Ports;
 use crate::model::packets::Barrier;
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 
 impl Act {
     /// The nodes that the act affects. The list is empty for waits and for acts on the etcd cluster as a whole, even for `Flap`,
@@ -25,6 +26,7 @@ impl Act {
             | Act::FailDisk { node, .. }
             | Act::RecoverDisk { node, .. }
             | Act::RemountVolumes { node }
+            | Act::RestartPods { node }
             | Act::DelayWriteback { node }
             | Act::ResetWriteback { node }
             | Act::Suspend { node }
@@ -51,7 +53,8 @@ impl Act {
             | Act::Rejoin { node } => vec![node],
             Act::DeletePod { pod }
             | Act::ForceDeletePod { pod }
-            | Act::KillPod { pod }
+            | Act::KillPod { pod, .. }
+            | Act::RecreateClaims { pod }
             | Act::PausePod { pod }
             | Act::ContinuePod { pod } => vec![&pod.node],
             Act::CutPower { nodes }
@@ -59,6 +62,7 @@ impl Act {
             | Act::RestoreData { nodes, .. }
             | Act::PowerOffHost { nodes, .. }
             | Act::PowerOnHost { nodes, .. } => nodes.iter().collect(),
+            Act::LoseVolumes { pods, .. } => pods.iter().map(|pod| &pod.node).collect::<BTreeSet<_>>().into_iter().collect(),
             Act::MoveLeader { from, to } => vec![from, to],
             Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::Flap { .. } | Act::AwaitHealthy | Act::Rest { .. } => {
                 vec![]
@@ -112,6 +116,7 @@ impl Act {
             self,
             Act::Resume { .. }
                 | Act::Uncordon { .. }
+                | Act::RecreateClaims { .. }
                 | Act::RecoverDisk { .. }
                 | Act::ResetWriteback { .. }
                 | Act::RestoreBackOff { .. }

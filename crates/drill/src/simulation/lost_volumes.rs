@@ -1,0 +1,37 @@
+//! The fault `lose-volume`.
+
+use super::world::Trait::*;
+use super::{CLIENT, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
+use crate::report::text;
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+
+const VOLUME: &str = "fault = { type = 'lose-volume' }\ntarget = { pod = 'db-1' }";
+const CLAIM: &str = "fault = { type = 'lose-volume', delete_claim = true }\ntarget = { pod = 'db-1' }";
+const THEN_KILL: &str = "fault = { type = 'lose-volume', kill_after_ms = 100 }\ntarget = { pod = 'db-1' }";
+const ALL_FORMS: &[&str] = &[VOLUME, CLAIM, THEN_KILL];
+
+const NO_RESTARTS: &str = "recovery.max_restarts = 0\nhold = '0 s'\nclient = { command = 'client' }";
+
+#[test]
+fn a_replica_must_refill_its_lost_volume() {
+    let scenarios = [
+        Scenario(&[], ALL_FORMS, NO_RESTARTS, Pass, ""),
+        Scenario(&[ReturnsEmpty], ALL_FORMS, CLIENT, Fail, "acknowledged writes missing"),
+        Scenario(&[NeverStarts, KubeletIsSilent], &[VOLUME], SERVICE, Fail, "db-1 is not restarted yet"),
+        Scenario(&[NeedsANewClaim], &[VOLUME], CLIENT, Fail, "StatefulSet/db has 1 of 2"),
+        Scenario(&[NeedsANewClaim], &[CLAIM], CLIENT, Pass, ""),
+        Scenario(&[UsesEmptyDir], ALL_FORMS, CLIENT, Invalid, "db-1 has no volume claim to lose"),
+        Scenario(&[FaultHasNoEffect], ALL_FORMS, CLIENT, Invalid, "no proof"),
+    ];
+    assert_right_verdicts(&scenarios, SEEDS / 3);
+}
+
+#[test]
+fn only_a_pod_that_stays_down_without_a_loss_needs_an_administrator() {
+    let report = |traits| text(&simulate(&Scenario(traits, &[VOLUME], CLIENT, Fail, ""), 0));
+    let stays_down = report(&[NeedsANewClaim]);
+    assert!(stays_down.contains("administrator") && stays_down.contains("delete_claim"), "{stays_down}");
+    for other in [report(&[]), report(&[NeedsANewClaim, LosesWrites]), report(&[FailsOneInFive])] {
+        assert!(!other.contains("administrator"), "{other}");
+    }
+}
