@@ -34,7 +34,8 @@ pub struct ClusterNetwork {
     resolver_files: Vec<PathBuf>,
     replicas_file: PathBuf,
     _tasks: JoinSet<()>,
-    _files: Arc<UserFiles>,
+    /// The private files of the programs in this network.
+    pub(super) files: Arc<UserFiles>,
 }
 
 /// The file that `KTCW_REPLICAS` names, which lists the application's pods.
@@ -83,7 +84,7 @@ impl ClusterNetwork {
         let replicas = ReplicasFile { names, scope: scope.clone(), files: Arc::downgrade(&files) };
         let replicas_file = replicas.write().map_err(Failure::ours)?;
         tasks.spawn(replicas.keep_current());
-        Ok(ClusterNetwork { gateway, router, scope, resolver_files, replicas_file, _tasks: tasks, _files: files })
+        Ok(ClusterNetwork { gateway, router, scope, resolver_files, replicas_file, _tasks: tasks, files })
     }
 
     /// The names and ports of all Services and pods, which are no secrets.

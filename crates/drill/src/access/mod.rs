@@ -1,6 +1,7 @@
 //! The user's application on real VMs, as probes, clients and commands on this computer reach it.
 
 pub mod caveats;
+mod client_login;
 pub mod cluster_network;
 mod conditions;
 pub(crate) mod custom_resources;
@@ -16,6 +17,7 @@ pub mod shell;
 mod variables;
 pub(crate) mod workloads;
 
+use crate::access::client_login::ClientLogin;
 use crate::access::cluster_network::ClusterNetwork;
 use crate::access::custom_resources::Resources;
 use crate::access::logs::{Followers, LogBuffer};
@@ -23,7 +25,6 @@ use crate::access::probes::Prober;
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
 use crate::file::application::Probe;
-use crate::file::client_url::{self, ClientUrl};
 use crate::file::drill::Drill;
 use crate::file::references::{SecretData, SecretKey};
 use crate::file::secrets::Secrets;
@@ -72,8 +73,8 @@ pub struct Access {
     client_shell: Shell,
     /// The client has a router of its own, so that other commands cannot vouch for it.
     client_router: Arc<Router>,
-    /// The client's URL, with its references still unresolved. The error says why the client must not start.
-    client_url: Option<Result<String, Failure>>,
+    /// It is `None` if the client has no URL. The error says why the client must not start.
+    client_login: Option<Result<ClientLogin, Failure>>,
     probers: Vec<Prober>,
     /// The keys of Secrets that the client's URL and the probes refer to.
     referenced_keys: BTreeSet<SecretKey>,
@@ -120,15 +121,21 @@ impl Access {
         for probe in &drill.probes {
             probers.push(Prober::new(probe, &network, &shell, &secrets).await?);
         }
-        let client_router = Arc::new(client_router(drill, &network)?);
-        let client_url = drill.client_url().map(|url| check_url_host(drill, &client_router).map(|()| url.to_owned()));
+        let mut client_router = network.new_router();
+        let mut client_login = None;
+        if let Some((client, url)) = drill.client.as_ref().zip(drill.client_url()) {
+            // A client with a URL needs nothing outside the cluster, unless the drill says so.
+            client_router.outside = Outside::Only(client.allow_outside.clone());
+            client_login = Some(ClientLogin::new(client, url, &secrets, &mut client_router));
+        }
+        let client_router = Arc::new(client_router);
         let all_secrets = Secrets::of(drill).and_data(&secrets).except(network.public_words());
         let client_shell = if drill.client.is_some() { network.attach_to(&client_router, &shell).await? } else { shell.clone() };
         let shell = if drill.commands().is_empty() { shell } else { network.attach(&shell).await? };
         Ok(Access {
             client_shell,
             client_router,
-            client_url,
+            client_login,
             shell,
             network,
             probers,
@@ -154,6 +161,17 @@ impl Access {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
+    }
+
+    /// Fails unless the client's URL has a value, and a ready pod serves its host.
+    pub(crate) fn check_url_has_server(&self) -> Result<(), Failure> {
+        self.client_login.clone().transpose()?;
+        match &self.client_router.url_host {
+            Some(host) if self.client_router.url_endpoints().is_empty() => {
+                Err(Failure::application(format!("client.url: {host} has no ready pod")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The name that frames have for the pod with this address, or else the address itself.
@@ -212,26 +230,6 @@ impl Access {
     }
 }
 
-/// Creates the router of the client. A client with a URL needs nothing outside the cluster, unless the drill says so.
-fn client_router(drill: &Drill, network: &ClusterNetwork) -> Result<Router, Failure> {
-    let mut router = network.new_router();
-    if let Some((client, url)) = drill.client.as_ref().zip(drill.client_url()) {
-        router.url_host = Some(ClientUrl::parse(url).map_err(Failure::user)?.host);
-        router.outside = Outside::Only(client.allow_outside.clone());
-    }
-    Ok(router)
-}
-
-/// Fails if the client's URL leads out of the cluster. This must be known before the client starts: its first read may create a table,
-/// so it is too late to ask afterwards which server has answered.
-fn check_url_host(drill: &Drill, router: &Router) -> Result<(), Failure> {
-    let connects_directly = drill.client.as_ref().is_some_and(|client| !client.through_api);
-    match &router.url_host {
-        Some(host) if connects_directly => router.check_in_cluster(host).map_err(|failure| failure.during("client.url")),
-        _ => Ok(()),
-    }
-}
-
 impl Application for Access {
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
         self.attempt(probe, timeout).map(|answer| answer.map(drop)).boxed()
@@ -240,12 +238,15 @@ impl Application for Access {
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure> {
         let mut shell = self.client_shell.clone();
         shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
-        if let Some(url) = self.client_url.clone() {
-            let secrets = lock(&self.secret_data);
-            let url = client_url::resolve(&url?, &|reference| reference.resolve(&secrets)).map_err(Failure::user)?;
+        if let Some(login) = self.client_login.clone() {
+            let url = login?.resolve(&lock(&self.secret_data), &self.network.files)?;
             shell.environment.push(("KTCW_URL".into(), url.into()));
         }
         shell.start(command)
+    }
+
+    fn login_remark(&self) -> Option<String> {
+        self.client_login.as_ref()?.as_ref().ok()?.remark(&lock(&self.secret_data))
     }
 
     fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {

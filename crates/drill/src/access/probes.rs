@@ -5,7 +5,7 @@ use super::conditions::holds;
 use super::http_probe::HttpProbe;
 use super::shell::Shell;
 use crate::file::application::Probe;
-use crate::file::references::SecretData;
+use crate::file::references::{SecretData, line_break_remark};
 use crate::history::failure::{Blame, Failure};
 use crate::network::router::Router;
 use crate::workload::lock;
@@ -26,6 +26,8 @@ pub(super) struct Prober {
     shell: Shell,
     /// The client of an `http` or `tcp` probe. It is an error while a reference in the probe has no value.
     http: Mutex<Result<Option<Arc<HttpProbe>>, Failure>>,
+    /// What may keep the probe from logging in, although its references are right.
+    login_remark: Mutex<Option<String>>,
     turns: AtomicUsize,
     has_passed: AtomicBool,
 }
@@ -40,14 +42,22 @@ impl Prober {
         let router = Arc::new(network.new_router());
         let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
         let http = Mutex::new(Ok(None));
-        let prober =
-            Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) };
+        let prober = Prober {
+            probe: probe.clone(),
+            router,
+            shell,
+            http,
+            login_remark: Mutex::default(),
+            turns: AtomicUsize::new(0),
+            has_passed: AtomicBool::new(false),
+        };
         prober.log_in_with(secrets);
         Ok(prober)
     }
 
     /// Later attempts take the values of their references from these Secrets.
     pub(crate) fn log_in_with(&self, secrets: &SecretData) {
+        *lock(&self.login_remark) = line_break_remark(|lookup| drop(self.probe.request(lookup)), secrets);
         let mut http = lock(&self.http);
         let earlier = http.clone().ok().flatten();
         *http = match self.probe.request(&|reference| reference.resolve(secrets)) {
@@ -67,13 +77,21 @@ impl Prober {
             Blame::User if self.probe.command.is_some() || self.has_passed.load(Relaxed) => {
                 Failure { blame: Blame::Application, ..failure }
             }
-            _ => failure,
+            _ => self.with_login_remark(failure),
         })?;
         if let Some(text) = self.probe.contains.as_ref().filter(|text| !output.contains(*text)) {
             return Err(Failure::application(format!("the answer does not contain {text:?}")).with_output(output.as_bytes()));
         }
         self.has_passed.store(true, Relaxed);
         Ok(output)
+    }
+
+    /// Adds the remark about the login, unless the probe has passed before.
+    fn with_login_remark(&self, failure: Failure) -> Failure {
+        match lock(&self.login_remark).as_ref().filter(|_| !self.has_passed.load(Relaxed)) {
+            Some(remark) => Failure { message: format!("{} ({remark})", failure.message), ..failure },
+            None => failure,
+        }
     }
 
     /// Asks the application in the way of this kind of probe. `turn` chooses among the endpoints that a Service hides.

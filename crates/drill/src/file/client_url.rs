@@ -1,6 +1,9 @@
-//! The URL of a client. The crate `url` cannot parse it, because it may have references and several hosts.
+//! The URL of a client. The crate `url` cannot parse it, because it may have references and several hosts. It may also
+//! be one reference as a whole, as in `${secret:db-app/uri}`.
 
-use super::references::{Lookup, escape_for_url, expand_in_url, placeholder};
+use super::jdbc::to_plain_url;
+use super::references::{Lookup, escape_for_url, expand, expand_in_url, placeholder};
+use percent_encoding::percent_decode_str;
 
 /// `SCHEME://LOGIN@HOSTS/PATH?QUERY`, without a literal password.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,10 +32,14 @@ impl ClientUrl {
     pub fn parse(text: &str) -> Result<ClientUrl, String> {
         // This only checks the syntax of the references.
         expand_in_url(text, &placeholder, &mut Vec::new())?;
-        let text = escape_for_url(text);
-        let parts = Parts::split(&text).ok_or(SYNTAX)?;
-        parts.refuse_literal_passwords()?;
+        let text = escape_for_url(&to_plain_url(text));
+        Parts::split(&text).ok_or(SYNTAX)?.refuse_literal_passwords()?;
+        ClientUrl::parse_any(&text)
+    }
 
+    /// Parses a URL that may have a password. The error does not quote it.
+    fn parse_any(text: &str) -> Result<ClientUrl, String> {
+        let parts = Parts::split(text).filter(|parts| !parts.has_split_password()).ok_or(SYNTAX)?;
         let is_scheme = !parts.scheme.is_empty() && parts.scheme.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
         if !is_scheme || text.contains(|c: char| c.is_whitespace() || c.is_control() || c == '#') {
             return Err(SYNTAX.to_owned());
@@ -93,12 +100,16 @@ impl<'a> Parts<'a> {
                 return Err(format!("it has a literal password, which would end up in files and logs; {ALTERNATIVES}"));
             }
         }
-        // In `db://me:12/34@db`, a password would pass for a port and a path, and in `db://me:12?34@db` for a port and a query.
-        let ends_after_port = self.login.is_empty() && self.hosts.contains(':') && self.path.is_empty();
-        if self.path.contains('@') || (self.query.contains('@') && ends_after_port) {
+        if self.has_split_password() {
             return Err(format!("it seems to have a literal password; {ALTERNATIVES}"));
         }
         Ok(())
+    }
+
+    /// In `db://me:12/34@db`, a password would pass for a port and a path, and in `db://me:12?34@db` for a port and a query.
+    fn has_split_password(&self) -> bool {
+        let ends_after_port = self.login.is_empty() && self.hosts.contains(':') && self.path.is_empty();
+        self.path.contains('@') || (self.query.contains('@') && ends_after_port)
     }
 }
 
@@ -112,12 +123,73 @@ fn address(text: &str) -> Option<(String, Option<u16>)> {
     ktcw_fault::model::selector::is_dns_name(&host).then_some((host, port))
 }
 
+/// Whether the URL is the value of a reference, so that its host is not in the drill file. Further parameters may follow it.
+pub fn is_whole_reference(text: &str) -> bool {
+    text.starts_with("${")
+}
+
+/// Splits such a URL into its reference and its further parameters.
+fn split_whole_reference(text: &str) -> Result<(&str, &str), String> {
+    const WHOLE: &str = "after a reference to the whole URL, only ?PARAMETERS may follow";
+    let (reference, rest) = text.split_at(text.find('}').map_or(text.len(), |end| end + 1));
+    let parameters = if rest.is_empty() { Some(rest) } else { rest.strip_prefix(['?', '&']) };
+    Ok((reference, parameters.ok_or(WHOLE)?))
+}
+
+/// Checks a URL as a drill file has it.
+///
+/// # Errors
+/// The text is malformed, or has a literal password. The message does not quote it.
+pub fn check(text: &str) -> Result<(), String> {
+    if !is_whole_reference(text) {
+        return ClientUrl::parse(text).map(drop);
+    }
+    let (reference, parameters) = split_whole_reference(text)?;
+    expand(reference, &placeholder, &mut Vec::new())?;
+    ClientUrl::parse(&format!("any://host?{parameters}")).map(drop)
+}
+
 /// The URL with the values of its references, percent-encoded. Only the client's environment may get it.
 ///
 /// # Errors
 /// A reference has no value.
 pub fn resolve(text: &str, lookup: Lookup) -> Result<String, String> {
-    expand_in_url(text, lookup, &mut Vec::new()).map_err(|why| format!("client.url: {why}"))
+    let resolved =
+        if is_whole_reference(text) { resolve_whole(text, lookup) } else { expand_in_url(text, lookup, &mut Vec::new()) };
+    resolved.map_err(|why| format!("client.url: {why}"))
+}
+
+fn resolve_whole(text: &str, lookup: Lookup) -> Result<String, String> {
+    let (reference, parameters) = split_whole_reference(text)?;
+    let url = expand(reference, lookup, &mut Vec::new())?.trim().to_owned();
+    if parameters.is_empty() {
+        return Ok(url);
+    }
+    let separator = if url.contains('?') { '&' } else { '?' };
+    Ok(format!("{url}{separator}{}", expand_in_url(parameters, lookup, &mut Vec::new())?))
+}
+
+/// The first host of the URL. `lookup` is asked only if the whole URL is a reference.
+///
+/// # Errors
+/// The URL is malformed, or its reference has no value. The message does not quote the URL.
+pub(crate) fn host(text: &str, lookup: Lookup) -> Result<String, String> {
+    let url = if is_whole_reference(text) {
+        let (reference, _) = split_whole_reference(text)?;
+        let value = to_plain_url(&resolve(reference, lookup)?);
+        ClientUrl::parse_any(&value).map_err(|why| format!("the value of {reference} is no URL; {why}"))
+    } else {
+        ClientUrl::parse(text)
+    };
+    url.map(|url| url.host).map_err(|why| format!("client.url: {why}"))
+}
+
+/// The passwords of all URLs in a text, as they are written and decoded.
+pub(super) fn passwords_in(text: &str) -> Vec<Vec<u8>> {
+    let urls = text.split(|c: char| c.is_whitespace() || c == '"').filter_map(Parts::split);
+    urls.flat_map(|parts| parts.passwords())
+        .flat_map(|password| [password.into(), percent_decode_str(password).collect()])
+        .collect()
 }
 
 #[cfg(test)]
@@ -153,6 +225,43 @@ mod tests {
             "a://b:${sesame@c",
         ] {
             assert!(!ClientUrl::parse(malformed).expect_err(malformed).contains("sesame"), "{malformed}");
+        }
+    }
+
+    const WHOLE: &str = "${secret:db-app/uri}";
+
+    #[test]
+    fn a_whole_url_may_be_a_reference_with_further_parameters() {
+        for valid in [WHOLE, "${DATABASE_URL}", "${secret:db/uri}?w=1&tls_key=${secret:db/tls.key}"] {
+            assert_eq!(check(valid), Ok(()), "{valid}");
+        }
+        for malformed in ["${secret:db}", "${A}/sesame", "${A}?password=sesame", "${A"] {
+            assert!(!check(malformed).expect_err(malformed).contains("sesame"), "{malformed}");
+        }
+    }
+
+    #[test]
+    fn a_whole_url_is_trimmed_and_not_encoded() {
+        let resolved = |text: &str, value: &'static str| resolve(text, &|_| Ok(value.into())).expect("resolved");
+        assert_eq!(resolved(WHOLE, "db://me:a%40@db/app\n"), "db://me:a%40@db/app");
+        assert_eq!(resolved("${URL}?b=2", "db://db"), "db://db?b=2");
+        assert_eq!(resolved("${URL}?b=2", "db://db?a=1"), "db://db?a=1&b=2");
+    }
+
+    #[test]
+    fn the_host_of_a_whole_url_comes_from_its_value() {
+        for value in
+            ["postgresql://app:sesame@db-rw.shop:5432/app", "jdbc:postgresql://db-rw.shop:5432/app?password=sesame&user=app"]
+        {
+            assert_eq!(host(WHOLE, &|_| Ok(value.into())).as_deref(), Ok("db-rw.shop"), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_value_that_is_no_url_is_refused_without_being_shown() {
+        for value in ["sesame", "db://sesame:12/34@db", "db://app:sesame@"] {
+            let why = host(WHOLE, &|_| Ok(value.into())).expect_err(value);
+            assert!(why.contains("${secret:db-app/uri} is no URL") && !why.contains("sesame"), "{why}");
         }
     }
 }

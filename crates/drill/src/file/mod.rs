@@ -4,6 +4,7 @@ pub mod application;
 pub mod catalogue;
 pub mod client_url;
 pub mod drill;
+pub(crate) mod jdbc;
 mod limits;
 pub(crate) mod probe;
 mod probe_condition;

@@ -8,6 +8,7 @@ use ktcw_model::sanitize::one_line;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// The values of Secrets, by the name of the Secret and then by key. A Secret outside the drill's main namespace is called
 /// `NAME.NAMESPACE`.
@@ -23,6 +24,15 @@ pub enum Reference<'a> {
     Variable(&'a str),
     /// The name of a Secret, and one of its keys.
     Secret(&'a str, &'a str),
+}
+
+impl fmt::Display for Reference<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reference::Variable(name) => write!(f, "${{{name}}}"),
+            Reference::Secret(name, key) => write!(f, "${{secret:{name}/{key}}}"),
+        }
+    }
 }
 
 impl Reference<'_> {
@@ -118,13 +128,34 @@ fn keys_looked_up_by(expansion: impl FnOnce(Lookup)) -> BTreeSet<SecretKey> {
     keys.into_inner()
 }
 
+/// Whether a value is a certificate or a key in PEM (RFC 7468), which drivers read from a file.
+pub(crate) fn is_pem(value: &[u8]) -> bool {
+    String::from_utf8_lossy(value).contains("-----BEGIN ")
+}
+
+/// Runs an expansion, and returns a remark for a failed login if one of its values ends in a line break. That is what
+/// `echo | base64` leaves in a Secret. A server's start script usually drops it, and a driver does not.
+pub(crate) fn line_break_remark(expansion: impl FnOnce(Lookup), secrets: &SecretData) -> Option<String> {
+    let remark = RefCell::new(None);
+    expansion(&|reference| {
+        let value = reference.resolve(secrets)?;
+        // A file may end in one, and a whole URL is trimmed.
+        let is_affected = !is_pem(&value) && !String::from_utf8_lossy(&value).contains("://");
+        if is_affected && matches!(value.last(), Some(b'\n' | b'\r')) {
+            remark.replace(Some(format!("the value of {reference} ends in a line break, which the server may have dropped")));
+        }
+        Ok(value)
+    });
+    remark.into_inner()
+}
+
 /// A value that is valid wherever a reference is. Whether the real one exists is not a property of the file.
 pub(super) fn placeholder(_: Reference) -> Result<Vec<u8>, String> {
     Ok(b"any:value".to_vec())
 }
 
 /// Replaces each reference, and adds its value to `secrets`.
-pub(super) fn expand(text: &str, lookup: Lookup, secrets: &mut Vec<String>) -> Result<String, String> {
+pub(crate) fn expand(text: &str, lookup: Lookup, secrets: &mut Vec<String>) -> Result<String, String> {
     const SYNTAX: &str = "write a reference as ${VARIABLE} or ${secret:NAME/KEY}";
     let mut parts = text.split("${");
     let mut expanded = parts.next().unwrap_or_default().to_owned();
@@ -179,6 +210,19 @@ mod tests {
         assert_eq!(expanded("${secret:db/password}"), Err("Secret db has no key password; its keys: root.password".to_owned()));
         for malformed in ["${secret:db}", "${secret:db/}", "${secret:/key}", "${}", "${A"] {
             assert!(expanded(malformed).is_err_and(|why| why.starts_with("write a reference")), "{malformed}");
+        }
+    }
+
+    #[test]
+    fn only_a_password_that_ends_in_a_line_break_gets_a_remark() {
+        let remark = |value: &str| {
+            let secrets = SecretData::from([("db".to_owned(), [("word".to_owned(), value.as_bytes().to_vec())].into())]);
+            line_break_remark(|lookup| drop(expand("${secret:db/word}", lookup, &mut Vec::new())), &secrets)
+        };
+        let text = remark("sesame\n").expect("a remark");
+        assert!(text.contains("${secret:db/word} ends in a line break") && !text.contains("sesame"));
+        for harmless in ["sesame", "se\nsame", "-----BEGIN CERTIFICATE-----\n", "redis://db\n"] {
+            assert_eq!(remark(harmless), None, "{harmless}");
         }
     }
 }

@@ -47,6 +47,8 @@ struct Conversation<'a> {
     secrets: Secrets,
     /// How often the URL had changed when this process started.
     url_changes: usize,
+    /// Whether a request to this process has succeeded, which proves that its login works.
+    has_succeeded: bool,
 }
 
 /// A failure that has ended the conversations, with the number of the copy that it has come from.
@@ -137,6 +139,7 @@ impl<'a> Conversation<'a> {
             requests: Vec::new(),
             secrets,
             url_changes: 0,
+            has_succeeded: false,
         }
     }
 

@@ -40,6 +40,10 @@ pub trait Application: Send + Sync {
     /// `Blame::User` if its URL names a missing Secret or a host outside the cluster. `Blame::KtcwVm` if no process can be
     /// started. A mistake in the command shows only later, when its pipes close.
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
+    /// Says what may keep the client from logging in, such as a password that ends in a line break.
+    fn login_remark(&self) -> Option<String> {
+        None
+    }
     /// Reads the Secrets that the drill refers to, and returns the keys with a new value. Probes and new copies of the client
     /// then use that value. A Secret that is missing, or cannot be read, keeps its last one.
     fn reload_secrets(&self) -> BoxFuture<'_, Vec<SecretKey>> {

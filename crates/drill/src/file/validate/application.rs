@@ -1,7 +1,7 @@
 //! Validates the keys of a drill that describe the user's application.
 
 use crate::file::application::{Client, MAX_CLIENTS, Probe, Then, is_namespace};
-use crate::file::client_url::ClientUrl;
+use crate::file::client_url;
 use crate::file::drill::Drill;
 use crate::file::references::placeholder;
 use ktcw_fault::model::selector;
@@ -72,7 +72,7 @@ fn client_problems(client: &Client) -> Vec<String> {
         problems.push("client: needs exactly one of script and command".to_owned());
     }
     if let Some(url) = &client.url
-        && let Err(why) = ClientUrl::parse(url)
+        && let Err(why) = client_url::check(url)
     {
         problems.push(format!("client.url: {why}"));
     }

@@ -123,6 +123,7 @@ impl Conversation<'_> {
     /// Closes the request that a reply answers, and records the outcome of a write or the values of an interim read.
     fn record_reply(&mut self, reply: &mut Reply) -> Result<(), Failure> {
         let context = self.context;
+        self.has_succeeded |= reply.result == Outcome::Ok;
         if let Some(meaning) = &reply.acknowledged {
             context.history().writes.acknowledgement.get_or_insert_with(|| one_line(&context.application.mask(meaning)));
         }
@@ -146,13 +147,15 @@ impl Conversation<'_> {
     /// Returns the error in a reply as one line without secrets.
     pub(super) fn reason(&self, reply: &Reply) -> String {
         let error = self.context.application.mask(reply.error.as_deref().unwrap_or("no reason given"));
-        self.with_refusal(one_line(&self.secrets.mask(&error)))
+        self.with_cause(one_line(&self.secrets.mask(&error)))
     }
 
-    /// Adds the connections that we have refused to a driver's error, because they may be its cause.
-    pub(super) fn with_refusal(&self, error: String) -> String {
-        match self.context.application.client_contacts().refusal() {
-            Some(refusal) => format!("{error} ({refusal})"),
+    /// Adds to a driver's error what may be its cause: connections that we have refused, or a flaw of the login.
+    pub(super) fn with_cause(&self, error: String) -> String {
+        let application = &self.context.application;
+        let remark = application.login_remark().filter(|_| !self.has_succeeded);
+        match application.client_contacts().refusal().or(remark) {
+            Some(cause) => format!("{error} ({cause})"),
             None => error,
         }
     }

@@ -80,7 +80,7 @@ impl Conversation<'_> {
             Ok(Some(Reply { still_arriving: true, .. })) => return Err(too_many_values(timeout)),
             Ok(Some(Reply { result, error, .. })) => {
                 let reason =
-                    self.with_refusal(one_line(&self.context.application.mask(error.as_deref().unwrap_or("no reason given"))));
+                    self.with_cause(one_line(&self.context.application.mask(error.as_deref().unwrap_or("no reason given"))));
                 return Err(Failure::application(format!("it answered {}: {reason}", serde_json::json!(result))));
             }
             Ok(None) => Failure::user(format!(

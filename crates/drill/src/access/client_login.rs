@@ -1,0 +1,92 @@
+//! Gives a client its URL, with the current values of its references.
+
+use crate::file::application::Client;
+use crate::file::client_url;
+use crate::file::jdbc;
+use crate::file::references::{Reference, SecretData, is_pem, line_break_remark};
+use crate::history::failure::Failure;
+use crate::network::router::Router;
+use ktcw_engine::user_files::UserFiles;
+
+/// The URL of a client, whose host is in the cluster.
+#[derive(Clone)]
+pub(super) struct ClientLogin {
+    /// The URL with its references.
+    url: String,
+    /// Whether the client is a script. Python has no JDBC, whereas a command may be a Java program.
+    is_python: bool,
+}
+
+impl ClientLogin {
+    /// Tells the client's router the host of `url`. Fails if that is outside the cluster. This must be known before the client starts:
+    /// its first read may create a table, so it is too late to ask afterwards which server has answered.
+    pub(super) fn new(client: &Client, url: &str, secrets: &SecretData, router: &mut Router) -> Result<ClientLogin, Failure> {
+        let host = client_url::host(url, &|reference| reference.resolve(secrets)).map_err(Failure::user)?;
+        router.url_host = Some(host.clone());
+        if !client.through_api {
+            router.check_in_cluster(&host).map_err(|failure| failure.during("client.url"))?;
+        }
+        Ok(ClientLogin { url: url.to_owned(), is_python: client.script.is_some() })
+    }
+
+    /// Returns the value of `KTCW_URL`. A certificate or a key becomes one of the private `files`, and the URL has its path.
+    pub(super) fn resolve(&self, secrets: &SecretData, files: &UserFiles) -> Result<String, Failure> {
+        let lookup = |reference: Reference| {
+            let value = reference.resolve(secrets)?;
+            if is_pem(&value) {
+                store(&value, files).map_err(|error| format!("could not store {reference}: {error}"))
+            } else {
+                Ok(value)
+            }
+        };
+        let url = client_url::resolve(&self.url, &lookup).map_err(Failure::user)?;
+        Ok(if self.is_python { jdbc::to_plain_url(&url) } else { url })
+    }
+
+    /// Says what may keep the client from logging in, although its references are right.
+    pub(super) fn remark(&self, secrets: &SecretData) -> Option<String> {
+        line_break_remark(|lookup| drop(client_url::resolve(&self.url, lookup)), secrets)
+    }
+}
+
+/// Writes a private file, and returns its path. Each content has a name of its own, so a renewed certificate does not change the
+/// files of a client that is still running.
+fn store(content: &[u8], files: &UserFiles) -> std::io::Result<Vec<u8>> {
+    let digest = ktcw_model::digest::sha256(content)?;
+    Ok(files.write(&format!("{}.pem", &digest[..12]), content)?.into_os_string().into_encoded_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    fn secret(key: &str, value: &str) -> SecretData {
+        [("db".to_owned(), [(key.to_owned(), value.as_bytes().to_vec())].into())].into()
+    }
+
+    #[test]
+    fn a_key_becomes_a_private_file_that_ends_with_the_run() {
+        let place = tempfile::tempdir().expect("a directory");
+        let files = UserFiles::create(place.path(), None).expect("created");
+        let key = "-----BEGIN EXAMPLE-----\nsesame\n";
+        let login = ClientLogin { url: "rediss://db?tls_key=${secret:db/tls.key}".to_owned(), is_python: true };
+        let url = url::Url::parse(&login.resolve(&secret("tls.key", key), &files).expect("resolved")).expect("a URL");
+        let path = url.query_pairs().next().expect("a parameter").1.into_owned();
+        assert_eq!(std::fs::read_to_string(&path).expect("written"), key);
+        assert_eq!(std::fs::metadata(&path).expect("written").permissions().mode() & 0o777, 0o600);
+        drop(files);
+        assert!(std::fs::metadata(&path).is_err());
+    }
+
+    #[test]
+    fn only_a_script_gets_a_jdbc_url_translated() {
+        let place = tempfile::tempdir().expect("a directory");
+        let files = UserFiles::create(place.path(), None).expect("created");
+        let jdbc = "jdbc:postgresql://db/app?user=app";
+        for (is_python, expected) in [(true, "postgresql://app@db/app"), (false, jdbc)] {
+            let login = ClientLogin { url: "${secret:db/uri}".to_owned(), is_python };
+            assert_eq!(login.resolve(&secret("uri", jdbc), &files).as_deref(), Ok(expected));
+        }
+    }
+}
