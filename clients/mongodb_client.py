@@ -3,8 +3,8 @@
 # ///
 """Inserts each value as a document in MongoDB. The driver's retries stay on, because they store a write only once.
 
-mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE]. tls_cert and tls_key are the PEM files of a client certificate.
-The driver gets all other parameters, such as w, journal, replicaSet and tls=true.
+mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE], or mongodb+srv:// with the full name of a headless Service.
+tls_cert and tls_key are the PEM files of a client certificate. The driver gets all other parameters, such as w, journal, replicaSet and tls=true.
 """
 import contextlib, json, os, signal, ssl, sys, time, warnings
 from pathlib import Path
@@ -19,7 +19,9 @@ DRIVER_QUERY = "&".join(pair for pair in QUERY.split("&") if pair.partition("=")
 URL = ADDRESS + (f"?{DRIVER_QUERY}" if DRIVER_QUERY else "")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
-TLS = {"tlsInsecure": True} if any(sign in URL.lower() for sign in ["tls=true", "ssl=true"]) else {}
+# With mongodb+srv://, TLS is on unless the URL turns it off.
+TLS_SETTING = OPTIONS.get("tls", OPTIONS.get("ssl", "true" if URL.startswith("mongodb+srv:") else "false"))
+TLS = {"tlsInsecure": True} if TLS_SETTING.lower() == "true" else {}
 last_arrival = float("-inf")
 # The driver would notice a wrong file only when it connects, and not name the parameter.
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
