@@ -5,6 +5,7 @@ mod fault;
 mod fork;
 mod groups;
 mod hosts;
+mod install;
 mod output;
 mod practice;
 mod tools;

@@ -2,6 +2,7 @@
 
 use super::cluster::HostArgs;
 use super::fork::ForkArgs;
+use super::install::InstallArgs;
 use super::output::Output;
 use super::values::{count, duration, number, tour_step};
 use clap::{Args, Subcommand};
@@ -94,27 +95,18 @@ pub(crate) struct DrillNew {
     /// The file to create
     #[arg(default_value = "drill.toml")]
     pub file: PathBuf,
-    /// The server, as a pod would name it: postgresql://, mysql://, redis://, mongodb://, nats://, amqp://, kafka://, s3:// or http://
+    /// The server, as a pod would name it: postgresql://, mysql://, redis://, mongodb://, nats://, amqp://, kafka://, s3:// or http://;
+    /// or ${secret:NAME/KEY} if a Secret has the whole URL
     #[arg(long)]
     pub url: Option<String>,
-    /// Helm chart to install: a directory or an archive
-    #[arg(long, value_name = "PATH", requires = "url")]
-    pub chart: Option<PathBuf>,
-    /// Values for the chart; can be repeated
-    #[arg(long, value_name = "FILE", requires = "chart")]
-    pub values: Vec<PathBuf>,
-    /// Name of the chart's release [default: that of the file]
-    #[arg(long, value_name = "NAME", requires = "chart")]
-    pub release: Option<String>,
-    /// Manifest, directory or kustomization to apply; can be repeated
-    #[arg(long = "manifest", alias = "manifests", value_name = "PATH", requires = "url")]
-    pub manifests: Vec<PathBuf>,
+    /// The client for a URL in a Secret: postgresql, mysql, redis, mongodb, nats, rabbitmq, kafka, s3 or http
+    #[arg(long, value_name = "NAME", requires = "url")]
+    pub client: Option<String>,
     /// Image archive, or name of an image in Docker or Podman; can be repeated
     #[arg(long = "image", value_name = "IMAGE", requires = "url")]
     pub images: Vec<String>,
-    /// Namespace of the application [default: that in the URL, or else default]
-    #[arg(long, short = 'n', value_name = "NAME", requires = "url")]
-    pub namespace: Option<String>,
+    #[command(flatten)]
+    pub install: InstallArgs,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -125,9 +117,11 @@ pub(crate) enum DrillCommand {
     /// Run one drill, or all
     Run(DrillRun),
     /// Write a drill file for your own application; with --url, also its client
-    #[command(
-        after_help = "Example: ktcw-vm drill new db.toml --url 'mysql://app:${secret:db/password}@db/app' --chart ./mariadb"
-    )]
+    #[command(after_help = "\
+Examples:
+  ktcw-vm drill new db.toml --url 'mysql://app:${secret:db/password}@db/app' --chart ./mariadb
+  ktcw-vm drill new db.toml --url '${secret:db-app/uri}' --client postgresql \\
+    --chart cnpg/cloudnative-pg --namespace cnpg-system --manifest cluster.yaml")]
     New(DrillNew),
     /// Run a drill's setup, and try its probes, client and check once, without a fault; writes one value
     Try {

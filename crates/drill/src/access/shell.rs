@@ -29,6 +29,20 @@ pub struct Shell {
     pub sandbox: Option<Arc<Sandbox>>,
 }
 
+/// A command that has failed.
+#[derive(Debug)]
+pub(crate) struct CommandError {
+    pub failure: Failure,
+    /// The last MiB of its errors, or else of its output. `failure` has only a few shortened lines, which is too little to decide on.
+    pub printed: String,
+}
+
+impl From<Failure> for CommandError {
+    fn from(failure: Failure) -> CommandError {
+        CommandError { failure, printed: String::new() }
+    }
+}
+
 /// A running command. Dropping it kills the command, and everything that it has started.
 struct Process {
     child: Child,
@@ -83,6 +97,11 @@ impl Shell {
     /// `Blame::User`, with the last lines of output, if the command exits with a code other than 0, dies from a signal, or is killed at
     /// the timeout. `Blame::KtcwVm` if its process cannot be started or waited for.
     pub async fn run(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
+        self.try_run(line, timeout).await.map_err(|error| error.failure)
+    }
+
+    /// Like `run`, for a caller that examines what a failed command has printed.
+    pub(crate) async fn try_run(&self, line: &str, timeout: Duration) -> Result<String, CommandError> {
         self.execute(line, String::new(), timeout, |_| false).await
     }
 
@@ -91,12 +110,12 @@ impl Shell {
     /// # Errors
     /// `Blame::Application` for exit code 1. Otherwise as for [`run`](Self::run).
     pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<String, Failure> {
-        self.execute(line, input, timeout, |code| code == Some(1)).await
+        self.execute(line, input, timeout, |code| code == Some(1)).await.map_err(|error| error.failure)
     }
 
     /// Like `run`, for a command that works on the application. Only a program that the shell cannot start (126, 127) is the user's fault.
     pub(super) async fn run_step(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
-        self.execute(line, String::new(), timeout, |code| !matches!(code, Some(126 | 127))).await
+        self.execute(line, String::new(), timeout, |code| !matches!(code, Some(126 | 127))).await.map_err(|error| error.failure)
     }
 
     /// Runs a line to its end or to the timeout, with `input` on its standard input. Returns the last MiB of its standard output.
@@ -109,7 +128,7 @@ impl Shell {
         input: String,
         timeout: Duration,
         blames_application: fn(Option<i32>) -> bool,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, CommandError> {
         let (mut process, stdout, stderr) = self.spawn(line)?;
         let mut stdin = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
         // The command need not read its input.
@@ -126,11 +145,12 @@ impl Shell {
         let (code, message) = match cluster_time::timeout(timeout, all).await {
             Ok(Ok(status)) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
             Ok(Ok(status)) => (status.code(), status.to_string()),
-            Ok(Err(error)) => return Err(Failure::ours(error)),
+            Ok(Err(error)) => return Err(Failure::ours(error).into()),
             Err(_) => (None, format!("it did not end within {}", human(timeout))),
         };
         let failure = if blames_application(code) { Failure::application(message) } else { Failure::user(message) };
-        Err(failure.with_output(if errors.is_empty() { &output } else { &errors }))
+        let printed = if errors.is_empty() { output } else { errors };
+        Err(CommandError { failure: failure.with_output(&printed), printed: String::from_utf8_lossy(&printed).into_owned() })
     }
 }
 

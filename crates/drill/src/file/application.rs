@@ -1,5 +1,6 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
+use super::steps::{Chart, SetupStep};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::selector::is_dns_name;
 use ktcw_fault::model::target::FaultTarget;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Runs in this order: images, manifests, command. The result is saved as a snapshot, to which a drill returns after a fault.
+/// Runs in this order: images, manifests, install, command. The result is saved as a snapshot, to which a drill returns after a fault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Setup {
@@ -20,14 +21,41 @@ pub struct Setup {
     /// Files, directories with their subdirectories, or kustomizations, for `kubectl apply`.
     #[serde(default)]
     pub manifests: Vec<PathBuf>,
+    /// Helm charts, manifests and commands, in their order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub install: Vec<SetupStep>,
     /// A shell command, which runs on this computer.
     pub command: Option<String>,
-    /// Files or directories that the command reads, such as a Helm chart. The setup runs again when they change.
+    /// Files or directories that commands read. The setup runs again when they change.
     #[serde(default)]
     pub inputs: Vec<PathBuf>,
-    /// For each manifest, for the command, and then for each further pod to become ready, until all probes pass.
+    /// For each manifest, chart and command, and then for each further pod to become ready, until all probes pass.
     #[serde(default = "seconds::<120>")]
     pub timeout: DurationExpr,
+}
+
+impl Setup {
+    /// Everything that the setup does after it has loaded the images, in its order.
+    pub(crate) fn steps(&self) -> Vec<SetupStep> {
+        let manifests = self.manifests.iter().cloned().map(SetupStep::Manifest);
+        manifests.chain(self.install.iter().cloned()).chain(self.command.clone().map(SetupStep::Command)).collect()
+    }
+
+    /// The manifests of all steps.
+    pub(crate) fn all_manifests(&self) -> impl Iterator<Item = &PathBuf> {
+        let among_steps =
+            self.install.iter().filter_map(|step| if let SetupStep::Manifest(path) = step { Some(path) } else { None });
+        self.manifests.iter().chain(among_steps)
+    }
+
+    pub(crate) fn charts(&self) -> impl Iterator<Item = &Chart> {
+        self.install.iter().filter_map(|step| if let SetupStep::Chart(chart) = step { Some(chart) } else { None })
+    }
+
+    /// The shell commands of all steps, in their order.
+    pub(crate) fn commands(&self) -> Vec<String> {
+        self.steps().into_iter().filter_map(|step| if let SetupStep::Command(line) = step { Some(line) } else { None }).collect()
+    }
 }
 
 /// One of `http`, `tcp`, `command` and `condition`, repeated before, during and after the fault.
@@ -77,7 +105,8 @@ pub struct Client {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) command: Option<String>,
     /// The program finds it in `KTCW_URL`. Write its password as `${secret:NAME/KEY}` for a value in a Secret, or as `${NAME}` for an
-    /// environment variable. No report has it.
+    /// environment variable. The whole URL may be such a reference too. A value in PEM becomes the path of a private file. No report
+    /// has the URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// Without an answer for this long, the outcome of an `add` is unknown.

@@ -14,6 +14,7 @@ pub mod request;
 pub mod schedule;
 pub mod search;
 pub mod secrets;
+pub mod steps;
 mod subject;
 #[cfg(test)]
 mod tests;

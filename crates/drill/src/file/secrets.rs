@@ -1,5 +1,6 @@
 //! Masks secrets in other people's text, such as logs, events and errors.
 
+use super::client_url::passwords_in;
 use super::drill::Drill;
 use super::references::{Reference, SecretData, SecretKey, expand_in_url};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
@@ -49,9 +50,11 @@ impl Secrets {
             .iter()
             .filter_map(|probe| probe.request(&|reference: Reference| reference.resolve_before_setup()).ok()?);
         let mut encoded = Vec::new();
-        // A variable that is not set has stopped the drill before.
-        let _ =
-            expand_in_url(drill.client_url().unwrap_or_default(), &|reference| reference.resolve_before_setup(), &mut encoded);
+        let chart_values = drill.charts().flat_map(|chart| &chart.set).map(String::as_str);
+        for text in drill.client_url().into_iter().chain(chart_values) {
+            // A variable that is not set has stopped the drill before.
+            let _ = expand_in_url(text, &|reference| reference.resolve_before_setup(), &mut encoded);
+        }
         let values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
         let secrets = Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values);
         Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), ..secrets }
@@ -61,8 +64,8 @@ impl Secrets {
     /// Adds the words of the drill's commands, because programs often quote their own arguments.
     pub(crate) fn and_words_of(self, drill: &Drill) -> Secrets {
         let commands = drill.commands();
-        let generated = generated_words(drill);
-        let words = commands.iter().flat_map(|command| words_of(command)).filter(|word| !generated.contains(*word));
+        let harmless = harmless_words(drill);
+        let words = commands.iter().flat_map(|command| words_of(command)).filter(|word| !harmless.contains(*word));
         self.and(words.flat_map(possible_passwords).map(str::to_owned))
     }
 
@@ -79,10 +82,13 @@ impl Secrets {
         self
     }
 
-    /// Adds these values in their usual encodings, and also each of their lines, because logs are masked line by line.
+    /// Adds these values in their usual encodings, and also each of their lines, because logs are masked line by line. The
+    /// password in a URL counts as a value of its own, because a driver sends only that.
     pub(crate) fn and_values(self, values: &[Vec<u8>]) -> Secrets {
         let mut texts = Vec::new();
-        for value in values {
+        let passwords: Vec<Vec<u8>> =
+            values.iter().flat_map(|value| passwords_in(&String::from_utf8_lossy(searched_part(value)))).collect();
+        for value in values.iter().chain(&passwords) {
             // `kubectl create secret --from-file` keeps the line break, and most programs drop it.
             for variant in [value, value.trim_ascii()].into_iter().filter(|variant| variant.len() >= MIN_LEN) {
                 texts.extend(encodings(searched_part(variant)));
@@ -183,16 +189,14 @@ fn possible_passwords(word: &str) -> Vec<&str> {
     [word].into_iter().chain(attached).collect()
 }
 
-/// The words that `drill new` puts into the command of a setup: Helm's own, the release, and the paths of the inputs.
-fn generated_words(drill: &Drill) -> BTreeSet<String> {
+/// The words of a setup's commands that are no passwords: the paths of its inputs, and each program with its subcommand.
+fn harmless_words(drill: &Drill) -> BTreeSet<String> {
     let Some(setup) = &drill.setup else { return BTreeSet::new() };
-    let Some(arguments) = setup.command.as_deref().and_then(|command| command.strip_prefix("helm install ")) else {
-        return BTreeSet::new();
-    };
-    let release = arguments.split_whitespace().take(1).filter(|word| !word.starts_with('-'));
-    let inputs = setup.inputs.iter().filter_map(|path| path.to_str());
-    let texts = ["helm install --values --timeout"].into_iter().chain(release).chain(inputs);
-    texts.flat_map(words_of).map(str::to_owned).collect()
+    let commands = setup.commands();
+    let is_name = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase());
+    let programs = commands.iter().flat_map(|command| command.split_whitespace().take(2).take_while(is_name));
+    let inputs = setup.inputs.iter().filter_map(|path| path.to_str()).flat_map(words_of);
+    programs.chain(inputs).map(str::to_owned).collect()
 }
 
 /// Returns the lines of a value in base64. Leaves out the last character if what follows the value can change it, such as the
@@ -304,10 +308,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_users_own_words_of_a_helm_command_are_masked() {
+    fn the_program_and_the_inputs_of_a_setup_stay_readable() {
         let command = "helm install orders ./chart --values values.yaml --timeout 1h --set password=sesame";
         let drill = drill(&format!("setup = {{ command = '{command}', inputs = ['./chart', 'values.yaml'] }}"));
-        let secrets = Secrets::of(&drill).and_words_of(&drill);
+        let secrets = Secrets::of(&drill).except(["orders".to_owned()]).and_words_of(&drill);
         let error = "timeout: no values in ktcw_values of orders after the install of the chart, with";
         assert_eq!(secrets.mask(&format!("{error} sesame")), format!("{error} ***"));
     }
@@ -318,5 +322,14 @@ mod tests {
         let text = format!("{} open-sesame-now {} open-sesame-now {}", "a".repeat(130), "b".repeat(99), "c".repeat(170));
         let masked = secrets.mask(&ktcw_model::sanitize::one_line(&text));
         assert_eq!(masked, format!("{} *** … *** {}", "a".repeat(130), "c".repeat(170)));
+    }
+
+    #[test]
+    fn the_password_in_a_url_is_masked_by_itself() {
+        for url in ["postgresql://app:open%20sesame@shop-rw/app", "jdbc:postgresql://shop-rw/app?password=open%20sesame&user=app"]
+        {
+            let masked = beside_a_service(&[("uri", url)]).mask("open sesame, open%20sesame at shop-rw");
+            assert_eq!(masked, "***, *** at shop-rw", "{url}");
+        }
     }
 }

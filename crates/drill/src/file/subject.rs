@@ -1,6 +1,7 @@
 //! What a drill is about: whether it watches etcd or an application, and where the pods and the files of that application are.
 
 use super::drill::{Drill, Expect};
+use super::steps::Chart;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{FaultTarget, TargetPod};
 use std::path::{Path, PathBuf};
@@ -55,6 +56,11 @@ impl Drill {
     /// Returns the path of the client's Python script, or `None` if there is no client, or it is a command.
     pub fn client_script(&self) -> Option<PathBuf> {
         Some(self.directory().join(self.client.as_ref()?.script.as_ref()?))
+    }
+
+    /// The Helm charts of the setup, in their order.
+    pub(crate) fn charts(&self) -> impl Iterator<Item = &Chart> {
+        self.setup.iter().flat_map(|setup| setup.charts())
     }
 
     /// The client's URL, with its references.

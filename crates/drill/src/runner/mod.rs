@@ -81,7 +81,8 @@ impl<'a> Runner<'a> {
         let cluster =
             LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
         for drill in drills {
-            or_interrupted(&cluster.stop, "The cluster is unchanged.", Box::pin(prepare_host(env, drill))).await??;
+            or_interrupted(&cluster.stop, "The cluster is unchanged.", Box::pin(prepare_host(env, &cluster.session, drill)))
+                .await??;
         }
         let cancel = cancel_on_interrupt(cluster.stop.clone());
         let runner = Runner {

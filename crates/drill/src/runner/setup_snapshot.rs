@@ -11,8 +11,9 @@ use crate::access::caveats;
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
 use crate::runs::explain;
+use crate::setup::charts::Charts;
 use crate::setup::connection::Connection;
-use crate::setup::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
+use crate::setup::inputs::{digest, file_digests, is_offline, pulled_tags, refresh_tag, steps_digest};
 use crate::setup::install::install;
 use crate::setup::{archive_path, check_files};
 use futures::future::try_join_all;
@@ -49,6 +50,14 @@ impl Archives<'_> {
     fn all(&self) -> Vec<&LoadedArchive> {
         self.own.iter().chain(self.loaded).collect()
     }
+}
+
+/// A setup, with everything that it needs from this computer and from the network.
+struct Installable<'a> {
+    drill: &'a Drill,
+    setup: &'a Setup,
+    archives: Archives<'a>,
+    charts: Charts,
 }
 
 /// Why a node's image may no longer be the one that its tag means.
@@ -105,25 +114,36 @@ impl Runner<'_> {
         let own = setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
         let archives = Archives { own, loaded };
         let base = snapshot_name(BASE)?;
+        // Without a base, the setup must run. A chart that cannot be downloaded should then fail before the base is saved.
+        let early_charts = if self.has_snapshot(&base)? { None } else { Some(self.prepare_charts(drill).await?) };
         let base_taken = Box::pin(self.ensure_base(drill, &base)).await?;
-        let command = command_digest(setup, drill.directory(), tools::var)?;
+        let steps = steps_digest(setup, drill.directory(), tools::var)?;
         let images = images_digest(archives.all().into_iter())?;
-        let name = name_for(&(base_taken, files, images, command, drill.namespaces(), &drill.unready))?;
+        let name = name_for(&(base_taken, files, images, steps, drill.namespaces(), &drill.unready))?;
         if !Box::pin(self.can_reuse(&name, setup, &archives)).await? {
+            let charts = match early_charts {
+                Some(charts) => charts,
+                None => self.prepare_charts(drill).await?,
+            };
             let base = Box::pin(self.with_loaded_images(base, base_taken, loaded)).await?;
-            Box::pin(self.install_on(&base, drill, setup, &archives)).await?;
+            Box::pin(self.install_on(&base, &Installable { drill, setup, archives, charts })).await?;
             self.save_setup(&name, drill).await?;
         }
         self.snapshots.in_use.push(name.clone());
         Ok(name)
     }
 
+    async fn prepare_charts(&self, drill: &Drill) -> Result<Charts, OpError> {
+        self.interruptible(Charts::prepare(self.env, drill)).await
+    }
+
     /// Restores `base`, and runs the setup. A node of the base may have an older image under a tag that the application uses. In that
     /// case, it starts over, and pulls those tags first.
-    async fn install_on(&mut self, base: &Name, drill: &Drill, setup: &Setup, archives: &Archives<'_>) -> Result<(), OpError> {
+    async fn install_on(&mut self, base: &Name, installable: &Installable<'_>) -> Result<(), OpError> {
+        let Installable { setup, archives, .. } = installable;
         self.restore(base).await?;
         self.snapshots.current = None;
-        self.interruptible(self.install(drill, setup, &archives.own)).await?;
+        self.interruptible(self.install(installable)).await?;
         let mut outdated = self.interruptible(self.changed_tags(setup, archives)).await?;
         outdated.retain(|_, change| *change == TagChange::Pushed);
         if outdated.is_empty() {
@@ -132,7 +152,7 @@ impl Runner<'_> {
         self.restore(base).await?;
         self.snapshots.current = None;
         self.interruptible(try_join_all(outdated.keys().map(|tag| self.refresh_everywhere(setup, tag)))).await?;
-        self.interruptible(self.install(drill, setup, &archives.own)).await
+        self.interruptible(self.install(installable)).await
     }
 
     /// Saves the installed application, in place of the snapshots of this drill's earlier setups.
@@ -227,6 +247,12 @@ impl Runner<'_> {
                     self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again"));
                     changed.insert(tag, TagChange::Pushed);
                 }
+                // A new setup could not pull the image either.
+                Err(error) if is_offline(&error.message) => {
+                    self.env.status(&format!(
+                        "warning: the registry of {tag} is out of reach, so the drill uses the image that it has"
+                    ));
+                }
                 Err(error) => {
                     self.env.status(&format!("setup: cannot be reused, because {tag} could not be checked: {}", error.message));
                     changed.insert(tag, TagChange::Unknown);
@@ -263,7 +289,8 @@ impl Runner<'_> {
     }
 
     /// Loads the setup's images into the nodes, and installs the application.
-    async fn install(&self, drill: &Drill, setup: &Setup, images: &[LoadedArchive]) -> Result<(), OpError> {
+    async fn install(&self, Installable { drill, setup, archives, charts }: &Installable<'_>) -> Result<(), OpError> {
+        let images = &archives.own;
         let context = self.context()?;
         context.settle().await?;
         let DrillContext { vms, plan, dir, .. } = &context;
@@ -276,7 +303,7 @@ impl Runner<'_> {
         if !images.is_empty() {
             pull_policy::ensure(&context.kube.fresh, plan, ImageSet::Setup, images).await?;
         }
-        install(&Connection::open(&self.cluster.session, &context, drill)?, setup).await
+        install(&Connection::open(&self.cluster.session, &context, drill)?, setup, charts).await
     }
 
     /// Deletes the snapshots that have this note, except those that this series uses.

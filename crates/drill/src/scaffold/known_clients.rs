@@ -16,6 +16,15 @@ pub(super) struct KnownClient {
     pub settle_s: u16,
 }
 
+/// Finds a client by one of its schemes, or by the name of its server.
+pub(super) fn named(name: &str) -> Option<&'static KnownClient> {
+    let scheme = if name == "rabbitmq" { "amqp" } else { name };
+    ALL.iter().find(|client| client.schemes.contains(&scheme))
+}
+
+/// The values of `--client`, for an error message.
+pub(super) const NAMES: &str = "postgresql, mysql, redis, mongodb, nats, rabbitmq, kafka, s3, http";
+
 impl KnownClient {
     /// The names of all parameters that the script accepts, or `None` if it accepts any.
     pub(super) fn accepted_parameters(&self) -> Option<Vec<&'static str>> {
@@ -83,7 +92,7 @@ pub(super) const ALL: [KnownClient; 12] = [
         ..REDIS
     },
     KnownClient {
-        schemes: &["mongodb"],
+        schemes: &["mongodb", "mongodb+srv"],
         script: script!("mongodb"),
         port: 27017,
         parameters: &[("w", "majority"), ("journal", "true")],
@@ -128,7 +137,7 @@ mod tests {
     #[test]
     fn the_defaults_are_those_of_the_scripts() {
         // MongoDB's driver has its own, and gets every parameter.
-        for client in ALL.iter().filter(|client| client.schemes != ["mongodb"]) {
+        for client in ALL.iter().filter(|client| client.schemes[0] != "mongodb") {
             let defaults: String = client.script.lines().filter(|line| line.starts_with("DEFAULTS ")).collect();
             if let Some(others) = client.other_parameters {
                 assert_eq!(defaults.matches(": ").count(), client.parameters.len() + others.len(), "{defaults}");
@@ -138,5 +147,11 @@ mod tests {
                 assert!(defaults.contains(&format!("{name:?}: {value:?}")), "{}: {name}", client.schemes[0]);
             }
         }
+    }
+
+    #[test]
+    fn each_script_has_one_name() {
+        let scripts: std::collections::BTreeSet<&str> = NAMES.split(", ").map(|name| named(name).expect(name).script).collect();
+        assert_eq!(scripts, ALL.iter().map(|client| client.script).collect());
     }
 }

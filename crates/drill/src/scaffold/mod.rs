@@ -1,79 +1,101 @@
 //! `drill new`: writes a commented example, or a drill and a client that work unedited for the server behind a URL.
 
 mod known_clients;
+mod options;
 mod text;
 
-use crate::file::client_url::ClientUrl;
+pub use options::{ChartOption, InstallOption};
+
+use crate::file::client_url::{self, ClientUrl};
 use crate::file::drill::Drill;
-use crate::file::{TEMPLATE, catalogue};
+use crate::file::steps::{Chart, SetupStep};
+use crate::file::{TEMPLATE, catalogue, jdbc};
 use crate::series::files::relative;
-use crate::setup::check_files;
+use crate::setup::{check_files, helm};
 use known_clients::KnownClient;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use text::NewDrill;
+use text::{Inputs, NewDrill};
 
 /// The application that a new drill tests. Its paths start at the current directory.
 #[derive(Debug, Clone, Default)]
 pub struct Application {
-    /// The URL as the client uses it, such as `redis://db`.
+    /// The URL as the client uses it, such as `redis://db`, or a reference to the whole URL.
     pub url: String,
-    /// A Helm chart, as a directory or an archive.
-    pub chart: Option<PathBuf>,
-    /// Files with values for the chart.
-    pub values: Vec<PathBuf>,
-    /// The name of Helm's release. The default is the name of the drill.
-    pub release: Option<String>,
-    /// The manifests, which are applied before the chart.
-    pub manifests: Vec<PathBuf>,
+    /// The name of a ready-made client. By default, the URL's scheme selects one.
+    pub client: Option<String>,
+    /// What to install, in the order of the command line.
+    pub install: Vec<InstallOption>,
     /// Archives, or names of images in Docker or Podman.
     pub images: Vec<String>,
-    /// The namespace. The default is the one in the URL's host, or else `default`.
-    pub namespace: Option<String>,
 }
 
-/// Writes the drill file, and with an application its client too. Returns their paths. It writes all of them or none, and never overwrites.
+/// Writes the drill file, and with an application its client too. Returns their paths. It writes all of them or none, and never
+/// overwrites. It downloads each remote chart, to record its exact version.
 ///
 /// # Errors
-/// `Kind::Usage` if the name does not end with `.toml`, the URL is unusable, an input is missing, or a file exists or cannot be written.
-pub fn create(path: &Path, application: Option<&Application>) -> Result<Vec<PathBuf>, OpError> {
+/// `Kind::Usage` if the name does not end with `.toml`, the URL is unusable, an input is missing, or a file exists or cannot be
+/// written. `Kind::Host` if a remote chart needs Helm, which is missing.
+pub async fn create(path: &Path, application: Option<&Application>) -> Result<Vec<PathBuf>, OpError> {
     if path.extension().is_none_or(|extension| extension != "toml") {
         return Err(OpError::usage(format!("{}: the name of a drill file must end with .toml", path.display())));
     }
     let Some(application) = application else { return write_new(&[(path, TEMPLATE)]) };
-    let url = ClientUrl::parse(&application.url).map_err(|why| OpError::usage(format!("--url: {why}")))?;
-    let client = client_for(&url)?;
+    let url_text = jdbc::to_plain_url(&application.url);
+    client_url::check(&url_text).map_err(|why| OpError::usage(format!("--url: {why}")))?;
+    let url = ClientUrl::parse(&url_text).ok();
+    let client = client_for(url.as_ref(), application.client.as_deref())?;
     let name = name_of(path);
-    let directory = resolved(&path.with_file_name("."))?;
-    // With a hyphen in its name, the script cannot hide the driver that it imports.
-    let script = format!("{name}-client.py");
-    let new_drill = NewDrill { name: &name, script: &script, url: &url, client };
-    let text = new_drill.text(&application.seen_from(&directory)?)?;
-    let drill =
-        catalogue::parse(&text).map_err(|why| OpError::usage(format!("cannot write a drill for these options: {why}")))?;
     if let Some(why) = catalogue::reserved(&name) {
         return Err(OpError::usage(why));
     }
+    let requested = options::group(&application.install, &name)?;
+    let inputs = Inputs { steps: pin_charts(requested.steps).await?, images: application.images.clone() };
+
+    // With a hyphen in its name, the script cannot hide the driver that it imports.
+    let script = format!("{name}-client.py");
+    let namespace = requested.namespace.as_deref();
+    let new_drill = NewDrill { name: &name, script: &script, url_text: &url_text, url: url.as_ref(), client, namespace };
+    let text = new_drill.text(&inputs.seen_from(&resolved(&path.with_file_name("."))?)?)?;
+    let drill =
+        catalogue::parse(&text).map_err(|why| OpError::usage(format!("cannot write a drill for these options: {why}")))?;
     // The files must be checked as the user has named them, because the drill's directory may not exist yet.
-    let setup = catalogue::parse(&new_drill.text(application)?).map_err(OpError::failed)?.setup;
+    let setup = catalogue::parse(&new_drill.text(&inputs)?).map_err(OpError::failed)?.setup;
     check_files(&Drill { setup, client: None, ..drill })?;
     write_new(&[(path, &text), (&path.with_file_name(&script), client.script)])
 }
 
-/// Finds the client for the URL's scheme, and checks that the client understands the URL's parameters and path.
-fn client_for(url: &ClientUrl) -> Result<&'static KnownClient, OpError> {
-    let Some(client) = known_clients::ALL.iter().find(|client| client.schemes.contains(&url.scheme.as_str())) else {
-        let known: Vec<&str> = known_clients::ALL.iter().flat_map(|client| client.schemes).copied().collect();
-        return Err(OpError::usage(format!(
-            "--url: there is no client for {}://; known schemes: {}",
-            url.scheme,
-            known.join(", ")
-        ))
-        .hint("for another protocol, start from the client for http://; docs/writing-a-client.md explains how"));
+/// Finds the client that the user has named, or else the one for the URL's scheme. `url` is `None` if the whole URL is a reference.
+fn client_for(url: Option<&ClientUrl>, name: Option<&str>) -> Result<&'static KnownClient, OpError> {
+    let unknown = |name| OpError::usage(format!("--client: there is no client {name:?}; accepted: {}", known_clients::NAMES));
+    let named = name.map(|name| known_clients::named(name).ok_or_else(|| unknown(name))).transpose()?;
+    let Some(url) = url else {
+        return named.ok_or_else(|| {
+            OpError::usage("--url: the whole URL is in a Secret or a variable, so its scheme cannot select a client")
+                .hint(format!("add --client with one of these: {}", known_clients::NAMES))
+        });
     };
+    let by_scheme = known_clients::ALL.iter().find(|client| client.schemes.contains(&url.scheme.as_str()));
+    if let Some((by_scheme, named)) = by_scheme.zip(named)
+        && by_scheme.script != named.script
+    {
+        return Err(OpError::usage(format!("--client: that client needs a URL with {}://", named.schemes[0])));
+    }
+    let client = by_scheme.or(named).ok_or_else(|| no_client_for(&url.scheme))?;
+    check_understands(client, url).map(|()| client)
+}
+
+fn no_client_for(scheme: &str) -> OpError {
+    let known: Vec<&str> = known_clients::ALL.iter().flat_map(|client| client.schemes).copied().collect();
+    OpError::usage(format!("--url: there is no client for {scheme}://; known schemes: {}", known.join(", ")))
+        .hint("for another protocol, start from the client for http://; docs/writing-a-client.md explains how")
+}
+
+/// Fails unless the client understands the URL's parameters and path.
+fn check_understands(client: &KnownClient, url: &ClientUrl) -> Result<(), OpError> {
     if let Some(accepted) = client.accepted_parameters()
         && let Some(unknown) = url.parameters.iter().find(|name| !accepted.contains(&name.as_str()))
     {
@@ -81,8 +103,33 @@ fn client_for(url: &ClientUrl) -> Result<&'static KnownClient, OpError> {
     }
     match client.path.filter(|_| url.path.is_empty()) {
         Some(what) => Err(OpError::usage(format!("--url: it needs a path: {}://HOST/{what}", url.scheme))),
-        None => Ok(client),
+        None => Ok(()),
     }
+}
+
+/// Gives each remote chart its exact version.
+async fn pin_charts(mut steps: Vec<SetupStep>) -> Result<Vec<SetupStep>, OpError> {
+    for step in &mut steps {
+        let SetupStep::Chart(chart) = step else { continue };
+        if let Some(problem) = chart.source_problem() {
+            return Err(OpError::usage(format!("--chart: {problem}")));
+        }
+        if is_remote(chart) {
+            *chart = helm::pin(chart.clone()).await?;
+        } else if chart.version.is_some() && Path::new(&chart.reference).exists() {
+            let message = format!("--version: {} is on this computer, so it has only one version", chart.reference);
+            return Err(OpError::usage(message).hint("leave out --version, or put it after the --chart that it belongs to"));
+        }
+    }
+    Ok(steps)
+}
+
+/// Whether `--chart` names something to download. As in Helm, a path that exists wins over `REPOSITORY/NAME`.
+fn is_remote(chart: &Chart) -> bool {
+    let reference = &chart.reference;
+    let path = Path::new(reference);
+    let may_be_in_repository = reference.matches('/').count() == 1 && !reference.starts_with(['.', '/']);
+    chart.repo.is_some() || reference.contains("://") || (may_be_in_repository && !path.exists())
 }
 
 /// The file's stem, in the characters that drills and Helm's releases accept.
@@ -98,18 +145,30 @@ fn resolved(path: &Path) -> Result<PathBuf, OpError> {
     Ok(found.unwrap_or(path))
 }
 
-impl Application {
-    /// Returns the same application with paths that start at `directory`. Fails if one of its files is missing.
-    fn seen_from(&self, directory: &Path) -> Result<Application, OpError> {
-        let hint = "--chart needs a directory or an archive; to download one: helm pull CHART";
-        Ok(Application {
-            chart: self.chart.as_ref().map(|chart| rebase(chart, directory)).transpose().map_err(|error| error.hint(hint))?,
-            values: self.values.iter().map(|file| rebase(file, directory)).collect::<Result<_, _>>()?,
-            manifests: self.manifests.iter().map(|manifest| rebase(manifest, directory)).collect::<Result<_, _>>()?,
+impl Inputs {
+    /// Returns the same inputs with paths that start at `directory`. Fails if one of their files is missing.
+    fn seen_from(&self, directory: &Path) -> Result<Inputs, OpError> {
+        Ok(Inputs {
+            steps: self.steps.iter().map(|step| rebase_step(step.clone(), directory)).collect::<Result<_, _>>()?,
             images: self.images.iter().map(|image| rebase_image(image, directory)).collect::<Result<_, _>>()?,
-            ..self.clone()
         })
     }
+}
+
+fn rebase_step(mut step: SetupStep, directory: &Path) -> Result<SetupStep, OpError> {
+    match &mut step {
+        SetupStep::Manifest(path) => *path = rebase(path, directory)?,
+        SetupStep::Chart(chart) => {
+            if !is_remote(chart) {
+                let hint = "--chart needs a directory, an archive, REPOSITORY/NAME, oci://…, or a name together with --repo";
+                let path = rebase(Path::new(&chart.reference), directory).map_err(|error| error.hint(hint))?;
+                chart.reference = path.display().to_string();
+            }
+            chart.values = chart.values.iter().map(|file| rebase(file, directory)).collect::<Result<_, _>>()?;
+        }
+        SetupStep::Command(_) => {}
+    }
+    Ok(step)
 }
 
 /// Returns the path from `directory` to an existing file.
@@ -163,70 +222,4 @@ fn create_file(path: &Path, text: &str, created: &mut Vec<PathBuf>) -> std::io::
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn application(url: &str) -> Application {
-        Application { url: url.to_owned(), ..Application::default() }
-    }
-
-    #[test]
-    fn a_chart_is_installed_from_the_directory_of_the_drill() {
-        let place = tempfile::tempdir().expect("a directory");
-        let at = |name: &str| place.path().join(name);
-        std::fs::create_dir(at("my chart")).expect("created");
-        ["mine.yaml", "db.tar"].iter().for_each(|name| std::fs::write(at(name), "").expect("written"));
-        let application = Application {
-            chart: Some(at("my chart")),
-            values: vec![at("mine.yaml")],
-            images: vec![at("db.tar").display().to_string(), "exporter:1".to_owned()],
-            ..application("redis://:${secret:db/password}@db.shop.svc?wait=1")
-        };
-        let files = create(&at("drills/My_DB.toml"), Some(&application)).expect("created");
-        assert_eq!(files, [at("drills/My_DB.toml"), at("drills/my-db-client.py")]);
-        check_files(&catalogue::find(&files[0].to_string_lossy()).expect("a drill")).expect("its files exist");
-        insta::assert_snapshot!(std::fs::read_to_string(&files[0]).expect("written"));
-    }
-
-    #[test]
-    fn each_scheme_gives_a_valid_drill() {
-        let place = tempfile::tempdir().expect("a directory");
-        for scheme in known_clients::ALL.iter().flat_map(|client| client.schemes) {
-            let path = place.path().join(format!("{scheme}.toml"));
-            create(&path, Some(&application(&format!("{scheme}://app:${{WORD}}@db/0")))).expect(scheme);
-            check_files(&catalogue::find(&path.to_string_lossy()).expect(scheme)).expect(scheme);
-        }
-    }
-
-    /// Asserts that `create` refuses the application and writes nothing, and returns its message.
-    fn refusal(application: Application) -> String {
-        let place = tempfile::tempdir().expect("a directory");
-        let error = create(&place.path().join("db.toml"), Some(&application)).expect_err("refused");
-        assert_eq!(std::fs::read_dir(place.path()).expect("a directory").count(), 0);
-        error.message
-    }
-
-    #[test]
-    fn an_unusable_url_is_refused_with_the_reason() {
-        assert!(refusal(application("oracle://db")).contains("postgresql, postgres, mysql"));
-        assert!(refusal(application("mysql://app:sesame@db/app")).contains("${secret:NAME/KEY}"));
-        assert!(refusal(application("redis://db?wiat=1")).contains("accepted: wait,"));
-        assert!(refusal(application("mysql://db")).contains("DATABASE"));
-        assert!(refusal(application("redis://localhost")).contains("not a Service"));
-    }
-
-    #[test]
-    fn a_missing_image_archive_is_refused() {
-        assert!(refusal(Application { images: vec!["db.tar".to_owned()], ..application("redis://db") }).contains("db.tar"));
-    }
-
-    #[test]
-    fn nothing_is_written_beside_an_existing_client() {
-        let place = tempfile::tempdir().expect("a directory");
-        std::fs::write(place.path().join("db-client.py"), "mine").expect("written");
-        let error = create(&place.path().join("db.toml"), Some(&application("redis://db"))).expect_err("refused");
-        assert!(error.message.contains("db-client.py"));
-        assert_eq!(std::fs::read_dir(place.path()).expect("a directory").count(), 1);
-        assert_eq!(std::fs::read_to_string(place.path().join("db-client.py")).expect("kept"), "mine");
-    }
-}
+mod tests;

@@ -1,75 +1,85 @@
 //! Fills in the template of a drill file for `drill new --url`. No I/O.
 
-use super::Application;
 use super::known_clients::KnownClient;
 use crate::file::client_url::ClientUrl;
-use crate::setup::helm;
+use crate::file::steps::SetupStep;
 use ktcw_engine::error::OpError;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use toml::Value;
+
+/// The parts of a new drill that have paths.
+pub(super) struct Inputs {
+    pub steps: Vec<SetupStep>,
+    pub images: Vec<String>,
+}
 
 /// The parts of a new drill that do not depend on where its file is.
 pub(super) struct NewDrill<'a> {
     pub name: &'a str,
     /// The file name of the client's script.
     pub script: &'a str,
-    pub url: &'a ClientUrl,
+    pub url_text: &'a str,
+    /// It is `None` if the whole URL is a reference.
+    pub url: Option<&'a ClientUrl>,
     pub client: &'a KnownClient,
+    /// The application's namespace, if an option names it.
+    pub namespace: Option<&'a str>,
 }
 
 impl NewDrill<'_> {
-    /// Returns the text of the drill file. It has the paths of `application` as they are.
-    pub(super) fn text(&self, application: &Application) -> Result<String, OpError> {
-        let requested = application.namespace.as_deref();
-        let namespace = requested.or(namespace_of(&self.url.host, requested)?);
+    /// Returns the text of the drill file. It has the paths of `inputs` as they are.
+    pub(super) fn text(&self, inputs: &Inputs) -> Result<String, OpError> {
         Ok(format!(
             include_str!("../file/templates/for_url.toml.in"),
             name = self.name,
-            namespace = namespace.map(|namespace| line("namespace", namespace)).unwrap_or_default(),
-            setup = self.setup_table(application),
-            probe = self.probe_table(&application.url),
+            namespaces = self.namespace_keys(&inputs.steps)?,
+            setup = setup_table(inputs)?,
+            probe = self.url.map(|url| self.probe_table(url)).unwrap_or_default(),
             script = self.script,
-            full_url = Value::from(self.with_defaults(&application.url)),
+            full_url = Value::from(self.with_defaults()),
+            url_comment = if self.url.is_none() { "   # to add parameters, append ?NAME=VALUE" } else { "" },
             settle_s = self.client.settle_s,
         ))
     }
 
-    /// Returns the table `[setup]`, or a comment if there is nothing to install.
-    fn setup_table(&self, application: &Application) -> String {
-        let inputs = displayed(application.chart.iter().chain(&application.values));
-        let manifests = displayed(&application.manifests);
-        let mut keys = String::new();
-        for (key, list) in [("images", &application.images), ("manifests", &manifests), ("inputs", &inputs)] {
-            if !list.is_empty() {
-                keys += &line(key, list.clone());
-            }
+    /// Returns the keys `namespace` and `other_namespaces`. What the charts install elsewhere, such as an operator, must recover too.
+    fn namespace_keys(&self, steps: &[SetupStep]) -> Result<String, OpError> {
+        let main = self.main_namespace(steps.last().and_then(namespace_of_chart))?;
+        let others: BTreeSet<&str> =
+            steps.iter().filter_map(namespace_of_chart).filter(|other| *other != main.unwrap_or("default")).collect();
+        let mut keys = main.map(|main| line("namespace", main)).unwrap_or_default();
+        if !others.is_empty() {
+            keys += &line("other_namespaces", Vec::from_iter(others));
         }
-        if let [chart, values @ ..] = &inputs[..] {
-            let release = application.release.as_deref().unwrap_or(self.name);
-            keys += &line("command", helm::install_command(release, chart, values));
-        }
-        if keys.is_empty() {
-            return "# Without a [setup], the drill tests what is installed. Data that it loses stays lost.\n".to_owned();
-        }
-        format!("[setup]\n{keys}timeout = \"300 s\"\n")
+        Ok(keys)
     }
 
-    /// Returns a TCP probe for the server's port, unless the server would not tolerate one.
-    fn probe_table(&self, url_text: &str) -> String {
+    /// The namespace that an option or the URL names, or else that of the last step, which installs the application itself.
+    fn main_namespace<'a>(&'a self, of_last_step: Option<&'a str>) -> Result<Option<&'a str>, OpError> {
+        let preferred = self.namespace.or(of_last_step);
+        let Some(url) = self.url else { return Ok(preferred) };
+        let in_url = namespace_of(&url.host, preferred).or_else(|_| namespace_of(&url.host, self.namespace))?;
+        Ok(in_url.or(preferred))
+    }
+
+    /// Returns a TCP probe for the server's port, unless the server would not tolerate one, or only DNS knows its port.
+    fn probe_table(&self, url: &ClientUrl) -> String {
         // MySQL blocks a host after 100 connections without a login, and a probe would open them within seconds.
-        if self.client.schemes.contains(&"mysql") {
+        if self.client.schemes.contains(&"mysql") || url.scheme.ends_with("+srv") {
             return String::new();
         }
-        let uses_https = self.url.scheme == "s3" && url_text.contains("tls=true");
-        let port = self.url.port.unwrap_or(if uses_https { 443 } else { self.client.port });
-        format!("[[probe]]\ntcp = \"{}:{port}\"\nrecover = \"200 s\"\n\n", self.url.host)
+        let uses_https = url.scheme == "s3" && (self.url_text.contains("tls=true") || self.url_text.contains("tls_cert="));
+        let port = url.port.unwrap_or(if uses_https { 443 } else { self.client.port });
+        format!("[[probe]]\ntcp = \"{}:{port}\"\nrecover = \"200 s\"\n\n", url.host)
     }
 
-    /// Returns the URL with the default of each parameter that it lacks, so that the user sees what counts as acknowledged.
-    fn with_defaults(&self, url_text: &str) -> String {
-        let mut text = url_text.trim_end_matches(['?', '&']).to_owned();
+    /// Returns the URL with the default of each parameter that it lacks, so that the user sees what counts as acknowledged. A URL
+    /// in a Secret gets none, because they would override its own.
+    fn with_defaults(&self) -> String {
+        let mut text = self.url_text.trim_end_matches(['?', '&']).to_owned();
+        let Some(url) = self.url else { return text };
         for (name, value) in self.client.parameters {
-            if !self.url.parameters.iter().any(|given| given.eq_ignore_ascii_case(name)) {
+            if !url.parameters.iter().any(|given| given.eq_ignore_ascii_case(name)) {
                 let separator = if text.contains('?') { '&' } else { '?' };
                 text += &format!("{separator}{name}={value}");
             }
@@ -78,13 +88,35 @@ impl NewDrill<'_> {
     }
 }
 
+fn namespace_of_chart(step: &SetupStep) -> Option<&str> {
+    if let SetupStep::Chart(chart) = step { chart.namespace.as_deref() } else { None }
+}
+
+/// Returns the table `[setup]`, or a comment if there is nothing to install. Manifests alone fit on one line.
+fn setup_table(Inputs { steps, images }: &Inputs) -> Result<String, OpError> {
+    if steps.is_empty() && images.is_empty() {
+        return Ok("# Without a [setup], the drill tests what is installed. Data that it loses stays lost.\n".to_owned());
+    }
+    let mut keys = if images.is_empty() { String::new() } else { line("images", images.clone()) };
+    let mut tables = String::new();
+    let only_manifests: Option<Vec<String>> = steps
+        .iter()
+        .map(|step| if let SetupStep::Manifest(path) = step { Some(path.display().to_string()) } else { None })
+        .collect();
+    match only_manifests {
+        Some(manifests) if !manifests.is_empty() => keys += &line("manifests", manifests),
+        _ => {
+            for step in steps {
+                tables += &format!("\n[[setup.install]]\n{}", toml::to_string(step).map_err(OpError::failed)?);
+            }
+        }
+    }
+    Ok(format!("[setup]\n{keys}timeout = \"300 s\"\n{tables}"))
+}
+
 /// One line of TOML.
 fn line(key: &str, value: impl Into<Value>) -> String {
     format!("{key} = {}\n", value.into())
-}
-
-fn displayed<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Vec<String> {
-    paths.into_iter().map(|path| path.display().to_string()).collect()
 }
 
 /// Returns the namespace that a host names, if any. Fails if the host is neither a Service nor a pod, or is not in the namespace that

@@ -27,7 +27,7 @@ pub struct Connection<'a> {
     /// A shell with the cluster's tools and credentials, outside the cluster's network.
     pub shell: Shell,
     /// The copies of the credentials, which are deleted when the last owner drops them.
-    files: Arc<UserFiles>,
+    pub(super) files: Arc<UserFiles>,
 }
 
 impl<'a> Connection<'a> {

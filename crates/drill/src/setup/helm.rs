@@ -1,22 +1,166 @@
-//! What drills know about Helm: the command that installs a chart, and whether this computer can run it.
+//! Calls Helm: to download a chart, and to install it.
 
-use crate::file::application::Setup;
+use super::chart_files::{Metadata, check_chart};
+use super::user_program::user_program;
+use crate::file::references::expand;
+use crate::file::steps::Chart;
 use ktcw_adapters::ssh::quote;
+use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
+use ktcw_engine::user_files::UserFiles;
+use ktcw_model::host_time;
+use ktcw_model::sanitize::one_line;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// The shell command that installs a chart with these files of values.
-pub(crate) fn install_command(release: &str, chart: &str, values: &[String]) -> String {
-    let values: String = values.iter().map(|file| format!(" --values {}", quote(file))).collect();
-    // Helm waits for a chart's hooks in real time, which passes faster than the cluster's.
-    format!("helm install {} {}{values} --timeout 1h", quote(release), quote(chart))
+/// The real time that the download of one chart may take.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A chart that Helm has downloaded.
+pub(super) struct Download {
+    pub archive: PathBuf,
+    pub version: String,
 }
 
-/// Fails if the setup's command begins with `helm`, and this computer does not have that program.
-pub(super) fn check_installed(setup: &Setup) -> Result<(), OpError> {
-    let needs_helm = setup.command.as_ref().is_some_and(|command| command.starts_with("helm "));
-    if needs_helm && !ktcw_image::installed("helm") {
-        return Err(OpError::host("the setup needs Helm, which is not on your PATH")
-            .hint("install it: https://helm.sh/docs/intro/install"));
+/// Fails unless Helm is on the `PATH`.
+pub(super) fn check_installed() -> Result<(), OpError> {
+    if ktcw_image::installed("helm") {
+        return Ok(());
     }
-    Ok(())
+    Err(OpError::host("the setup needs Helm, which is not on your PATH").hint("install it: https://helm.sh/docs/intro/install"))
+}
+
+/// Returns the chart with the exact version that its reference and its `version`, which may be missing or a range, mean today.
+/// Like Docker, it accepts a registry on this computer without TLS.
+///
+/// # Errors
+/// `Kind::Host` if Helm is missing. `Kind::Usage` if it cannot download the chart.
+pub(crate) async fn pin(mut chart: Chart) -> Result<Chart, OpError> {
+    check_installed()?;
+    let directory = tempfile::tempdir().map_err(OpError::failed)?;
+    let result = match download(&chart, directory.path()).await {
+        Err(error) if lacks_tls(&error) && is_local_registry(&chart.reference) => {
+            chart.plain_http = true;
+            download(&chart, directory.path()).await
+        }
+        result => result,
+    };
+    Ok(Chart { version: Some(result?.version), ..chart })
+}
+
+fn is_local_registry(reference: &str) -> bool {
+    let host =
+        url::Url::parse(reference).ok().filter(|url| url.scheme() == "oci").and_then(|url| Some(url.host_str()?.to_owned()));
+    host.is_some_and(|host| host == "localhost" || host == "[::1]" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback()))
+}
+
+/// Whether the error quotes what Go says about a server without TLS.
+fn lacks_tls(error: &OpError) -> bool {
+    error.message.contains("HTTP response to HTTPS client")
+}
+
+/// Downloads a chart into an empty directory, with the user's own repositories and logins.
+pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download, OpError> {
+    if let Some(caller) = Caller::find() {
+        caller.give(directory).map_err(OpError::failed)?;
+    }
+    let mut helm = user_program("helm");
+    helm.current_dir(directory).args(["pull", &chart.reference]);
+    helm.args(chart.version.iter().map(|version| format!("--version={version}")));
+    helm.args(chart.repo.iter().map(|repo| format!("--repo={repo}")));
+    helm.args(chart.plain_http.then_some("--plain-http"));
+    let output = host_time::timeout(DOWNLOAD_TIMEOUT, helm.output()).await;
+    let output = output.map_err(|_| not_downloaded(chart, "Helm did not finish in time"))?.map_err(OpError::failed)?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(not_downloaded(chart, errors.rsplit("Error: ").next().unwrap_or_default()));
+    }
+    let archive = std::fs::read_dir(directory).map_err(OpError::failed)?.flatten().map(|entry| entry.path()).next();
+    let found = archive.and_then(|archive| Some(Download { version: Metadata::of_archive(&archive)?.version, archive }));
+    let found = found.ok_or_else(|| not_downloaded(chart, "the result is not the archive of a chart"))?;
+    check_chart(&found.archive)?;
+    Ok(found)
+}
+
+fn not_downloaded(chart: &Chart, why: &str) -> OpError {
+    let hint = if chart.reference.starts_with("oci://") {
+        "check the name and the version; a private registry needs `helm registry login`, and one without TLS --plain-http"
+    } else if chart.repo.is_some() || chart.reference.contains("://") {
+        "check the address and the version; for a private repository, run `helm repo add`, and name the chart REPOSITORY/NAME"
+    } else {
+        "check the path; a repository needs `helm repo add NAME URL`, and a new version `helm repo update`"
+    };
+    OpError::usage(format!("could not download the chart {}: {}", chart.reference, one_line(why))).hint(hint)
+}
+
+/// Returns the shell command that installs a chart from `path`. A value with a reference goes into one of the private `files`,
+/// because other users can read a command line.
+pub(super) fn install_command(chart: &Chart, path: &Path, namespace: &str, files: &UserFiles) -> Result<String, OpError> {
+    let mut words = vec!["helm".to_owned(), "install".to_owned(), chart.release.clone(), path.display().to_string()];
+    words.push(format!("--namespace={namespace}"));
+    words.extend(chart.values.iter().map(|file| format!("--values={}", file.display())));
+    for (index, assignment) in chart.set.iter().enumerate() {
+        match assignment.split_once('=').filter(|(_, value)| value.contains("${")) {
+            None => words.push(format!("--set={assignment}")),
+            Some((key, value)) => {
+                let value =
+                    expand(value, &|reference| reference.resolve_before_setup(), &mut Vec::new()).map_err(OpError::usage)?;
+                let file = files.write(&format!("value-{index}"), value.as_bytes()).map_err(OpError::failed)?;
+                words.push(format!("--set-file={key}={}", file.display()));
+            }
+        }
+    }
+    // Helm waits for a chart's hooks in real time, which passes faster than the cluster's.
+    words.push("--timeout=1h".to_owned());
+    Ok(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "))
+}
+
+/// Returns the shell command that removes what a failed installation has left, so that the next attempt is an installation too,
+/// with the hooks of one.
+pub(super) fn uninstall_command(chart: &Chart, namespace: &str) -> String {
+    format!("helm uninstall {} --namespace={namespace} --no-hooks || true", chart.release)
+}
+
+/// Whether Helm has refused a chart that has this Namespace, because it exists already.
+pub(super) fn refuses_namespace(errors: &str, namespace: &str) -> bool {
+    errors.contains(&format!("Namespace \"{namespace}\"")) && errors.contains("cannot be imported into the current release")
+}
+
+/// Returns the shell command that lets a release in `release_namespace` adopt the Namespace `adopted`.
+pub(super) fn adoption_command(chart: &Chart, release_namespace: &str, adopted: &str) -> String {
+    let owner = format!("meta.helm.sh/release-name={} meta.helm.sh/release-namespace={release_namespace}", chart.release);
+    format!("kubectl label namespace {adopted} app.kubernetes.io/managed-by=Helm; kubectl annotate namespace {adopted} {owner}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_from_a_variable_stays_off_the_command_line() {
+        let place = tempfile::tempdir().expect("a directory");
+        let files = UserFiles::create(place.path(), None).expect("created");
+        let set = vec!["replicas=2".to_owned(), "password=${CARGO_PKG_NAME}".to_owned()];
+        let chart = Chart { release: "db".to_owned(), set, ..Chart::default() };
+        let words =
+            shlex::split(&install_command(&chart, Path::new("my chart"), "shop", &files).expect("a command")).expect("words");
+        assert_eq!(words[..6], ["helm", "install", "db", "my chart", "--namespace=shop", "--set=replicas=2"]);
+        let file = words[6].strip_prefix("--set-file=password=").expect("a file");
+        assert_eq!(std::fs::read_to_string(file).expect("written"), env!("CARGO_PKG_NAME"));
+    }
+
+    #[test]
+    fn only_the_refusal_of_that_namespace_counts() {
+        let refusal =
+            |kind: &str| format!(r#"{kind} "shop" in namespace "" exists and cannot be imported into the current release: …"#);
+        assert!(refuses_namespace(&refusal("Namespace"), "shop"));
+        assert!(!refuses_namespace(&refusal("Namespace"), "other") && !refuses_namespace(&refusal("ClusterRole"), "shop"));
+    }
+
+    #[test]
+    fn only_a_registry_on_this_computer_may_lack_tls_by_itself() {
+        assert!(is_local_registry("oci://localhost:5000/db") && is_local_registry("oci://127.0.0.1/db"));
+        assert!(!is_local_registry("oci://registry.example/db") && !is_local_registry("oci://127.example/db"));
+    }
 }

@@ -1,22 +1,26 @@
-//! Prepares this computer for a drill. It needs no cluster, so a mistake shows before the slow setup.
+//! Prepares this computer for a drill. It changes nothing in the cluster, so a mistake shows before the slow setup.
 
+use super::connection::user_shell;
 use super::helm;
 use super::python::Interpreter;
 use crate::file::client_url;
 use crate::file::drill::Drill;
-use crate::file::references::Reference;
+use crate::file::references::{Reference, expand};
 use crate::network::sandbox;
 use ktcw_engine::caller::Caller;
+use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use std::fmt::Display;
+use std::time::Duration;
 
-/// Fails if this computer cannot run the drill's probes, commands or client, and installs the client's packages.
-pub(crate) async fn prepare_host(env: &Env, drill: &Drill) -> Result<(), OpError> {
+/// Fails if this computer cannot run the drill's setup, probes, commands or client, and installs the client's packages.
+pub(crate) async fn prepare_host(env: &Env, session: &Session, drill: &Drill) -> Result<(), OpError> {
     check_references(drill)?;
-    if let Some(setup) = &drill.setup {
-        helm::check_installed(setup)?;
+    if drill.charts().next().is_some() {
+        helm::check_installed()?;
     }
+    check_first_program(session, drill).await?;
     if drill.client.is_some() || !drill.commands().is_empty() {
         sandbox::check_host().await?;
     }
@@ -24,17 +28,60 @@ pub(crate) async fn prepare_host(env: &Env, drill: &Drill) -> Result<(), OpError
     python.prepare(env).await
 }
 
-/// Fails if a probe or the client's URL refers to an environment variable that is not set.
+/// Fails if a probe, a chart's value or the client's URL refers to an environment variable that is not set.
 fn check_references(drill: &Drill) -> Result<(), OpError> {
     let lookup = |reference: Reference| reference.resolve_before_setup();
     for (index, probe) in drill.probes.iter().enumerate() {
         probe.request(&lookup).map_err(|why| unresolved(format!("probe {:?}: {why}", probe.label(index))))?;
     }
-    client_url::resolve(drill.client_url().unwrap_or_default(), &lookup).map_err(unresolved)?;
+    for assignment in drill.charts().flat_map(|chart| &chart.set) {
+        expand(assignment, &lookup, &mut Vec::new()).map_err(|why| unresolved(format!("setup: set: {why}")))?;
+    }
+    // The host of a URL in a Secret is known only after the setup.
+    let is_known = |url: &&str| !client_url::is_whole_reference(url) || drill.secret_keys_of_url().is_empty();
+    if let Some(url) = drill.client_url().filter(is_known) {
+        client_url::resolve(url, &lookup).and_then(|_| client_url::host(url, &lookup)).map_err(unresolved)?;
+    }
     Ok(())
 }
 
 fn unresolved(why: impl Display) -> OpError {
     let error = OpError::usage(why.to_string());
     if Caller::find().is_some() { error.hint("sudo removes your variables; export them inside `make shell`") } else { error }
+}
+
+/// Fails if the shell does not know the program with which the setup's first command begins. That command may install later ones.
+async fn check_first_program(session: &Session, drill: &Drill) -> Result<(), OpError> {
+    let commands = drill.setup.iter().flat_map(|setup| setup.commands()).collect::<Vec<_>>();
+    let Some(program) = commands.first().and_then(|command| first_program(command)) else { return Ok(()) };
+    let (shell, _files) = user_shell(session, drill.namespace(), drill.directory())?;
+    let found = shell.run(&format!("command -v {program} || true"), Duration::from_secs(60)).await;
+    if found.is_ok_and(|path| path.is_empty()) {
+        let message = format!("the setup's command needs {program}, which is not on your PATH");
+        return Err(OpError::host(message).left("The cluster is unchanged.").hint("install it, and repeat this command"));
+    }
+    Ok(())
+}
+
+/// The first word of a command, if it is a plain name and not the beginning of a function.
+fn first_program(command: &str) -> Option<&str> {
+    let mut words = command.split_whitespace();
+    let is_plain = |word: &&str| {
+        word.starts_with(char::is_alphabetic) && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    };
+    let program = words.next().filter(is_plain)?;
+    words.next().is_none_or(|next| !next.starts_with('(')).then_some(program)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_first_word_names_a_program() {
+        assert_eq!(first_program(" helm install db ."), Some("helm"));
+        for command in ["TOKEN=sesame helm", "./install.sh", "retry () { :; }", "(helm list)", "$HELM list"] {
+            assert_eq!(first_program(command), None, "{command}");
+        }
+    }
 }

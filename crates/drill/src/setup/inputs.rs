@@ -1,7 +1,8 @@
-//! Everything that decides what a setup installs: its files, its command with its variables, and the images behind its tags.
+//! Everything that decides what a setup installs: its files, its steps with their variables, and the images behind its tags.
 //! If one of them were missed, a drill would test an old release.
 
 use super::manifests::{Source, directories_of, sources};
+use super::own_files::application_files;
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
 use k8s_openapi::api::core::v1::Pod;
@@ -19,7 +20,6 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use walkdir::WalkDir;
 
 /// Variables that the shell or ktcw-vm sets for the command, or that differ from one terminal to the next.
 const VOLATILE: [&str; 7] = ["_", "PWD", "OLDPWD", "SHLVL", "TERM", "PATH", "KUBECONFIG"];
@@ -36,25 +36,26 @@ pub(crate) fn digest(value: &impl Serialize) -> Result<String, OpError> {
     Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
 }
 
-/// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
+/// The relative path and the digest of each file that the steps read, except the files of drills among them.
 pub(crate) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let mut digests = Vec::new();
     for root in input_roots(setup, directory)? {
-        for entry in WalkDir::new(directory.join(&root)).follow_links(true).sort_by_file_name() {
-            let entry = entry.map_err(|error| missing_input(&root, &error))?;
-            if entry.file_type().is_file() {
-                let relative = entry.path().strip_prefix(directory).unwrap_or(entry.path());
-                digests.push((relative.to_owned(), file_digest(entry.path())?));
-            }
+        for file in application_files(&directory.join(&root)).map_err(|error| missing_input(&root, &error))? {
+            let relative = file.strip_prefix(directory).unwrap_or(&file);
+            digests.push((relative.to_owned(), file_digest(&file)?));
         }
     }
     Ok(digests)
 }
 
-/// The manifests and inputs of a setup, and the directories that its kustomizations build on.
+/// The manifests, local charts, values and inputs of a setup, and the directories that its kustomizations build on.
 fn input_roots(setup: &Setup, directory: &Path) -> Result<Vec<PathBuf>, OpError> {
-    let mut roots: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
-    for manifest in &setup.manifests {
+    let mut roots: Vec<PathBuf> = setup.all_manifests().chain(&setup.inputs).cloned().collect();
+    for chart in setup.charts() {
+        roots.extend(chart.local_path().map(Path::to_owned));
+        roots.extend(chart.values.iter().cloned());
+    }
+    for manifest in setup.all_manifests() {
         for source in sources(&directory.join(manifest))? {
             if let Source::Kustomization(kustomization) = source {
                 roots.extend(directories_of(&kustomization)?);
@@ -94,19 +95,22 @@ fn is_script(path: &Path) -> bool {
     path.is_file() && (is_executable || has_known_ending)
 }
 
-/// A digest of the setup's command. The same command installs something else in another directory, after a change to its script,
-/// or with other variables. `variable` looks up the value of an environment variable.
-pub(crate) fn command_digest(
+/// A digest of the setup's steps, which needs no network: a remote chart counts with its exact version. The same command installs
+/// something else in another directory, after a change to its script, or with other variables. `variable` looks up the value of an
+/// environment variable.
+pub(crate) fn steps_digest(
     setup: &Setup,
     directory: &Path,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<String, OpError> {
-    let inputs = setup.inputs.iter().flat_map(|input| WalkDir::new(directory.join(input)).follow_links(true)).flatten();
-    let scripts = scripts(setup.command.as_slice(), directory);
-    let files = inputs.map(walkdir::DirEntry::into_path).chain(scripts.clone());
-    let variables = variables_in(setup.command.clone().unwrap_or_default(), files, variable);
-    let command = setup.command.as_ref().map(|command| (command, directory));
-    digest(&(command, digests(&scripts)?, variables))
+    let commands = setup.commands();
+    let scripts = scripts(&commands, directory);
+    let inputs = setup.inputs.iter().flat_map(|input| application_files(&directory.join(input)).unwrap_or_default());
+    let references = setup.charts().flat_map(|chart| &chart.set).filter(|assignment| assignment.contains("${"));
+    let texts: Vec<&str> = commands.iter().chain(references).map(String::as_str).collect();
+    let variables = variables_in(texts.join(" "), inputs.chain(scripts.clone()), variable);
+    let place = (!commands.is_empty()).then_some(directory);
+    digest(&(setup.steps(), place, digests(&scripts)?, variables))
 }
 
 /// The variables that the drill's probes, commands and scripts may read, with their values.
@@ -148,6 +152,11 @@ pub(crate) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet
     tags
 }
 
+/// Whether the error of a pull means that the registry is out of reach, and not that it has refused.
+pub(crate) fn is_offline(error: &str) -> bool {
+    ["dial tcp", "no such host", "i/o timeout", "proxyconnect"].iter().any(|part| error.contains(part))
+}
+
 /// Pulls a tag again if the node has it, with the cluster's mirrors and logins. Returns whether it now means another image.
 pub(crate) async fn refresh_tag(guest: &dyn Guest, node: &NodeName, tag: &str, timeout: Duration) -> Result<bool, GuestError> {
     let script = format!("tag={}\n{}", quote(tag), include_str!("refresh_tag.sh"));
@@ -164,7 +173,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         std::fs::write(directory.path().join("install.py"), "os.environ['CHART']").expect("written");
         let with =
-            |set: &str| command_digest(&setup, directory.path(), |name| (name == set).then(|| "2".to_owned())).expect("readable");
+            |set: &str| steps_digest(&setup, directory.path(), |name| (name == set).then(|| "2".to_owned())).expect("readable");
         assert_eq!(["TAG", "CHART", "PWD", "EDITOR"].map(|name| with(name) != with("NONE")), [true, true, false, false]);
     }
 
@@ -179,7 +188,7 @@ mod tests {
     fn a_command_is_another_setup_in_another_directory_or_with_another_script() {
         let setup: Setup = toml::from_str("command = 'sh install.sh'").expect("valid");
         let [here, there] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let digest_in = |directory: &tempfile::TempDir| command_digest(&setup, directory.path(), |_| None).expect("readable");
+        let digest_in = |directory: &tempfile::TempDir| steps_digest(&setup, directory.path(), |_| None).expect("readable");
         let first = digest_in(&here);
         assert!(digest_in(&here) == first && digest_in(&there) != first);
         std::fs::write(here.path().join("install.sh"), "changed").expect("written");
@@ -201,5 +210,41 @@ mod tests {
         assert_ne!(after("web.yaml", "b"), first);
         assert_eq!(after("web.yaml", "a"), first);
         assert_ne!(after("chart/templates/service.yaml", ""), first);
+    }
+
+    #[test]
+    fn an_edit_of_a_client_inside_its_chart_does_not_rebuild_the_setup() {
+        let drill = "name = 'db'\nclient.script = 'client.py'\nsetup.install = [{ chart = '.', release = 'db' }]";
+        let (_directory, root) = crate::setup::samples::tree(&[("db.toml", drill), ("client.py", ""), ("values.yaml", "")]);
+        let setup = crate::file::catalogue::parse(drill).expect("valid").setup.expect("a setup");
+        let after_editing = |file: &str| {
+            std::fs::write(root.join(file), "# edited").expect("written");
+            file_digests(&setup, &root).expect("readable")
+        };
+        let first = file_digests(&setup, &root).expect("readable");
+        assert_eq!(after_editing("client.py"), first);
+        assert_ne!(after_editing("values.yaml"), first);
+    }
+
+    #[test]
+    fn a_remote_chart_is_another_setup_with_another_version_or_value() {
+        let digest_of = |keys: &str, word: &str| {
+            let setup = toml::from_str(&format!("[[install]]\nchart = 'repo/db'\nrelease = 'db'\n{keys}")).expect("valid");
+            steps_digest(&setup, Path::new("."), |name| (name == "WORD").then(|| word.to_owned())).expect("a digest")
+        };
+        let keys = "version = '1.0.0'\nset = ['a=${WORD}']";
+        let first = digest_of(keys, "1");
+        assert_eq!(digest_of(keys, "1"), first);
+        for other in
+            [digest_of(keys, "2"), digest_of(&keys.replace("1.0.0", "1.0.1"), "1"), digest_of(&keys.replace("a=", "b="), "1")]
+        {
+            assert_ne!(other, first);
+        }
+    }
+
+    #[test]
+    fn a_registry_that_refuses_is_not_offline() {
+        assert!(is_offline(r#"failed to do request: Head "https://registry/v2/": dial tcp: lookup registry: no such host"#));
+        assert!(!is_offline("pull access denied, repository does not exist or may require authorization"));
     }
 }

@@ -1,165 +1,176 @@
 //! Installs the application of a drill, and waits until it is complete.
 
+use super::charts::Charts;
 use super::connection::Connection;
-use super::diagnosis::Diagnosis;
+use super::helm;
 use super::installation::{Installation, InstallationState};
-use super::manifests::{Source, has_duplicate_keys, is_only_about_size, is_transient, sources};
-use super::wait::{Blocked, Next, QUIET, SetupWait};
-use crate::access::caveats;
-use crate::access::scope::Scope;
+use super::manifests::{Source, has_duplicate_keys, is_only_about_size, sources};
+use super::retry::{Retries, Started, transient_line};
+use super::wait::{Blocked, Next, SetupWait};
+use super::watch::Watch;
+use crate::access::shell::CommandError;
 use crate::file::application::Setup;
+use crate::file::client_url::is_whole_reference;
+use crate::file::steps::{Chart, SetupStep};
 use crate::history::failure::{Blame, Failure};
 use crate::workload::application::await_working;
-use ktcw_adapters::kube::{Api, retry_read};
+use ktcw_adapters::kube::retry_read;
 use ktcw_engine::error::OpError;
-use ktcw_model::cluster_time::{Instant, describe, sleep};
-use ktcw_model::sanitize::one_line;
+use ktcw_model::cluster_time::{Instant, sleep};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 /// The pause before a setup tries or looks again.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How many times in a row a pod must look blocked for good before the setup's command is stopped.
-const FINAL_SIGHTINGS: usize = 3;
 
 /// Runs the steps of one setup.
 struct Installer<'a> {
     connection: &'a Connection<'a>,
-    scope: Scope,
-    /// The UIDs of the cluster's objects before the setup.
-    earlier: BTreeSet<String>,
+    watch: Watch<'a>,
     /// The time that each step may take.
     timeout: Duration,
-    shown: Shown,
+    /// The namespaces that did not exist before, and that no step has asked for.
+    created_namespaces: Vec<String>,
 }
 
-/// What the user has already been told, so that a loop does not repeat it.
-#[derive(Default)]
-struct Shown {
-    waiting_for: String,
-    image_warnings: BTreeSet<String>,
-    caveats: bool,
-}
-
-/// Creates the namespace, applies the manifests, runs the command, and waits for the pods and the probes.
-pub(crate) async fn install(connection: &Connection<'_>, setup: &Setup) -> Result<(), OpError> {
+/// Creates the namespace, runs the steps in their order, and waits for the pods and the probes.
+pub(crate) async fn install(connection: &Connection<'_>, setup: &Setup, charts: &Charts) -> Result<(), OpError> {
     let context = connection.context;
     let earlier = retry_read(|| Installation::of_cluster(&context.kube.fresh)).await.map_err(OpError::failed)?.uids();
     let timeout = setup.timeout.of(&context.etcd_cluster.environment.timing);
-    let mut installer = Installer { connection, scope: Scope::of(connection.drill), earlier, timeout, shown: Shown::default() };
+    let mut installer = Installer { connection, watch: Watch::new(connection, earlier), timeout, created_namespaces: Vec::new() };
 
-    installer.create_namespace().await?;
-    for manifest in &setup.manifests {
-        installer.apply_manifest(manifest).await?;
-    }
-    if let Some(command) = &setup.command {
-        installer.run_command(command).await?;
+    installer.create_namespace(connection.drill.namespace()).await?;
+    for step in setup.steps() {
+        match &step {
+            SetupStep::Manifest(manifest) => installer.apply_manifest(manifest).await?,
+            SetupStep::Chart(chart) => installer.install_chart(chart, charts.path_of(chart)?).await?,
+            SetupStep::Command(command) => installer.run_command(command).await?,
+        }
     }
     let started = installer.await_application().await;
-    installer.diagnosis().explain("the application did not start", started).await
+    installer.watch.diagnosis().explain("the application did not start", started).await
 }
 
 impl Installer<'_> {
-    fn api(&self) -> &Api {
-        &self.connection.context.kube.fresh
-    }
-
     fn status(&self, line: &str) {
         self.connection.context.env.status(line);
     }
 
-    fn diagnosis(&self) -> Diagnosis<'_> {
-        Diagnosis { connection: self.connection, scope: &self.scope, earlier: &self.earlier }
+    /// Runs the work of a step while the cluster is watched. `problem` begins the error if it fails.
+    async fn run_step<T>(&self, problem: &str, work: impl Future<Output = Result<T, Failure>>) -> Result<(), OpError> {
+        let ended = Box::pin(self.watch.during(work)).await;
+        self.watch.diagnosis().explain(problem, ended).await
     }
 
     /// Also waits for the default service account, without which a namespace refuses pods.
-    async fn create_namespace(&self) -> Result<(), OpError> {
-        let namespace = self.connection.drill.namespace();
-        let line = format!("kubectl create namespace {namespace} || true; kubectl wait --for=create sa/default --timeout=1h");
-        let created = self.connection.shell.run(&line, self.timeout).await;
-        self.diagnosis().explain("could not create the namespace", created).await
+    async fn create_namespace(&mut self, namespace: &str) -> Result<(), OpError> {
+        let wait = format!("kubectl wait --for=create sa/default --namespace={namespace} --timeout=1h >/dev/null");
+        let line = format!("kubectl create namespace {namespace} --output=name || true; {wait}");
+        let printed = self.connection.shell.run(&line, self.timeout).await;
+        if printed.as_ref().is_ok_and(|name| !name.is_empty()) {
+            self.created_namespaces.push(namespace.to_owned());
+        }
+        self.watch.diagnosis().explain("could not create the namespace", printed).await
     }
 
-    async fn apply_manifest(&mut self, manifest: &Path) -> Result<(), OpError> {
+    async fn apply_manifest(&self, manifest: &Path) -> Result<(), OpError> {
         self.status(&format!("setup: applying {}", manifest.display()));
-        let applied = self.apply_all(sources(&self.connection.drill.directory().join(manifest))?).await;
-        self.diagnosis().explain(&format!("could not apply {}", manifest.display()), applied).await
+        let sources = sources(&self.connection.drill.directory().join(manifest))?;
+        self.run_step(&format!("could not apply {}", manifest.display()), self.apply_all(sources)).await
     }
 
     /// Repeats the sources that fail, because one may need a CRD, a namespace or a webhook from itself or from another.
-    async fn apply_all(&mut self, mut sources: Vec<Source>) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.timeout;
+    async fn apply_all(&self, mut sources: Vec<Source>) -> Result<(), Failure> {
+        let mut retries = Retries::new(self.timeout, Instant::now());
         loop {
             let mut failed = Vec::new();
-            let mut first_failure = None;
+            let mut first_error = None;
             for source in sources {
                 match self.apply_once(&source).await {
                     Ok(()) => {}
-                    Err(failure) if is_transient(&failure.output) => {
+                    Err(error) if transient_line(&error.printed).is_some() => {
                         failed.push(source);
-                        first_failure.get_or_insert(failure);
+                        first_error.get_or_insert(error);
                     }
-                    Err(failure) => return Err(failure),
+                    Err(error) => return Err(error.failure),
                 }
             }
-            let Some(failure) = first_failure else { return Ok(()) };
-            if Instant::now() >= deadline {
-                return Err(failure.during(format!("it still failed after {}", describe(self.timeout))));
-            }
-            self.show_waiting(failure.output.lines().find(|line| is_transient(line)).unwrap_or_default()).await;
+            let Some(error) = first_error else { return Ok(()) };
+            self.await_next_attempt(&mut retries, error).await?;
             sources = failed;
-            sleep(PAUSE).await;
         }
     }
 
     /// Tries a server-side apply, and then a client-side one if need be. On the client's side, kubectl copies each object into an
     /// annotation, which is limited to 256 KiB. The server has no such limit, but refuses the repeated ports and variables that many
     /// manifests have.
-    async fn apply_once(&self, source: &Source) -> Result<(), Failure> {
-        match self.kubectl_apply("--server-side --force-conflicts", source).await {
-            Err(failure) if has_duplicate_keys(&failure.output) => {}
+    async fn apply_once(&self, source: &Source) -> Result<(), CommandError> {
+        match self.run(&format!("kubectl apply --server-side --force-conflicts {}", source.arguments())).await {
+            Err(error) if has_duplicate_keys(&error.printed) => {}
             other => return other,
         }
-        match self.kubectl_apply("", source).await {
+        match self.run(&format!("kubectl apply {}", source.arguments())).await {
             // The server has already taken the large objects.
-            Err(failure) if is_only_about_size(&failure.output) => Ok(()),
+            Err(error) if is_only_about_size(&error.printed) => Ok(()),
             other => other,
         }
     }
 
-    async fn kubectl_apply(&self, flags: &str, source: &Source) -> Result<(), Failure> {
-        self.connection.shell.run(&format!("kubectl apply {flags} {}", source.arguments()), self.timeout).await.map(drop)
+    async fn run(&self, line: &str) -> Result<(), CommandError> {
+        self.connection.shell.try_run(line, self.timeout).await.map(drop)
     }
 
-    /// Runs the user's command in the cluster's network, and stops it early if a pod can never get a node. Helm would otherwise
-    /// wait for a chart's hooks, which often wait for its pods.
+    /// Says why an attempt has failed, and pauses. Returns its failure instead if another attempt would not help.
+    async fn await_next_attempt(&self, retries: &mut Retries, error: CommandError) -> Result<(), Failure> {
+        let Some(line) = transient_line(&error.printed) else { return Err(error.failure) };
+        let has_no_objects = self.watch.installation().await.is_ok_and(|found| found.uids().is_subset(&self.watch.earlier));
+        let started = if has_no_objects { Started::Nothing } else { Started::Something };
+        if let Some(reason) = retries.reason_to_stop(line, started, Instant::now()) {
+            return Err(error.failure.during(reason));
+        }
+        self.watch.show_waiting(line).await;
+        sleep(PAUSE).await;
+        Ok(())
+    }
+
+    async fn install_chart(&mut self, chart: &Chart, path: &Path) -> Result<(), OpError> {
+        self.status(&format!("setup: installing {} as the release {}", chart.reference, chart.release));
+        let namespace = chart.namespace.as_deref().unwrap_or(self.connection.drill.namespace());
+        if chart.namespace.is_some() {
+            self.create_namespace(namespace).await?;
+        }
+        let command = helm::install_command(chart, path, namespace, &self.connection.files)?;
+        self.run_step(&format!("Helm could not install {}", chart.reference), self.run_helm(chart, namespace, &command)).await
+    }
+
+    /// Repeats the installation while the chart lacks a CRD or a webhook, which the operator of an earlier step may provide soon.
+    /// A chart with a Namespace of its own gets the one that we have created in its place.
+    async fn run_helm(&self, chart: &Chart, namespace: &str, command: &str) -> Result<(), Failure> {
+        let shell = &self.connection.shell;
+        let mut retries = Retries::new(self.timeout, Instant::now());
+        let mut adoptable = self.created_namespaces.clone();
+        while let Err(error) = self.run(command).await {
+            if let Some(index) = adoptable.iter().position(|name| helm::refuses_namespace(&error.printed, name)) {
+                shell.run(&helm::adoption_command(chart, namespace, &adoptable.remove(index)), self.timeout).await?;
+            } else {
+                self.await_next_attempt(&mut retries, error).await?;
+                shell.run(&helm::uninstall_command(chart, namespace), self.timeout).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the user's command in the cluster's network.
     async fn run_command(&self, command: &str) -> Result<(), OpError> {
         self.status("setup: running the command");
         let access = self.connection.access().await?;
-        let ended = tokio::select! {
-            ended = access.shell.run(command, self.timeout) => ended,
-            failure = self.await_final_obstacle() => Err(failure),
-        };
-        self.diagnosis().explain("the command failed", ended).await
-    }
-
-    /// Returns only if a pod can never get a node. The command may still remove the obstacle, so it must last for a while.
-    async fn await_final_obstacle(&self) -> Failure {
-        let mut sightings = 0;
-        while sightings < FINAL_SIGHTINGS {
-            sleep(QUIET).await;
-            let pods = caveats::pending_pods(self.api(), &self.connection.context.plan, &self.scope).await;
-            sightings = if pods.iter().any(|pod| pod.is_final) { sightings + 1 } else { 0 };
-            if let Some(pod) = pods.first() {
-                self.status(&format!("setup: waiting: {}", pod.warning));
-            }
-        }
-        Failure::application("it was stopped, because waiting would not help")
+        self.run_step("the command failed", access.shell.run(command, self.timeout)).await
     }
 
     /// Observes the cluster until [`SetupWait`] decides that the application works, or that it never will.
-    async fn await_application(&mut self) -> Result<(), Failure> {
+    async fn await_application(&self) -> Result<(), Failure> {
         let mut wait = SetupWait::new(self.timeout, Instant::now());
         loop {
             let missing = self.find_missing(&mut wait).await?;
@@ -171,7 +182,7 @@ impl Installer<'_> {
             match wait.next(missing, Instant::now()) {
                 Next::Done => return Ok(()),
                 Next::GiveUp(failure) => return Err(failure),
-                Next::Wait(reason) => self.show_waiting(&reason).await,
+                Next::Wait(reason) => self.watch.show_waiting(&reason).await,
             }
             sleep(PAUSE).await;
         }
@@ -181,24 +192,25 @@ impl Installer<'_> {
     ///
     /// # Errors
     /// Waiting would not help: the API rejects the drill's selector, a Job has failed, or a pod will never get a node.
-    async fn find_missing(&mut self, wait: &mut SetupWait) -> Result<Option<Failure>, Failure> {
-        let installation = match Installation::read(self.api(), &self.scope, &self.earlier).await {
+    async fn find_missing(&self, wait: &mut SetupWait) -> Result<Option<Failure>, Failure> {
+        let scope = &self.watch.scope;
+        let installation = match self.watch.installation().await {
             Ok(installation) => installation,
             Err(failure) if failure.blame == Blame::User => return Err(failure),
             Err(failure) => return Ok(Some(failure)),
         };
-        wait.note_objects(installation.ready_replicas(&self.scope), installation.uids(), Instant::now());
-        self.show_image_warning(&installation);
-        match installation.progress(&self.scope) {
+        wait.note_objects(installation.ready_replicas(scope), installation.uids(), Instant::now());
+        match installation.progress(scope) {
             InstallationState::Failed(why) => Err(Failure::application(why)),
             InstallationState::Waiting(missing) => {
+                self.watch.show_warnings(&installation).await;
                 let obstacle = self.find_obstacle(&installation, wait).await?;
                 Ok(Some(Failure::application(obstacle.unwrap_or(missing))))
             }
             InstallationState::Complete => {
                 let failure = self.probe().await.err();
                 if failure.is_some() {
-                    self.show_caveats_once().await;
+                    self.watch.show_caveats().await;
                 }
                 Ok(failure)
             }
@@ -207,7 +219,7 @@ impl Installer<'_> {
 
     /// Returns why a pod gets no node, if there is such a pod. Fails if that is certain to last.
     async fn find_obstacle(&self, installation: &Installation, wait: &mut SetupWait) -> Result<Option<String>, Failure> {
-        let pods = caveats::pending_pods(self.api(), &self.connection.context.plan, &self.scope).await;
+        let pods = self.watch.pending_pods(installation).await;
         // A pod that is starting may be an operator, which creates what the others lack.
         let looks_final = pods.iter().any(|pod| pod.is_final || !installation.has_starting_pods());
         let looks = if looks_final { Blocked::ForGood } else { Blocked::AtMostForNow };
@@ -222,6 +234,10 @@ impl Installer<'_> {
     async fn probe(&self) -> Result<(), Failure> {
         let Connection { context, drill, .. } = self.connection;
         let access = self.connection.try_access().await?;
+        // No probe can name the host of such a URL. Without this, a setup could end before an operator has begun its work.
+        if drill.client_url().is_some_and(is_whole_reference) {
+            access.check_url_has_server()?;
+        }
         let timing = &context.etcd_cluster.environment.timing;
         await_working(&access, drill, timing, &BTreeSet::new(), Duration::ZERO, |_| ()).await.map(drop)
     }
@@ -230,35 +246,6 @@ impl Installer<'_> {
     /// create a Service or a Secret that a probe names.
     async fn may_have_operators(&self) -> bool {
         let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions?limit=1";
-        !self.api().list(definitions).await.is_ok_and(|list| list.is_empty())
-    }
-
-    /// Says what the setup waits for, unless that is unchanged or cannot be masked.
-    async fn show_waiting(&mut self, missing: &str) {
-        if self.shown.waiting_for == missing {
-            return;
-        }
-        let Ok(secrets) = self.diagnosis().secrets().await else { return };
-        self.status(&format!("setup: waiting: {}", one_line(&secrets.mask(missing))));
-        missing.clone_into(&mut self.shown.waiting_for);
-    }
-
-    fn show_image_warning(&mut self, installation: &Installation) {
-        if let Some(warning) = caveats::image_warning(&installation.pods)
-            && self.shown.image_warnings.insert(warning.summary.clone())
-        {
-            self.status(&format!("warning: {warning}"));
-        }
-    }
-
-    /// A NetworkPolicy may explain a probe that fails although all pods are ready.
-    async fn show_caveats_once(&mut self) {
-        if self.shown.caveats {
-            return;
-        }
-        self.shown.caveats = true;
-        for warning in caveats::find(self.api(), &self.connection.context.plan, self.connection.drill).await {
-            self.status(&format!("warning: {warning}"));
-        }
+        !self.connection.context.kube.fresh.list(definitions).await.is_ok_and(|list| list.is_empty())
     }
 }

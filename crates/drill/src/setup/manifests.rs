@@ -1,5 +1,6 @@
 //! Turns the manifests of a setup, as projects ship them, into calls of `kubectl apply`.
 
+use super::chart_files::is_chart_directory;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
@@ -18,19 +19,6 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
 const MAX_KUSTOMIZATION_BYTES: u64 = 1 << 20;
-
-/// Parts of kubectl's errors that go away by themselves, once another object of the installation exists or works.
-const TRANSIENT: [&str; 9] = [
-    "no matches for kind",
-    "the server could not find the requested resource",
-    "failed calling webhook",
-    "conversion webhook for",
-    "Error from server (NotFound)",
-    "error looking up service account",
-    "Error from server (ServiceUnavailable)",
-    "Error from server (Timeout)",
-    "Unable to connect to the server",
-];
 
 /// What one call of `kubectl apply` reads.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,11 +44,6 @@ fn argument(flag: &str, path: &Path) -> String {
 /// Whether a server-side apply has refused a list with a repeated key, such as two equal ports.
 pub(super) fn has_duplicate_keys(errors: &str) -> bool {
     errors.contains("duplicate entries for key")
-}
-
-/// Whether another attempt may succeed after these errors of kubectl.
-pub(super) fn is_transient(errors: &str) -> bool {
-    TRANSIENT.iter().any(|part| errors.contains(part))
 }
 
 /// Whether a client-side apply has refused nothing but objects that are too large for its annotation.
@@ -147,10 +130,8 @@ fn shared_directory(kustomizations: &[PathBuf]) -> Result<Option<PathBuf>, OpErr
 
 /// Fails if kubectl would certainly refuse one of the plain files at or below `path`. The error does not quote it: it may be a Secret.
 pub(super) fn check_syntax(path: &Path) -> Result<(), OpError> {
-    if path.join("Chart.yaml").is_file() {
-        return Err(
-            unreadable(path, "it is a Helm chart").hint("write command = \"helm install NAME DIRECTORY\", and list it in inputs")
-        );
+    if is_chart_directory(path) {
+        return Err(unreadable(path, "it is a Helm chart").hint("pass it with --chart, or as a chart in [[setup.install]]"));
     }
     let Some(Source::Files(files)) = sources(path)?.into_iter().next() else { return Ok(()) };
     for file in &files {
@@ -228,16 +209,7 @@ pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn tree(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
-        let directory = tempfile::tempdir().expect("a directory");
-        let root = directory.path().canonicalize().expect("a path");
-        for (name, text) in files {
-            std::fs::create_dir_all(root.join(name).with_file_name("")).expect("created");
-            std::fs::write(root.join(name), text).expect("written");
-        }
-        (directory, root)
-    }
+    use crate::setup::samples::tree;
 
     #[test]
     fn a_directory_includes_its_subdirectories_and_builds_its_kustomizations() {
@@ -289,14 +261,6 @@ mod tests {
         for bad in [format!("{yaml}spec: [sesame"), format!("{yaml} spec: sesame"), format!("{yaml}---\nkind: sesame")] {
             assert!(syntax_problem(&bad).is_some_and(|why| !why.contains("sesame")), "{bad}");
         }
-    }
-
-    #[test]
-    fn only_errors_that_can_go_away_are_retried() {
-        assert!(is_transient(
-            r#"Error from server (InternalError): failed calling webhook "mcluster.cnpg.io": connection refused"#
-        ));
-        assert!(!is_transient(r#"The Service "web" is invalid: spec.ports: Required value"#));
     }
 
     #[test]

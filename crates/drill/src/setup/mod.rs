@@ -3,12 +3,16 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `install` | runs the steps of a setup: the namespace, the `manifests`, the command (often `helm`), and the `wait` |
+//! | `install` | runs the steps of a setup: `manifests`, charts and commands, each with its `retry`, and then the `wait` |
+//! | `charts`, `chart_files`, `helm` | get charts ready, check them, and call Helm |
+//! | `watch` | shows what keeps a setup from finishing |
 //! | `installation` | what exists in the cluster at one moment, and what is still missing |
 //! | `diagnosis` | the error message of a setup that has failed |
-//! | `inputs` | the digests that tell whether a setup has changed |
+//! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files` |
 //! | `host`, `python`, `connection` | what the user's programs need on this computer, and their way into the cluster |
 
+mod chart_files;
+pub(crate) mod charts;
 pub mod connection;
 mod diagnosis;
 pub(crate) mod helm;
@@ -17,10 +21,17 @@ pub(crate) mod inputs;
 pub(crate) mod install;
 mod installation;
 mod manifests;
+mod own_files;
 mod python;
+mod retry;
+#[cfg(test)]
+pub(crate) mod samples;
+mod user_program;
 mod wait;
+mod watch;
 
 use crate::file::drill::Drill;
+use chart_files::check_chart;
 use inputs::file_digests;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -31,11 +42,12 @@ use std::path::PathBuf;
 /// Checks the files that the drill's setup and client name. Needs no cluster.
 ///
 /// # Errors
-/// `Kind::Usage` if a manifest, an input, an image archive or the script is missing, or a manifest is malformed, a URL or a Helm chart.
+/// `Kind::Usage` if a manifest, a chart, an input, an image archive or the script is missing, if a manifest is malformed, a URL or a
+/// Helm chart, or if a chart lacks a dependency.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };
-    if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {
+    if setup.all_manifests().any(|manifest| manifest.to_string_lossy().contains("://")) {
         return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
     }
     for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
@@ -43,8 +55,11 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
             return Err(OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound));
         }
     }
+    for path in setup.charts().filter_map(|chart| chart.local_path()) {
+        check_chart(&drill.directory().join(path))?;
+    }
     file_digests(setup, drill.directory())?;
-    setup.manifests.iter().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
+    setup.all_manifests().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
 }
 
 /// The file that an entry of `setup.images` names, or `None` if the entry is the name of an image in Docker or Podman.

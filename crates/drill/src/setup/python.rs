@@ -1,17 +1,16 @@
 //! Gives the script of a client the packages that it declares (PEP 723), in a virtual environment in the cache directory.
 
 use super::inputs::digest;
+use super::user_program::user_program;
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
-use tokio::process::Command;
+use std::process::Output;
 
 const MAX_SCRIPT_BYTES: u64 = 16 << 20;
 
@@ -107,17 +106,10 @@ impl Interpreter {
 
     /// Runs `python.sh check` or `python.sh install` as the user, in the network that reaches the package index.
     async fn run(&self, verb: &str, directory: &Path) -> Result<Output, OpError> {
-        let mut command = Command::new("env");
-        if let Some(network) = ktcw_image::outer_network() {
-            command.args(["nsenter", &format!("--net={network}"), "--"]);
-        }
-        command.arg("setpriv");
-        if let Some(caller) = Caller::find() {
-            caller.add_setpriv_options(&mut command);
-        }
-        command.args(["--pdeathsig", "KILL", "--", "sh", "-ec", include_str!("python.sh"), "sh", verb]).arg(directory);
+        let mut command = user_program("sh");
+        command.args(["-ec", include_str!("python.sh"), "sh", verb]).arg(directory);
         command.arg(&self.requirements.requires_python).args(&self.requirements.dependencies);
-        command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(OpError::failed)
+        command.output().await.map_err(OpError::failed)
     }
 }
 

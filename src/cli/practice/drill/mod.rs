@@ -17,7 +17,7 @@ pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, O
     match command {
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
-        DrillCommand::New(args) => new(args),
+        DrillCommand::New(args) => new(args).await,
         DrillCommand::Try { file, fresh_setup } => Box::pin(rehearse::run(global, file, *fresh_setup)).await,
         DrillCommand::Exec(args) => {
             let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
@@ -37,11 +37,11 @@ pub(crate) fn send_sockets() -> Result<u8, OpError> {
     ktcw_drill::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
 }
 
-fn new(args: &DrillNew) -> Result<u8, OpError> {
-    let DrillNew { file, url, chart, values, release, manifests, images, namespace } = args.clone();
-    let application = url.map(|url| scaffold::Application { url, chart, values, release, manifests, images, namespace });
+async fn new(args: &DrillNew) -> Result<u8, OpError> {
+    let DrillNew { file, url, client, images, install } = args.clone();
+    let application = url.map(|url| scaffold::Application { url, client, install: install.0, images });
     let created: Vec<String> =
-        scaffold::create(&file, application.as_ref())?.iter().map(|path| path.display().to_string()).collect();
+        scaffold::create(&file, application.as_ref()).await?.iter().map(|path| path.display().to_string()).collect();
     let next = if application.is_some() { "next: ktcw-vm drill try" } else { "edit it, then: ktcw-vm drill run" };
     render::status(&format!("created {}; {next} {}", created.join(" and "), file.display()));
     Ok(exit::OK)

@@ -7,6 +7,7 @@ use crate::file::references::placeholder;
 use ktcw_fault::model::selector;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
         problems.push("a drill for an application needs at least one [[probe]], or a [client]".to_owned());
     }
     problems.extend(scope_problems(drill));
+    problems.extend(chart_problems(drill));
     if drill.commands().iter().any(|command| command.trim().is_empty()) {
         problems.push("a command is empty".to_owned());
     }
@@ -59,6 +61,23 @@ fn scope_problems(drill: &Drill) -> Vec<String> {
         && let Err(why) = selector::check(unready)
     {
         problems.push(format!("unready: {why}"));
+    }
+    problems
+}
+
+fn chart_problems(drill: &Drill) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut releases = BTreeSet::new();
+    for chart in drill.charts() {
+        let namespace = chart.namespace.as_deref().unwrap_or(drill.namespace());
+        let mut own = chart.problems();
+        if !chart.namespace.as_deref().is_none_or(is_namespace) {
+            own.push("namespace: accepted: up to 63 lower-case letters a-z and digits, with '-' between them".to_owned());
+        }
+        if !releases.insert((namespace, &chart.release)) {
+            own.push("another chart in its namespace has the same release".to_owned());
+        }
+        problems.extend(own.into_iter().map(|problem| format!("release {:?}: {problem}", chart.release)));
     }
     problems
 }
