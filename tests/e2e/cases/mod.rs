@@ -6,6 +6,7 @@ pub(crate) mod applications;
 pub(crate) mod backups;
 pub(crate) mod bad_input;
 pub(crate) mod certificates;
+pub(crate) mod charts;
 pub(crate) mod clients;
 pub(crate) mod conformance;
 pub(crate) mod crashes;

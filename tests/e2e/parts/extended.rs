@@ -5,10 +5,10 @@ use super::{ADDON_IMAGES, ADDONS, ETCD, OLD_VERSIONS, PAIR, REDIS, REPLICAS, alo
 use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    application, applications, backups, clients, conformance, crashes, creation, data, disks, docs, drills, etcd_verdicts,
-    faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes, outages, pod_specs,
-    pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes, snapshots, software,
-    tools, upgrades, verdicts, workloads,
+    application, applications, backups, charts, clients, conformance, crashes, creation, data, disks, docs, drills,
+    etcd_verdicts, faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes,
+    outages, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes,
+    snapshots, software, tools, upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -37,6 +37,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("pods", pods()),
         ("verdicts", verdicts()),
         ("setups", setups()),
+        ("charts", charts()),
         ("databases", databases()),
         ("data", data()),
         ("searches", searches()),
@@ -192,6 +193,20 @@ fn setups() -> Vec<Test> {
         on(PAIR, 20.0, applications::a_sweep_is_continued_and_writes_a_file_for_its_failure).needs(&[REDIS]),
         on(PAIR, 12.0, applications::a_tag_that_is_pushed_again_repeats_the_setup).spoils_snapshot(),
         on(PAIR, 8.0, setups::a_base_snapshot_from_before_a_new_worker_is_replaced_without_the_application).spoils_snapshot(),
+    ]
+}
+
+fn charts() -> Vec<Test> {
+    const NEEDS: &[&str] = &["command -v helm", REDIS];
+    vec![
+        on_host(0.5, charts::drill_new_records_the_exact_version_of_a_remote_chart).needs(NEEDS),
+        on(PAIR, 5.0, charts::a_chart_from_a_registry_installs_its_namespace_before_its_resource_and_is_reused_offline)
+            .needs(NEEDS),
+        on(PAIR, 5.0, charts::a_drill_inside_its_chart_is_no_part_of_it_and_a_line_break_in_a_password_is_named).needs(NEEDS),
+        on(PAIR, 3.0, charts::a_setup_names_its_obstacles_while_helm_is_still_running).needs(NEEDS),
+        on(PAIR, 3.0, charts::a_resource_before_its_operator_ends_the_setup_early).needs(NEEDS),
+        on(REPLICAS, 30.0, charts::cloudnative_pg_gets_a_verdict_from_the_uri_in_its_secret)
+            .needs(&["setup/container-images.sh examples/cloudnative-pg"]),
     ]
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod application;
 pub(crate) mod body;
+pub(crate) mod chart_servers;
 pub(crate) mod clocks;
 pub(crate) mod deployments;
 pub(crate) mod drill_runs;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// The password `sesame` for the user `jane`, as `htpasswd -B` writes it.
-const USERS: &str = "jane:$2b$04$LxIuabYmlhjYIQljysKSe.Al7jnWRxv9n9uS3G0RfkSy/yqRLVZe2\n";
+pub(super) const USERS: &str = "jane:$2b$04$LxIuabYmlhjYIQljysKSe.Al7jnWRxv9n9uS3G0RfkSy/yqRLVZe2\n";
 
 /// A registry with TLS and a login, listening on the address at which the VMs reach the host.
 pub(crate) struct Registry {
