@@ -123,7 +123,7 @@ fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
 }
 
 /// The gates that apply to the probes and the client.
-const APPLICATION_GATES: [&str; 2] = ["max_gap", "recover"];
+const APPLICATION_GATES: [&str; 3] = ["max_gap", "recover", "rpo"];
 
 /// Changes a limit of all probes, and of the client.
 fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), String> {
@@ -138,6 +138,10 @@ fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), 
             let max_gap: Option<DurationExpr> = (text != "none").then(parse_time).transpose()?;
             let of_probes = drill.probes.iter_mut().map(|probe| &mut probe.max_gap);
             of_probes.chain(drill.client.iter_mut().map(|client| &mut client.max_gap)).for_each(|own| own.clone_from(&max_gap));
+        }
+        "rpo" => {
+            let client = drill.client.as_mut().ok_or("only a drill with a [client] finds lost writes")?;
+            client.rpo = (text != "none").then(parse_time).transpose()?;
         }
         _ => return Err(format!("unknown gate; accepted: {}", APPLICATION_GATES.join(", "))),
     }

@@ -4,6 +4,7 @@
 mod aim;
 
 use crate::check::coverage::Coverage;
+use crate::check::recovery_point::Loss;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::table_layout::table;
@@ -120,11 +121,19 @@ impl<'a> Entry<'a> {
         self.results().filter(|run| run.verdict == verdict).count()
     }
 
-    /// The tally, followed by the pods that its valid runs have hit, and by what their PASS does not show.
+    /// The loss of its runs that reaches back furthest.
+    pub fn worst_loss(self) -> Option<Loss> {
+        Loss::worst(self.results().filter_map(|run| run.loss))
+    }
+
+    /// The tally, followed by what a PASS has lost or does not show, and by the pods that its valid runs have hit.
     pub fn outcome(self) -> String {
         let Some(coverage) = Coverage::together(self.results().flat_map(|run| &run.coverage)) else { return self.tally() };
         let is_empty_pass = coverage.missed_claims.is_some() && self.worst_run().is_some_and(|run| run.caveat().is_some());
-        format!("{}{} · {}", self.tally(), if is_empty_pass { ", but reached no claim" } else { "" }, coverage.describe_hit())
+        let accepted = self.worst_loss().filter(|loss| loss.is_accepted);
+        let loss = accepted.map(|loss| format!(", with a loss of {:.2} s", loss.reach().as_secs_f64())).unwrap_or_default();
+        let caveat = if is_empty_pass { ", but reached no claim" } else { "" };
+        format!("{}{loss}{caveat} · {}", self.tally(), coverage.describe_hit())
     }
 
     /// Returns how many runs it still needs, if each cell should have `wanted` of them.

@@ -14,6 +14,7 @@ use crate::check::etcd::upgrade::v1_versions_changed;
 use crate::check::excuse::Excuse;
 use crate::check::fault;
 use crate::check::id::CheckId;
+use crate::check::recovery_point::Loss;
 use crate::check::restarts::Restart;
 use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
@@ -63,6 +64,9 @@ pub struct Judgement {
     pub availability: Vec<Availability>,
     /// What the client's final reads have shown.
     pub data: Option<Findings>,
+    /// How many acknowledged writes are missing, and how far back that reaches. `None`: the final reads have shown no loss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
     /// Which pods the faults have hit. `None`: the run had no application, or no fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
@@ -102,7 +106,7 @@ pub fn judge(record: &Record) -> Judgement {
     if record.aborted.is_some() && record.marks.end.is_none() {
         evidence.checks.clear();
     }
-    let Evidence { checks, availability, data, restarts, etcd } = evidence;
+    let Evidence { checks, availability, data, loss, restarts, etcd } = evidence;
     let mut checks: Vec<Check> = checks.into_iter().map(|check| finalized(record, check)).collect();
     let (result, reasons) = decide(record, &mut checks);
     Judgement {
@@ -112,6 +116,7 @@ pub fn judge(record: &Record) -> Judgement {
         checks,
         availability,
         data,
+        loss,
         coverage: record.application.as_ref().and_then(|application| Coverage::of(record, application)),
         restarts,
         etcd,
@@ -124,6 +129,7 @@ struct Evidence {
     checks: Vec<Check>,
     availability: Vec<Availability>,
     data: Option<Findings>,
+    loss: Option<Loss>,
     restarts: Vec<Restart>,
     etcd: Option<EtcdResults>,
 }
@@ -160,6 +166,7 @@ impl Evidence {
         let Some(client) = &record.drill.client else { return };
         let (checks, findings) = check::data::check(record, &application.writes);
         self.checks.extend(checks);
+        self.loss = findings.as_ref().and_then(|findings| Loss::of(record, &application.writes, findings));
         self.data = findings;
         if let Some(consistency) = client.reads {
             let since = if record.is_control { At::ZERO } else { record.marks.fault().from };

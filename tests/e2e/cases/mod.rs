@@ -40,6 +40,7 @@ pub(crate) mod ports;
 pub(crate) mod power;
 pub(crate) mod power_cuts;
 pub(crate) mod recovery;
+pub(crate) mod recovery_point;
 pub(crate) mod repairs;
 pub(crate) mod rotations;
 pub(crate) mod scripts;

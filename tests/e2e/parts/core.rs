@@ -4,8 +4,8 @@ use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, o
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     addons, bad_input, certificates, crashes, creation, disks, drills, edits, exported_image, faults, forks, generated, growth,
-    hosts, images, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power, power_cuts, recovery, repairs,
-    scripts, secrets, services, settings, snapshots, software, tools, upgrades, verdicts,
+    hosts, images, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power, power_cuts, recovery, recovery_point,
+    repairs, scripts, secrets, services, settings, snapshots, software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -235,6 +235,7 @@ fn crashes() -> Vec<Test> {
         on(PAIR, 5.0, crashes::a_killed_run_with_rounds_leaves_a_working_node_with_its_usual_back_off),
         on(PAIR, 12.0, crashes::redis_loses_writes_only_if_it_flushes_once_a_second_and_the_report_names_its_file)
             .needs(&[REDIS]),
+        on(PAIR, 12.0, recovery_point::redis_passes_with_an_rpo_only_if_it_keeps_a_log).needs(&[REDIS]),
     ]
 }
 

@@ -4,6 +4,7 @@ use crate::check::excuse::Excuse;
 use crate::check::fault::confirmed;
 use crate::check::host::starved;
 use crate::check::id::CheckId;
+use crate::check::recovery_point::{Loss, Ruling};
 use crate::check::result::{Check, Question, Weight};
 use crate::file::application::Consistency;
 use crate::history::application::ApplicationHistory;
@@ -57,7 +58,7 @@ fn client(writes: &Writes) -> Check {
     }
 }
 
-/// Checks that every settled read has every acknowledged write.
+/// Checks that every settled read has every acknowledged write, except those whose loss the drill's RPO accepts.
 fn lost(record: &Record, writes: &Writes, findings: &Findings) -> Check {
     let mut of_all = format!(" of {}", writes.count_with_earlier_runs());
     if !writes.existing.is_empty() {
@@ -71,11 +72,14 @@ fn lost(record: &Record, writes: &Writes, findings: &Findings) -> Check {
         let incomplete = writes.settled_reads().filter(|read| writes.is_incomplete(read)).count();
         of_all += &format!(", in {incomplete} of the last {} reads", writes.settled_reads().count());
     }
-    let seen = format!("{}{of_all}{}", missing.len(), ranges(&missing));
+    let reach = Loss::of(record, writes, findings).map(|loss| format!(", {loss}")).unwrap_or_default();
+    let seen = format!("{}{of_all}{}{reach}", missing.len(), ranges(&missing));
+    let Ruling { is_accepted, refused, expected } = Ruling::of(record, writes, findings);
     // If each value is in some read, the other reads may only have reached a replica that is behind.
-    let weight = if findings.lost.is_empty() { weight_of_lag(record) } else { Weight::Guarantee };
-    let excuse = starved_while_catching_up(record, writes).filter(|_| lacks_only_newest(record, writes, &findings.lost));
-    Question::new(CheckId::Lost, title).pass_if(missing.is_empty(), seen).weighing(weight).unless_explained(excuse)
+    let weight = if refused.is_empty() { weight_of_lag(record) } else { Weight::Guarantee };
+    let excuse = starved_while_catching_up(record, writes).filter(|_| lacks_only_newest(record, writes, &refused));
+    let check = Question::new(CheckId::Lost, title).pass_if(is_accepted, seen);
+    Check { expected, ..check }.weighing(weight).unless_explained(excuse)
 }
 
 /// A guarantee that holds if there are no such values.

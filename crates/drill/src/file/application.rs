@@ -119,6 +119,10 @@ pub struct Client {
     pub max_gap: Option<DurationExpr>,
     /// How many writes of each copy may fail or time out from the first step on, down to 0. Default: no limit.
     pub(crate) max_failures: Option<usize>,
+    /// The recovery point objective: a fault may lose the acknowledged writes of this much time. A run then writes for longer than
+    /// this before its first fault, and between rounds. Default: no write may be lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rpo: Option<DurationExpr>,
     /// The replicas of the first `read` that the final reads need not name, such as one that a command removes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) may_leave: Vec<String>,

@@ -27,6 +27,12 @@ impl Drill {
         SeriesLimits { name, timeout, max_gap, max_failures, recover, min_attempts: MIN_ATTEMPTS }
     }
 
+    /// How far back a loss may reach, in cluster time. `None`: no write may be lost.
+    pub(crate) fn rpo(&self) -> Option<Duration> {
+        // A valid RPO depends on no timer.
+        Some(self.client.as_ref()?.rpo.as_ref()?.of(&Timing::native()))
+    }
+
     /// The longest `recover` of all probes and the client.
     pub fn recovery_limit(&self, timing: &Timing) -> Duration {
         self.series().iter().map(|limits| limits.recover.of(timing)).max().unwrap_or_default()

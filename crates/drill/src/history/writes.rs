@@ -259,6 +259,17 @@ impl Writes {
         self.reads.iter().filter(|read| read.is_settled)
     }
 
+    /// The values that every replica had in a final read, or in a read during the run that began at `moment` or later.
+    pub(crate) fn returned_since(&self, moment: At) -> BTreeSet<u64> {
+        let interim_reads = self.interim_reads.iter().filter(|read| read.sent >= moment).map(|read| Cow::Owned(read.expand()));
+        let mut returned = BTreeSet::new();
+        for read in interim_reads.chain(self.reads.iter().map(Cow::Borrowed)) {
+            let replicas = read.replicas.values().map(|values| values.iter().copied().collect::<BTreeSet<u64>>());
+            returned.extend(replicas.reduce(|common, values| &common & &values).unwrap_or_default());
+        }
+        returned
+    }
+
     /// Whether a read lacks anything that it should have in the end.
     pub(crate) fn is_incomplete(&self, read: &Read) -> bool {
         let Findings { lost, behind, .. } = self.check_read(read);

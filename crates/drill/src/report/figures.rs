@@ -95,7 +95,10 @@ pub(super) fn key_figures(report: &Report) -> Vec<KeyFigure> {
     if let (Some(findings), Some(application)) = (&report.judgement.data, &report.record.application) {
         let name = if findings.intermittent.is_empty() { "the client's lost writes" } else { "writes missing from reads" };
         let missing = format!("{} of {}", findings.missing().count(), application.writes.count_with_earlier_runs());
-        rows.push(KeyFigure::new(name, missing, 0));
+        let rpo = report.record.drill.client.as_ref().and_then(|client| client.rpo.as_ref());
+        rows.push(KeyFigure::new(name, missing, if rpo.is_some() { NO_VALUE } else { "0" }));
+        let reach = report.judgement.loss.map_or(NO_VALUE.to_owned(), |loss| human(loss.reach()));
+        rows.push(KeyFigure::new("the loss reaches back", reach, rpo.map_or(NO_VALUE.to_owned(), |rpo| format!("≤ {rpo}"))));
     }
     rows.extend(etcd_figures(report));
     rows

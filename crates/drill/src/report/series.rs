@@ -3,6 +3,7 @@
 use crate::check::coverage::Coverage;
 use crate::check::etcd::figures::Figures;
 use crate::check::etcd::gaps::percentile;
+use crate::check::recovery_point::Loss;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement};
 use ktcw_fault::model::clock::{human, micros};
@@ -47,6 +48,9 @@ pub enum RunSummary {
         /// The longest outage of a probe or of the client, in microseconds of cluster time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outage_us: Option<u64>,
+        /// The client's writes that are missing. Only if there are any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        loss: Option<Box<Loss>>,
         /// Which pods the faults have hit. Only if the run watched an application.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         coverage: Option<Coverage>,
@@ -76,6 +80,7 @@ impl RunSummary {
             result: judgement.result,
             reasons: judgement.reasons.clone(),
             outage_us: judgement.longest_outage().map(|series| micros(series.outage.length())),
+            loss: judgement.loss.map(Box::new),
             coverage: judgement.coverage.clone(),
             figures: judgement.etcd.as_ref().map(|etcd| Box::new(etcd.figures.clone())),
             report,

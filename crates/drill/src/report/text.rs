@@ -17,6 +17,7 @@ use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement};
 use ktcw_fault::model::clock::human;
 use ktcw_model::event::Verdict;
+use ktcw_model::plural::counted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
@@ -136,10 +137,11 @@ fn write_verdict(out: &mut String, report: &Report) {
     if let (DrillOutcome::Invalid, Some(blame)) = (judgement.result, judgement.blame) {
         let _ = writeln!(out, "    the cause is in {}", culprit(blame, record));
     }
-    // A PASS should show how many writes were checked. A loss is among the reasons.
+    // A PASS should show how many writes were checked. After a FAIL, a loss is among the reasons.
     if judgement.result == DrillOutcome::Pass {
         for check in judgement.checks.iter().filter(|check| check.id == CheckId::Lost) {
-            let _ = writeln!(out, "    {}: {}", check.title, check.seen);
+            let accepted = check.expected.as_ref().map(|limit| format!("; accepted: {limit}")).unwrap_or_default();
+            let _ = writeln!(out, "    {}: {}{accepted}", check.title, check.seen);
         }
     }
 }
@@ -228,7 +230,8 @@ pub(super) fn title(record: &Record) -> &str {
     if record.is_control { "control run without a fault" } else { &record.drill.title }
 }
 
-/// The verdict. Even a PASS may have had a long outage, so that comes right after it. After FAIL, it would look like the reason.
+/// The verdict. Even a PASS may have had a loss or a long outage, so these come right after it. After FAIL, they would look like
+/// the reason.
 pub fn headline(report: &Report) -> String {
     let Report { judgement, record, .. } = report;
     match (judgement.result, judgement.longest_outage()) {
@@ -238,7 +241,9 @@ pub fn headline(report: &Report) -> String {
         }
         (DrillOutcome::Pass, Some(series)) => {
             let caveat = judgement.caveat().map(|caveat| format!(", but {caveat}")).unwrap_or_default();
-            format!("PASS{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
+            let loss =
+                judgement.loss.map(|loss| format!(" with {}, {loss}", counted(loss.writes, "lost write"))).unwrap_or_default();
+            format!("PASS{loss}{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
         }
         (result, _) => result.as_str().to_owned(),
     }

@@ -28,6 +28,8 @@ use std::time::Duration;
 const FIRST_PROBE_ATTEMPTS: u32 = 5;
 /// The API probes start when each client of etcd has had the time for this many writes.
 const WRITES_BEFORE_API_PROBES: u32 = 8;
+/// Before the baseline, the client writes for this much longer than the RPO.
+const BEYOND_RPO: Duration = Duration::from_secs(1);
 
 impl RunState<'_> {
     /// Prepares the cluster, starts the workloads and measures the baseline. Returns when it is time for the first step.
@@ -43,6 +45,7 @@ impl RunState<'_> {
 
         self.record.marks.baseline = Some(self.clock.now());
         self.start_application().await?;
+        self.write_beyond_rpo().await;
         if self.record.watches_etcd() {
             self.record.incarnations = final_state::incarnations(&self.etcd_cluster, self.injector).await;
             self.record.processes = self.injector.processes().await.map_err(|error| error.to_string());
@@ -113,6 +116,15 @@ impl RunState<'_> {
         let waited = retry("a first write", timeout, || async { first_writes(&load.history(), self.drill.probes.len()) }).await;
         let written = waited.unwrap_or_else(|timed_out| Err(Failure::application(timed_out)));
         written.map_err(|failure| failure.during("the client, before any fault"))
+    }
+
+    /// Lets the client write for longer than the drill's RPO, so that a loss of everything cannot pass. A control run does the same,
+    /// or it would miss what goes wrong with time.
+    async fn write_beyond_rpo(&self) {
+        let Some(rpo) = self.drill.rpo() else { return };
+        let length = rpo + BEYOND_RPO;
+        self.report_progress(&format!("writing for {}, which is longer than client.rpo", self.in_real_time(length)));
+        sleep(length).await;
     }
 
     /// Measures how fast etcd is, and starts a load and a sampling whose pace it can bear.

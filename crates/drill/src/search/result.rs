@@ -2,6 +2,7 @@
 
 use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::id::CheckId;
+use crate::check::recovery_point::Loss;
 use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::history::attempts::Tally;
@@ -12,6 +13,7 @@ use crate::report::Report;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_model::plural::counted;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,6 +50,9 @@ pub struct RunResult {
     pub(crate) not_applicable: Option<String>,
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
+    /// The client's writes that are missing. A PASS has some if the drill's RPO accepts them.
+    #[serde(default)]
+    pub loss: Option<Loss>,
     /// Which pods the faults have hit. `None` for an invalid run.
     #[serde(default)]
     pub coverage: Option<Coverage>,
@@ -113,6 +118,7 @@ impl RunResult {
             target: target_chosen_by_seed(record),
             not_applicable: None,
             restarts: judgement.restarts.clone(),
+            loss: judgement.loss,
             coverage: None,
             warnings: record.application.iter().flat_map(|history| history.warnings.clone()).collect(),
         };
@@ -146,6 +152,7 @@ impl RunResult {
             target: None,
             not_applicable: None,
             restarts: Vec::new(),
+            loss: None,
             coverage: None,
             warnings: Vec::new(),
         }
@@ -172,12 +179,20 @@ fn target_chosen_by_seed(record: &Record) -> Option<FaultTarget> {
     }
 }
 
-/// What these runs together leave open: the pods that they have not hit, and the warnings about the installation. One sentence
-/// each.
+/// What these runs together leave open: the pods that they have not hit, the losses that they have accepted, and the warnings
+/// about the installation. One sentence each.
 pub fn limits<'a>(runs: impl Iterator<Item = &'a RunResult> + Clone) -> Vec<String> {
     let coverage = Coverage::together(runs.clone().flat_map(|run| &run.coverage));
+    let losses = accepted_losses(runs.clone());
     let warnings: BTreeSet<&String> = runs.flat_map(|run| &run.warnings).collect();
-    coverage.iter().flat_map(Coverage::gaps).chain(warnings.into_iter().cloned()).collect()
+    coverage.iter().flat_map(Coverage::gaps).chain(losses).chain(warnings.into_iter().cloned()).collect()
+}
+
+/// Says how many runs have passed with a loss. Returns `None` if none has.
+fn accepted_losses<'a>(runs: impl Iterator<Item = &'a RunResult>) -> Option<String> {
+    let losses: Vec<Loss> = runs.filter(|run| run.verdict == DrillOutcome::Pass).filter_map(|run| run.loss).collect();
+    let runs = counted(losses.len(), "run");
+    Some(format!("{runs} passed with a loss that client.rpo accepts, the worst {}", Loss::worst(losses)?))
 }
 
 /// Why a search or a shrinker cannot go on.

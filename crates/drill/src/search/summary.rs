@@ -1,6 +1,7 @@
 //! The result of a search: what failed, and how often each fault and each pair was tried. It never says "safe".
 
 use crate::check::coverage::{Coverage, MissedClaims};
+use crate::check::recovery_point::Loss;
 use crate::check::restarts::{self, Restart};
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
@@ -74,6 +75,8 @@ pub struct RunRow {
     pub reasons: Vec<String>,
     /// The restarts of containers that no fault has caused.
     pub restarts: Vec<Restart>,
+    /// The client's writes that are missing. A PASS has some if the drill's RPO accepts them.
+    pub loss: Option<Loss>,
     /// Which pods its faults have hit. `None` for an invalid run.
     pub coverage: Option<Coverage>,
     /// Why its PASS says nothing about lost writes.
@@ -247,6 +250,7 @@ impl RunRow {
             result: result.verdict,
             reasons: result.reasons.clone(),
             restarts: result.restarts.clone(),
+            loss: result.loss,
             coverage: result.coverage.clone(),
             caveat: result.caveat(),
             file,

@@ -9,6 +9,7 @@ mod lost_volumes;
 mod new_clients;
 mod quorum;
 mod recovery;
+mod recovery_point;
 mod rounds;
 mod searches;
 mod servers;

@@ -31,6 +31,7 @@ use ktcw_model::spec::NodeName;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
@@ -70,6 +71,34 @@ pub(super) enum Quirk {
     ReadsHang,
     /// The client names db-2 as a standby, until the command `promote` or `vanish`.
     HasStandby,
+    /// That standby has every value that was ever written.
+    StandbyForgetsNothing,
+    /// A power cut of the holder stores its first value once more.
+    ReplaysItsLog,
+}
+
+/// Decides whether the holder has lost a value by now.
+pub(super) type Forgets = fn(&Stored) -> bool;
+
+/// A value that the holder has stored.
+pub(super) struct Stored {
+    pub value: u64,
+    /// The seconds since it was written.
+    pub age: f64,
+    /// The seconds from each fault so far to the write. They are negative if the write came first.
+    offsets: Vec<f64>,
+}
+
+impl Stored {
+    /// Whether it was written within these seconds of any fault.
+    pub(super) fn is_within(&self, seconds: Range<f64>) -> bool {
+        self.offsets.iter().any(|offset| seconds.contains(offset))
+    }
+
+    /// Whether it was written within these seconds of the fault with this number, from 0.
+    pub(super) fn is_near(&self, fault: usize, seconds: Range<f64>) -> bool {
+        self.offsets.get(fault).is_some_and(|offset| seconds.contains(offset))
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -81,6 +110,11 @@ struct Server {
 struct State {
     servers: [Server; 3],
     values: Vec<u64>,
+    /// When each value was written, even if it is lost.
+    written: BTreeMap<u64, At>,
+    /// When a fault has hit the holder.
+    faults: Vec<At>,
+    input_of_check: String,
     /// The password that the servers ask of a new connection.
     password: &'static str,
     /// The password in the Secret, and the one that the run has last read from it.
@@ -104,6 +138,7 @@ struct Process {
 pub(super) struct Servers {
     topology: Topology,
     quirks: Vec<Quirk>,
+    forgets: Option<Forgets>,
     clock: Clock,
     state: Arc<Mutex<State>>,
 }
@@ -119,6 +154,9 @@ impl Servers {
         let state = State {
             servers: Default::default(),
             values: Vec::new(),
+            written: BTreeMap::new(),
+            faults: Vec::new(),
+            input_of_check: String::new(),
             password: OLD_PASSWORD,
             secret: OLD_PASSWORD,
             loaded_secret: OLD_PASSWORD,
@@ -128,7 +166,15 @@ impl Servers {
             last_sent: BTreeMap::new(),
             acts: Vec::new(),
         };
-        Servers { topology, quirks: quirks.to_vec(), clock: Clock::start(), state: Arc::new(Mutex::new(state)) }
+        Servers { topology, quirks: quirks.to_vec(), forgets: None, clock: Clock::start(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub(super) fn forgetting(self, forgets: Forgets) -> Servers {
+        Servers { forgets: Some(forgets), ..self }
+    }
+
+    pub(super) fn input_of_check(&self) -> String {
+        lock(&self.state).input_of_check.clone()
     }
 
     pub(super) async fn run(&self, drill: &Drill) -> Report {
@@ -194,7 +240,21 @@ impl Servers {
         }
         process.connection = Some(server);
         state.values.extend(value);
-        Ok(if value.is_some() { json!({}) } else { self.read(state, server) })
+        if let Some(value) = value {
+            state.written.insert(value, self.clock.now());
+            return Ok(json!({}));
+        }
+        self.forget(state);
+        Ok(self.read(state, server))
+    }
+
+    fn forget(&self, State { values, written, faults, .. }: &mut State) {
+        let Some(forgets) = self.forgets else { return };
+        values.retain(|&value| {
+            let at = written[&value];
+            let offsets = faults.iter().map(|fault| at.seconds() - fault.seconds()).collect();
+            !forgets(&Stored { value, age: self.clock.now().since(at).as_secs_f64(), offsets })
+        });
     }
 
     fn read(&self, state: &State, server: usize) -> Value {
@@ -203,7 +263,8 @@ impl Servers {
         if state.commands.iter().any(|command| command == "promote") {
             answer["promoted"] = json!(["db-2"]);
         } else if self.has(Quirk::HasStandby) && state.commands.is_empty() {
-            answer["replicas"]["db-2"] = json!(state.values);
+            let all: Vec<u64> = state.written.keys().copied().collect();
+            answer["replicas"]["db-2"] = json!(if self.has(Quirk::StandbyForgetsNothing) { &all } else { &state.values });
         }
         answer
     }
@@ -241,7 +302,10 @@ impl Servers {
     }
 
     fn apply(&self, act: &Act, number: usize) {
-        let State { servers, values, .. } = &mut *lock(&self.state);
+        let State { servers, values, faults, .. } = &mut *lock(&self.state);
+        if number == HOLDER && matches!(act, Act::CrashVolumes { .. } | Act::KillPod { .. } | Act::PausePod { .. }) {
+            faults.push(self.clock.now());
+        }
         let server = &mut servers[number];
         let soon = self.clock.now().plus(START);
         match act {
@@ -249,6 +313,9 @@ impl Servers {
                 *server = Server { runs_from: NEVER, restarts: server.restarts + 1 };
                 if number == HOLDER && self.has(Quirk::FlushesLate) {
                     values.truncate(values.len() - 5);
+                }
+                if number == HOLDER && self.has(Quirk::ReplaysItsLog) {
+                    values.push(values[0]);
                 }
             }
             Act::KillPod { .. } => *server = Server { runs_from: soon, restarts: server.restarts + 1 },
@@ -380,7 +447,8 @@ impl Application for Servers {
         async { Ok(()) }.boxed()
     }
 
-    fn run_check<'a>(&'a self, _: &'a str, _: String, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+    fn run_check<'a>(&'a self, _: &'a str, input: String, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        lock(&self.state).input_of_check = input;
         async { Ok(()) }.boxed()
     }
 

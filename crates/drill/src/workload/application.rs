@@ -123,12 +123,19 @@ impl LoadContext {
     async fn run_final_check(&self) {
         let Some(check) = &self.drill.check else { return };
         let sent = self.clock.now();
-        let values = self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect();
+        let values = self.values_to_check().iter().map(|value| format!("{value}\n")).collect();
         let failure = self.application.run_check(&check.command, values, check.timeout.of(&self.timing)).await.err();
         if let Some(failure) = &failure {
             (self.show)(&format!("the check: {}", failure.with_its_output()));
         }
         self.history().final_check = Some(Attempt { sent, ended: self.clock.now(), failure });
+    }
+
+    /// The acknowledged values. With an RPO, the lost ones are left out, or the user's check would fail for an accepted loss.
+    fn values_to_check(&self) -> Vec<u64> {
+        let writes = &self.history().writes;
+        let lost = self.drill.rpo().and_then(|_| writes.findings()).unwrap_or_default().lost;
+        writes.acknowledged().filter(|value| lost.binary_search(value).is_err()).collect()
     }
 
     /// Repeats one probe until the observation after the recovery has ended. Shows the output of its first failure that has any.

@@ -118,7 +118,8 @@ fn expectations(drill: &Drill) -> Vec<String> {
     let mut all: Vec<String> = expect.as_object().into_iter().flatten().filter_map(|(key, value)| gate(key, value)).collect();
     let clients = drill.client.as_ref().map_or(0, |client| client.count);
     if clients > 0 {
-        all.push("no lost write".to_owned());
+        let rpo = drill.client.as_ref().and_then(|client| client.rpo.as_ref());
+        all.push(rpo.map_or("no lost write".to_owned(), |rpo| format!("rpo ≤ {rpo}")));
     }
     if drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable)) {
         all.push("no stale read".to_owned());

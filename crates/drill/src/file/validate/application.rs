@@ -1,6 +1,6 @@
 //! Validates the keys of a drill that describe the user's application.
 
-use crate::file::application::{Client, MAX_CLIENTS, Probe, Then, is_namespace};
+use crate::file::application::{Client, Consistency, MAX_CLIENTS, Probe, Then, is_namespace};
 use crate::file::client_url;
 use crate::file::drill::Drill;
 use crate::file::references::placeholder;
@@ -95,10 +95,22 @@ fn client_problems(client: &Client) -> Vec<String> {
     {
         problems.push(format!("client.url: {why}"));
     }
+    problems.extend(rpo_problem(client).map(|problem| format!("client.rpo: {problem}")));
     for address in client.allow_outside.iter().filter(|address| !is_host_and_port(address)) {
         problems.push(format!("client.allow_outside: {address:?} is not an address; accepted: HOST:PORT"));
     }
     problems
+}
+
+fn rpo_problem(client: &Client) -> Option<&'static str> {
+    let rpo = client.rpo.as_ref()?;
+    if !rpo.is_fixed() || is_zero(rpo) {
+        Some("accepted: a plain time above 0, such as 5 s; to accept no loss, leave it out")
+    } else if client.reads == Some(Consistency::Linearizable) {
+        Some("linearizable reads have every acknowledged write, so they allow no loss; write reads = \"eventual\"")
+    } else {
+        None
+    }
 }
 
 fn is_host_and_port(text: &str) -> bool {

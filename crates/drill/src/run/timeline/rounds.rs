@@ -28,7 +28,8 @@ impl Timeline<'_> {
                 break;
             }
             self.complete_repair(self.steps.nth(finished_rounds - 1)).await?;
-            let writing = Duration::from_millis(random.random_range(WRITING_MS));
+            // A round that loses everything since the previous one must exceed the RPO.
+            let writing = record.drill.rpo().unwrap_or_default() + Duration::from_millis(random.random_range(WRITING_MS));
             if !self.state.await_next_round(load, &self.record_so_far(), writing).await {
                 break;
             }
