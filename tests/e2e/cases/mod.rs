@@ -34,6 +34,7 @@ pub(crate) mod memory_images;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod outages;
+pub(crate) mod places;
 pub(crate) mod pod_specs;
 pub(crate) mod pods;
 pub(crate) mod ports;

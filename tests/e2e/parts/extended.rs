@@ -7,8 +7,8 @@ use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HO
 use crate::cases::{
     application, applications, backups, charts, clients, conformance, crashes, creation, data, disks, docs, drills,
     etcd_verdicts, faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes,
-    outages, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups, sizes,
-    snapshots, software, tools, upgrades, verdicts, workloads,
+    outages, places, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups,
+    sizes, snapshots, software, tools, upgrades, verdicts, workloads,
 };
 use crate::support::rig::Rig;
 use ktcw_runner::{Part, Shape, Test, Tier};
@@ -219,6 +219,8 @@ fn databases() -> Vec<Test> {
         on(PAIR, 20.0, crashes::mongodb_loses_writes_only_with_a_majority_and_the_report_names_its_journal).needs(&[MONGODB]),
         on(PAIR, 25.0, crashes::rounds_find_the_rare_loss_of_io_threads_in_one_run)
             .needs(&["setup/container-images.sh examples/valkey"]),
+        on(PAIR, 6.0, places::a_claim_at_the_wrong_path_is_named_with_the_files_that_were_written_instead).needs(&[REDIS]),
+        on(PAIR, 6.0, places::a_report_begins_with_the_server_and_names_only_volumes_with_new_data).needs(&[REDIS]),
         on(PAIR, 8.0, crashes::a_hundred_thousand_files_do_not_delay_the_cut),
         on(REPLICAS, 25.0, crashes::postgresql_survives_twenty_crashes).needs(&[POSTGRESQL]),
         on(REPLICAS, 10.0, crashes::etcd_survives_a_crash_of_all_three_members)

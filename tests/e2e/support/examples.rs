@@ -34,7 +34,7 @@ pub(crate) struct Generated {
 }
 
 impl Generated {
-    /// `inputs`: the manifests, in their order, and the archives of the images. Their paths start at `examples/`.
+    /// `inputs`: the manifests, in their order, and the archives of the images. Relative paths start at `examples/`.
     pub(crate) fn new(rig: &Rig, url: &str, inputs: &[&str]) -> Generated {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("db.toml").display().to_string();
@@ -42,7 +42,7 @@ impl Generated {
         for input in inputs {
             let is_image = Path::new(input).extension().is_some_and(|extension| extension == "tar");
             let option = if is_image { "--image" } else { "--manifest" };
-            options.push(format!("{option}={ROOT}/examples/{input}"));
+            options.push(format!("{option}={}", Path::new(ROOT).join("examples").join(input).display()));
         }
         let mut words = vec!["drill", "new", file.as_str(), "--url", url];
         words.extend(options.iter().map(String::as_str));

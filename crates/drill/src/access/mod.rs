@@ -295,6 +295,11 @@ impl Application for Access {
         .boxed()
     }
 
+    fn pod_port(&self, server: SocketAddr) -> Option<u16> {
+        let SocketAddr::V4(server) = server else { return None };
+        self.client_router.pod_port(server)
+    }
+
     fn steer(&self, endpoint: Option<usize>) {
         self.client_router.steer(endpoint);
     }

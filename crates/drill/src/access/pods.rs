@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::{self, Container, ContainerStatus, Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_read_only, is_serving};
 use ktcw_adapters::kube::{Api, ContainerRun};
-use ktcw_fault::model::disk::Volume;
+use ktcw_fault::model::disk::{Storage, Volume};
 use ktcw_fault::model::target::TargetPod;
-use ktcw_fault::model::view::PodView;
+use ktcw_fault::model::view::{ContainerView, PodView};
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -168,25 +168,50 @@ fn explanation(reason: Option<&str>, message: Option<&str>) -> Option<String> {
 /// The volumes in which the pod can keep data through a reboot.
 pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
     let declared = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    declared.filter(|volume| !is_read_only(pod, &volume.name)).filter_map(|volume| storage_of(pod, volume)).collect()
+    declared
+        .filter(|volume| !is_read_only(pod, &volume.name))
+        .filter_map(|volume| storage_of(pod, volume)?.volume().cloned())
+        .collect()
 }
 
-/// Where a volume keeps its data. Returns `None` for a volume that is not on any disk, such as a ConfigMap.
-fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Volume> {
+/// Where a volume keeps its data. Returns `None` for a volume to which nobody can write, such as a ConfigMap.
+fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Storage> {
     let name = &volume.name;
-    if let Some(claim) = &volume.persistent_volume_claim {
-        Some(Volume::Claim(claim.claim_name.clone()))
+    let on_a_disk = if let Some(claim) = &volume.persistent_volume_claim {
+        Volume::Claim(claim.claim_name.clone())
     } else if volume.ephemeral.is_some() {
-        Some(Volume::Claim(format!("{}-{name}", pod.metadata.name.as_ref()?)))
+        Volume::Claim(format!("{}-{name}", pod.metadata.name.as_ref()?))
     } else if let Some(host) = &volume.host_path {
-        Some(Volume::HostPath(one_line(&host.path)))
+        Volume::HostPath(one_line(&host.path))
     } else if let Some(directory) = &volume.empty_dir {
-        directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::EmptyDir(name.clone()))
+        if directory.medium.as_deref().is_some_and(|medium| !medium.is_empty()) {
+            return Some(Storage::Memory(name.clone()));
+        }
+        Volume::EmptyDir(name.clone())
     } else if volume.nfs.is_some() || volume.iscsi.is_some() || volume.csi.is_some() {
-        Some(Volume::Other(format!("volume {name}")))
+        Volume::Other(format!("volume {name}"))
     } else {
-        None
-    }
+        return None;
+    };
+    Some(Storage::Volume(on_a_disk))
+}
+
+/// The containers that are meant to run as long as the pod. An init container with a restart policy is a sidecar.
+fn container_views(pod: &Pod) -> Vec<ContainerView> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let sidecars = spec.init_containers.iter().flatten().filter(|init| init.restart_policy.is_some());
+    let view = |container: &Container| ContainerView { name: container.name.clone(), mounts: writable_mounts(pod, container) };
+    spec.containers.iter().chain(sidecars).map(view).collect()
+}
+
+/// The volumes to which a container can write, by their paths in it. They include raw block devices.
+fn writable_mounts(pod: &Pod, container: &Container) -> BTreeMap<String, Storage> {
+    let mounts = container.volume_mounts.iter().flatten().filter(|mount| mount.read_only != Some(true));
+    let devices = container.volume_devices.iter().flatten().map(|device| (&device.name, &device.device_path));
+    let storage =
+        |name: &String| storage_of(pod, pod.spec.as_ref()?.volumes.iter().flatten().find(|volume| volume.name == *name)?);
+    let all = mounts.map(|mount| (&mount.name, &mount.mount_path)).chain(devices);
+    all.filter_map(|(name, path)| Some((path.clone(), storage(name)?))).collect()
 }
 
 /// The pod as a possible target of a fault. Returns `None` if it has no running container, or is being deleted.
@@ -205,6 +230,7 @@ pub(crate) fn view(pod: &Pod) -> Option<PodView> {
         volumes: volumes(pod),
         container_ids: container_ids(pod),
         is_static: is_mirror(pod),
+        containers: container_views(pod),
     })
 }
 
@@ -286,6 +312,19 @@ mod tests {
         let spec = json!({ "volumes": all, "containers": [{ "volumeMounts": [{ "name": "e", "readOnly": true }] }] });
         let found = volumes(&serde_json::from_value(json!({ "metadata": { "name": "db" }, "spec": spec })).expect("a pod"));
         assert_eq!(found.iter().map(Volume::to_string).collect::<Vec<_>>(), ["claim data", "claim db-b", "emptyDir c"]);
+    }
+
+    #[test]
+    fn only_lasting_containers_and_their_writable_mounts_are_sampled() {
+        let mount = |name: &str, read_only: bool| json!({ "name": name, "mountPath": format!("/{name}"), "readOnly": read_only });
+        let spec = json!({
+            "volumes": [{ "name": "a", "emptyDir": { "medium": "Memory" } }, { "name": "b", "emptyDir": {} }, { "name": "c", "secret": {} }],
+            "initContainers": [{ "name": "init" }, { "name": "sidecar", "restartPolicy": "Always" }],
+            "containers": [{ "name": "db", "volumeMounts": [mount("a", false), mount("b", true), mount("c", false)] }],
+        });
+        let views = container_views(&serde_json::from_value(json!({ "spec": spec })).expect("a pod"));
+        let db = ContainerView { name: "db".into(), mounts: [("/a".into(), Storage::Memory("a".into()))].into() };
+        assert_eq!(views, [db, ContainerView { name: "sidecar".into(), mounts: BTreeMap::new() }]);
     }
 
     #[test]

@@ -5,10 +5,11 @@ use crate::history::write_pod::WritePod;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
-use ktcw_fault::model::disk::{DiskSample, Stall};
+use ktcw_fault::model::disk::{PodVolume, Stall};
 use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::Proof;
+use ktcw_fault::model::sample::DiskSample;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::{Chosen, TargetPod};
 use ktcw_fault::model::view::ClusterView;
@@ -56,19 +57,23 @@ pub struct StepRecord {
 pub(crate) struct StallRecord {
     pub plan: Stall,
     pub began: Option<At>,
-    /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`.
+    /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`. It leaves out the
+    /// volumes in which a sample has found no new data.
     pub missed: Vec<String>,
-    /// One for each node on which a client's application had volumes.
+    /// One for each node on which a client's application had pods.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<StallSample>,
 }
 
-/// What the application had not flushed on one node, late in a stall. It never affects the verdict.
+/// What the application had not flushed on one node, late in a stall, and where it had written. It never affects the verdict.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct StallSample {
     pub node: NodeName,
-    /// The application's pods with a volume there.
+    /// The application's pods with a volume on the volume disk there.
     pub pods: Vec<TargetPod>,
+    /// The volumes of its pods there to which only init containers can write, or none at all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmounted: Vec<PodVolume>,
     /// When the result arrived. `None`: not before the cut.
     pub at: Option<At>,
     pub seen: DiskSample,
@@ -80,10 +85,25 @@ pub(crate) struct CrashRecord {
     /// The IDs of the containers that it has killed.
     pub containers: Vec<String>,
     /// After a crash, the application's data on the targets that is not on the volume disk, each like `emptyDir data of db-0`.
+    /// It leaves out the volumes in which a sample has found no new data.
     pub missed: Vec<String>,
 }
 
 impl StepRecord {
+    /// Stores the sample of a node, which has arrived `at` this time. A volume that has got no data no longer counts as missed.
+    pub(crate) fn add_sample(&mut self, node: &NodeName, at: At, seen: DiskSample) {
+        let Some(stall) = &mut self.stall else { return };
+        let Some(sample) = stall.samples.iter_mut().find(|sample| sample.node == *node) else { return };
+        let without_data: Vec<String> =
+            seen.volumes_without_data().iter().chain(&sample.unmounted).map(ToString::to_string).collect();
+        sample.at = Some(at);
+        sample.seen = seen;
+        stall.missed.retain(|volume| !without_data.contains(volume));
+        if let Some(crash) = &mut self.crash {
+            crash.missed.retain(|volume| !without_data.contains(volume));
+        }
+    }
+
     /// Whether the step is a power cut or a crash, which loses the data that was not flushed.
     pub(crate) fn is_cut(&self) -> bool {
         self.fault.as_ref().is_some_and(Fault::is_cut)

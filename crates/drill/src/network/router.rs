@@ -206,6 +206,13 @@ impl Router {
         self.gateway.translated_addresses(server).await.filter(|found| !found.is_empty()).unwrap_or(candidates)
     }
 
+    /// The port of the pods to which this address leads. Returns `None` for a Service without a ready endpoint.
+    pub(crate) fn pod_port(&self, server: SocketAddrV4) -> Option<u16> {
+        let names = self.names.borrow();
+        let Some(service) = names.service_at(*server.ip()) else { return Some(server.port()) };
+        names.route_to_endpoint(service, server.port(), 0).ok().map(|endpoint| endpoint.port())
+    }
+
     /// How many turns reach every hidden endpoint of the Services that have been used.
     pub(crate) fn hidden_endpoints(&self) -> usize {
         let services = lock(&self.steering).services.clone();

@@ -8,6 +8,7 @@ mod hint;
 mod html;
 mod lanes;
 mod notes;
+mod samples;
 mod series;
 mod svg;
 pub(crate) mod table_layout;

@@ -98,6 +98,7 @@ mod tests {
             volumes: Vec::new(),
             container_ids: Default::default(),
             is_static: false,
+            containers: Vec::new(),
         }
     }
 

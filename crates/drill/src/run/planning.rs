@@ -15,10 +15,11 @@ use ktcw_fault::kinds::Scene;
 use ktcw_fault::kinds::disk::volumes_elsewhere;
 use ktcw_fault::kinds::restore::SNAPSHOT;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::disk::{DataDisk, DiskSample};
+use ktcw_fault::model::disk::{DataDisk, PodVolume};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::profile::Effect;
+use ktcw_fault::model::sample::{DiskSample, SampledContainer};
 use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView, PodView};
 use ktcw_model::cluster_time::{sleep, timeout};
@@ -89,11 +90,26 @@ impl StepPlanner<'_> {
     }
 }
 
-/// Plans a look at the unflushed data on a node. Returns `None` if the application has nothing on the volume disk of that node.
+/// Plans a look at the application's files on a node. Returns `None` if it has no pod there.
 fn plan_sample(node: &NodeName, view: &ClusterView) -> Option<StallSample> {
-    let with_volume_there = view.pods.iter().filter(|pod| pod.pod.node == *node && view.uses_volume_disk(pod));
-    let pods: Vec<_> = with_volume_there.map(|view| view.pod.clone()).collect();
-    (!pods.is_empty()).then(|| StallSample { node: node.clone(), pods, at: None, seen: DiskSample::default() })
+    let on_node: Vec<&PodView> = view.pods.iter().filter(|pod| pod.pod.node == *node).collect();
+    let with_volume_there = on_node.iter().filter(|pod| view.uses_volume_disk(pod));
+    let containers = on_node.iter().copied().flat_map(SampledContainer::all_of).collect();
+    (!on_node.is_empty()).then(|| StallSample {
+        node: node.clone(),
+        pods: with_volume_there.map(|view| view.pod.clone()).collect(),
+        unmounted: on_node.iter().copied().flat_map(unmounted_volumes).collect(),
+        at: None,
+        seen: DiskSample { containers, ..DiskSample::default() },
+    })
+}
+
+/// The volumes to which the pod cannot write once it has started.
+fn unmounted_volumes(view: &PodView) -> Vec<PodVolume> {
+    let mounts = view.containers.iter().flat_map(|container| container.mounts.values());
+    let mounted: Vec<_> = mounts.filter_map(|storage| storage.volume()).collect();
+    let unmounted = view.volumes.iter().filter(|volume| !mounted.contains(volume));
+    unmounted.map(|volume| PodVolume { pod: view.pod.name.clone(), volume: volume.clone() }).collect()
 }
 
 /// Fails if the fault would prove nothing on these targets, or destroy the user's work.

@@ -79,6 +79,15 @@ fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
 }
 
 #[test]
+fn a_volume_with_only_a_socket_is_named_only_if_the_sample_has_failed() {
+    let names_it = |traits, fault| text(&simulate(&Scenario(traits, fault, CLIENT, Pass, ""), 0)).contains("emptyDir sockets");
+    for fault in [&[POWER], &[CRASH]] {
+        assert!(!names_it(&[HasSocketDirectory], fault));
+        assert!(names_it(&[HasSocketDirectory, HasManyFiles], fault));
+    }
+}
+
+#[test]
 fn times_count_from_one_cut_to_the_next() {
     let two_cuts = r#"hold = "1 s"
 client = { command = "client" }
@@ -109,13 +118,14 @@ fn after_a_loss_the_report_names_what_was_not_flushed() {
         assert!(block == "nothing" || html(&report).expect("a page").contains(block));
         format!("{:?}: {block}", report.judgement.result)
     };
-    let worlds: [&[_]; 6] = [
+    let worlds: [&[_]; 7] = [
         &[AnswersBeforeFlush],
         &[AnswersBeforeFlush, FlushHangs],
         &[LosesWrites, WaitsForItsDisk, FlushHangs],
         &[LosesWrites, WaitsForItsDisk],
         &[AnswersBeforeFlush, HasManyFiles],
         &[WaitsForItsDisk, FlushHangs],
+        &[LosesWrites, WritesBesideItsClaim],
     ];
     insta::assert_snapshot!(worlds.map(observations).join("\n"));
 }

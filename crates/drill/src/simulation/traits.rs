@@ -67,6 +67,10 @@ pub(crate) enum Trait {
     /// It stays read-only after any trouble with its disk.
     GivesUpOnItsDisk,
     UsesEmptyDir,
+    /// Beside its claim, it has an `emptyDir` with only a socket.
+    HasSocketDirectory,
+    /// It writes to the container's own file system instead of its claim.
+    WritesBesideItsClaim,
     /// Another pod keeps the old file system alive after a crash.
     HoldsItsMounts,
     /// It loses writes without any fault.

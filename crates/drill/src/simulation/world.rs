@@ -16,12 +16,13 @@ use futures::future::BoxFuture;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock, Gap};
-use ktcw_fault::model::disk::{DiskSample, PodFile, Volume};
+use ktcw_fault::model::disk::{Storage, Volume};
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
+use ktcw_fault::model::sample::{DiskSample, PodFile, SampleRequest, Usage};
 use ktcw_fault::model::target::{Chosen, TargetPod};
-use ktcw_fault::model::view::PodView;
+use ktcw_fault::model::view::{ContainerView, PodView};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use rand::rngs::SmallRng;
@@ -437,12 +438,25 @@ impl Injector for World {
     fn sample_disk<'a>(
         &'a self,
         _: &'a NodeName,
-        _: &'a [TargetPod],
-        length: Duration,
+        SampleRequest { containers, length, .. }: SampleRequest<'a>,
     ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
-        let log_if = |defect| Vec::from_iter(self.has(defect).then(|| PodFile { pod: "db-1".into(), path: "/data/log".into() }));
-        let sample =
-            DiskSample { unflushed: log_if(Trait::AnswersBeforeFlush), flushing: log_if(Trait::FlushHangs), is_complete: true };
+        let log = PodFile { pod: "db-1".into(), container: None, path: "/data/log".into() };
+        let log_if = |defect| Vec::from_iter(self.has(defect).then(|| log.clone()));
+        let used_path = if self.has(Trait::WritesBesideItsClaim) { "/" } else { "/data" };
+        let mut containers = containers.to_vec();
+        for place in containers.iter_mut().flat_map(|container| &mut container.places) {
+            place.usage = match place.path.as_str() {
+                "/run" => Usage::Scratch,
+                path if path == used_path => Usage::Data(vec![format!("{}/log", path.trim_end_matches('/'))]),
+                _ => Usage::Untouched,
+            };
+        }
+        let sample = DiskSample {
+            unflushed: log_if(Trait::AnswersBeforeFlush),
+            flushing: log_if(Trait::FlushHangs),
+            is_complete: true,
+            containers,
+        };
         sleep(if self.has(Trait::HasManyFiles) { length * 50 } else { length / 2 }).map(|()| Ok(sample)).boxed()
     }
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
@@ -533,6 +547,11 @@ impl Application for World {
     fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
         let view = |PodState { name, uid, owner, node, containers, .. }| {
             let is_match = name == "db-1";
+            let data = if self.has(Trait::UsesEmptyDir) { Volume::EmptyDir("data".into()) } else { Volume::Claim("data".into()) };
+            let mut mounts = BTreeMap::from([("/data".to_owned(), Storage::Volume(data))]);
+            if self.has(Trait::HasSocketDirectory) {
+                mounts.insert("/run".to_owned(), Storage::Volume(Volume::EmptyDir("sockets".into())));
+            }
             let node = NodeName::parse(&node).expect("a node");
             PodView {
                 pod: TargetPod { namespace: "default".to_owned(), name, uid, node, containers },
@@ -541,11 +560,8 @@ impl Application for World {
                 replica: None,
                 container_ids: Default::default(),
                 is_static: false,
-                volumes: vec![if self.has(Trait::UsesEmptyDir) {
-                    Volume::EmptyDir("data".into())
-                } else {
-                    Volume::Claim("data".into())
-                }],
+                volumes: mounts.values().filter_map(Storage::volume).cloned().collect(),
+                containers: vec![ContainerView { name: "db".to_owned(), mounts }],
             }
         };
         let views = self.pod_states().into_iter().filter(|pod| pod.ready).map(view).collect();

@@ -92,6 +92,12 @@ impl ApplicationLoad {
         identify(reached, self.history().pods_at(self.context.clock.now()))
     }
 
+    /// The ports of pods to which the client's latest writes have gone. The set is empty if its last write has failed.
+    pub(crate) fn write_ports(&self) -> BTreeSet<u16> {
+        let servers = self.history().write_trace.common_servers().unwrap_or_default();
+        servers.into_iter().filter_map(|server| self.context.application.pod_port(server)).collect()
+    }
+
     /// Looks for new values in the Secrets now, instead of at the next regular time.
     pub(crate) async fn reload_secrets(&self) {
         self.context.reload_secrets().await;

@@ -71,6 +71,10 @@ pub trait Application: Send + Sync {
     fn pods_at(&self, _server: SocketAddr) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async { Vec::new() })
     }
+    /// The port of the pods to which this address leads. Returns `None` for a Service without a ready endpoint.
+    fn pod_port(&self, server: SocketAddr) -> Option<u16> {
+        Some(server.port())
+    }
     /// Leads the client's new connections through sticky or headless Services, and through that of its URL, to this endpoint,
     /// counted from 0. With `None`, they are routed like those of a pod again.
     fn steer(&self, endpoint: Option<usize>);

@@ -10,11 +10,11 @@ pub use dispatch::perform;
 use crate::kinds::{crash, unflushed};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
-use crate::model::disk::{DataDisk, DiskSample};
+use crate::model::disk::DataDisk;
 use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, RepairScope};
-use crate::model::target::TargetPod;
+use crate::model::sample::{DiskSample, SampleRequest};
 use crate::model::view::HostView;
 use crate::vms::{TargetVms, single_spaced};
 use futures::future::{BoxFuture, join_all};
@@ -81,10 +81,9 @@ impl Injector for TargetVms {
     fn sample_disk<'a>(
         &'a self,
         node: &'a NodeName,
-        pods: &'a [TargetPod],
-        length: Duration,
+        request: SampleRequest<'a>,
     ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
-        unflushed::sample(self, node, pods, length).boxed()
+        unflushed::sample(self, node, request).boxed()
     }
 
     fn hosts(&self) -> Vec<HostView> {

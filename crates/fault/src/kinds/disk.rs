@@ -1,7 +1,7 @@
 //! What the disk faults share: which disk they affect, and how they change its mapping. `cloud-init/disk.sh` creates that mapping.
 
 use crate::kinds::Scene;
-use crate::model::disk::DataDisk;
+use crate::model::disk::{DataDisk, PodVolume};
 use crate::model::error::FaultError;
 use crate::model::target::{Chosen, TargetPod};
 use crate::model::view::{ClusterView, PodView};
@@ -53,7 +53,7 @@ pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(
 pub fn volumes_elsewhere<'a>(pods: impl Iterator<Item = &'a PodView>, view: &ClusterView) -> Vec<String> {
     let all = pods.flat_map(|it| it.volumes.iter().map(|volume| (&it.pod, volume)));
     all.filter(|(pod, volume)| !view.is_on_volume_disk(pod, volume))
-        .map(|(pod, volume)| format!("{volume} of {}", pod.name))
+        .map(|(pod, volume)| PodVolume { pod: pod.name.clone(), volume: volume.clone() }.to_string())
         .collect()
 }
 
@@ -94,6 +94,7 @@ mod tests {
                     replica: None,
                     container_ids: Default::default(),
                     is_static: false,
+                    containers: Vec::new(),
                     volumes: volumes.to_vec(),
                 }],
                 foreign_claims: ["shop/longhorn".to_owned()].into(),

@@ -288,6 +288,7 @@ mod tests {
                 replica: None,
                 container_ids: Default::default(),
                 is_static: false,
+                containers: Vec::new(),
                 volumes: Vec::new(),
             }
         };

@@ -73,28 +73,9 @@ impl Stall {
     }
 }
 
-/// What some pods had not flushed to a stalled volume disk, at one moment. Correct programs have such data too.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DiskSample {
-    /// The files with data that was still in the kernel's memory. Those that were open come first.
-    pub unflushed: Vec<PodFile>,
-    /// The files for whose flush a thread was waiting.
-    pub flushing: Vec<PodFile>,
-    /// If not, other files may have had unflushed data too.
-    pub is_complete: bool,
-}
-
-/// A file on a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PodFile {
-    /// The pod's name.
-    pub pod: String,
-    /// As its container sees it. Empty for a flush that names no file, such as `msync`.
-    pub path: String,
-}
-
 /// A volume of a pod that can keep data through a reboot.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
 pub enum Volume {
     /// A persistent volume claim, with its name.
     Claim(String),
@@ -124,6 +105,48 @@ impl fmt::Display for Volume {
             Volume::EmptyDir(name) => write!(f, "emptyDir {name}"),
             Volume::Other(description) => f.write_str(description),
         }
+    }
+}
+
+/// A volume together with the pod that has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PodVolume {
+    /// The pod's name.
+    pub pod: String,
+    /// One of that pod's volumes.
+    pub volume: Volume,
+}
+
+impl fmt::Display for PodVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.volume, self.pod)
+    }
+}
+
+/// What holds the files below some path of a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Storage {
+    /// The container's own file system, which ends with it.
+    Container,
+    /// An `emptyDir` in memory, with the name of the volume.
+    Memory(String),
+    /// A volume on some disk.
+    Volume(Volume),
+}
+
+impl Storage {
+    /// The volume, or `None` if this storage cannot keep data through a reboot.
+    pub fn volume(&self) -> Option<&Volume> {
+        match self {
+            Storage::Volume(volume) => Some(volume),
+            Storage::Container | Storage::Memory(_) => None,
+        }
+    }
+
+    /// The name of its claim, or `None` if it is another kind of storage.
+    pub fn claim(&self) -> Option<&str> {
+        self.volume()?.claim()
     }
 }
 

@@ -3,10 +3,9 @@
 
 use crate::model::act::Act;
 use crate::model::claim::Claim;
-use crate::model::disk::DiskSample;
 use crate::model::error::FaultError;
+use crate::model::sample::{DiskSample, SampleRequest};
 use crate::model::script::Script;
-use crate::model::target::TargetPod;
 use crate::model::view::HostView;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -100,12 +99,11 @@ pub trait Injector: Send + Sync {
     fn crashed_containers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<String>, FaultError>> {
         async move { Err(FaultError::ours(format!("{node} has no containers"))) }.boxed()
     }
-    /// Looks at these pods of a node late in a stall of its volume disk, which lasts for another `length`.
+    /// Looks at some pods of a node during a stall of its volume disk.
     fn sample_disk<'a>(
         &'a self,
         _node: &'a NodeName,
-        _pods: &'a [TargetPod],
-        _length: Duration,
+        _request: SampleRequest<'a>,
     ) -> BoxFuture<'a, Result<DiskSample, FaultError>> {
         async { Ok(DiskSample::default()) }.boxed()
     }

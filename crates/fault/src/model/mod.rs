@@ -12,6 +12,7 @@ pub mod injector;
 pub mod packets;
 pub mod profile;
 pub mod restore_limits;
+pub mod sample;
 pub mod script;
 pub mod selector;
 pub mod target;

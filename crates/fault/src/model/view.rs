@@ -1,6 +1,6 @@
 //! The observed cluster, from which the targets of a fault are chosen.
 
-use crate::model::disk::{Volume, is_on_volume_disk};
+use crate::model::disk::{Storage, Volume, is_on_volume_disk};
 use crate::model::target::TargetPod;
 use ktcw_adapters::etcd::{Id, current_leader};
 use ktcw_model::spec::{HostName, NodeName, Role};
@@ -120,6 +120,17 @@ pub struct PodView {
     pub container_ids: BTreeMap<String, String>,
     /// Whether a kubelet runs it from a file, so that the API can neither delete nor evict it.
     pub is_static: bool,
+    /// Its containers in the order of its specification, followed by the sidecars among its init containers.
+    pub containers: Vec<ContainerView>,
+}
+
+/// A container that is meant to run as long as its pod.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ContainerView {
+    /// Its name in the pod.
+    pub name: String,
+    /// The volumes to which it can write, by their paths in the container.
+    pub mounts: BTreeMap<String, Storage>,
 }
 
 impl PodView {

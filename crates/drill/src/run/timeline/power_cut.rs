@@ -5,17 +5,20 @@ use super::inject::ProofTime;
 use super::steps::StepHandle;
 use super::{Timeline, dead_man_timeout};
 use crate::history::failure::Failure;
-use crate::history::step::StallSample;
+use crate::workload::application::ApplicationLoad;
 use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};
 use ktcw_fault::kinds::crash;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::At;
 use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::sample::SampleRequest;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::DurationExpr;
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Timeline<'_> {
@@ -32,35 +35,41 @@ impl Timeline<'_> {
 
         let length = stall.plan.length();
         let planned_disks = std::mem::take(&mut stall.plan.disks);
-        let results = join_all(planned_disks.iter().map(|(node, disk)| self.stall_disk(step, node, *disk, length))).await;
+        // The client's writes may fail during the stall, and then no longer show where they go.
+        let ports = self.state.application.as_ref().map(ApplicationLoad::write_ports).unwrap_or_default();
+        let stalls = planned_disks
+            .iter()
+            .map(|(node, disk)| self.stall_disk(node, *disk, length, self.sample_disk(step, node, *disk, length, &ports)));
+        let results = join_all(stalls).await;
+        let mut missed_disks = Vec::new();
         for ((node, disk), has_stalled) in planned_disks.into_iter().zip(results) {
             if has_stalled? {
                 stall.plan.disks.push((node, disk));
             } else {
-                stall.missed.push(format!("the {disk} of {node}, which an earlier fault had stopped"));
+                missed_disks.push(format!("the {disk} of {node}, which an earlier fault had stopped"));
             }
         }
-        // The record has got its samples meanwhile, so only these two fields are replaced.
+        // The record has got its samples meanwhile, so only these two fields are changed.
         step.update(|step| {
             if let Some(recorded) = &mut step.stall {
                 recorded.plan = stall.plan;
-                recorded.missed = stall.missed;
+                recorded.missed.extend(missed_disks);
             }
         });
         Ok(())
     }
 
-    /// Stalls one disk for `length`, and returns whether it has stalled. A failure is an error, unless an earlier fault explains
-    /// it.
+    /// Stalls one disk for `length`, runs `sampling` meanwhile, and returns whether the disk has stalled. A failure is an error,
+    /// unless an earlier fault explains it.
     async fn stall_disk(
         &self,
-        step: StepHandle<'_>,
         node: &NodeName,
         disk: DataDisk,
         length: Duration,
+        sampling: impl Future<Output = ()>,
     ) -> Result<bool, FaultError> {
         self.state.report_act(&Act::StallDisk { node: node.clone(), disk });
-        let stalling = stall_for(self.state.injector, node, disk, length, self.sample_disk(step, node, disk, length));
+        let stalling = stall_for(self.state.injector, node, disk, length, sampling);
         if !self.steps.has_stopped(node) {
             return stalling.await.map(|()| true);
         }
@@ -71,21 +80,23 @@ impl Timeline<'_> {
 
     /// Records what the application has not flushed to this disk, if the step has planned such a sample. After an error, the
     /// sample stays incomplete.
-    async fn sample_disk(&self, step: StepHandle<'_>, node: &NodeName, disk: DataDisk, length: Duration) {
+    async fn sample_disk(
+        &self,
+        step: StepHandle<'_>,
+        node: &NodeName,
+        disk: DataDisk,
+        length: Duration,
+        client_ports: &BTreeSet<u16>,
+    ) {
         if disk != DataDisk::Volumes {
             return;
         }
-        let is_of_node = |sample: &StallSample| sample.node == *node;
-        let planned = step.read(|step| step.stall.as_ref()?.samples.iter().find(|sample| is_of_node(sample)).cloned());
+        let planned = step.read(|step| step.stall.as_ref()?.samples.iter().find(|sample| sample.node == *node).cloned());
         let Some(planned) = planned else { return };
-        let Ok(seen) = self.state.injector.sample_disk(node, &planned.pods, length).await else { return };
-        step.update(|step| {
-            let mut samples = step.stall.iter_mut().flat_map(|stall| &mut stall.samples);
-            if let Some(sample) = samples.find(|sample| is_of_node(sample)) {
-                sample.at = Some(self.state.clock.now());
-                sample.seen = seen;
-            }
-        });
+        let run_age = self.state.clock.now().since(At::ZERO);
+        let request = SampleRequest { pods: &planned.pods, containers: &planned.seen.containers, client_ports, run_age, length };
+        let Ok(seen) = self.state.injector.sample_disk(node, request).await else { return };
+        step.update(|step| step.add_sample(node, self.state.clock.now(), seen));
     }
 
     /// Records which containers a crash has killed. Only the node knows which of them had a volume at that moment.
