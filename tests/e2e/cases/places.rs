@@ -21,14 +21,15 @@ fn with_mounts(mut container: Value, name: &str, mounts: &[(&str, &str)]) -> Val
 }
 
 /// Crashes a pod with these containers, which must lose writes, and returns the text of the report. The pod has the claims `data`
-/// and `cache`, and the `emptyDir`s `run` and `spool`. Its Service leads from the port 6379 to 7000.
+/// and `cache`, and the `emptyDir`s `run`, `spool` and `memory`. Its Service leads from the port 6379 to 7000.
 fn report_of_a_loss(rig: &Rig, containers: &[Value]) -> String {
     let labels = json!({ "app": "db" });
     let object = |version: &str, kind: &str, spec: Value| json!({ "apiVersion": version, "kind": kind, "metadata": { "name": "db" }, "spec": spec });
     let claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "64Mi" } } });
     let claims = ["data", "cache"].map(|name| json!({ "metadata": { "name": name }, "spec": claim }));
-    let volumes = ["run", "spool"].map(|name| json!({ "name": name, "emptyDir": {} }));
-    let pod = json!({ "terminationGracePeriodSeconds": 1, "containers": containers, "volumes": volumes });
+    let volumes = [("run", ""), ("spool", ""), ("memory", "Memory")]
+        .map(|(name, medium)| json!({ "name": name, "emptyDir": { "medium": medium } }));
+    let pod = json!({ "terminationGracePeriodSeconds": 5, "containers": containers, "volumes": volumes });
     let template = json!({ "metadata": { "labels": labels }, "spec": pod });
     let set = json!({ "selector": { "matchLabels": labels }, "template": template, "volumeClaimTemplates": claims });
     let service = json!({ "selector": labels, "ports": [{ "port": 6379, "targetPort": 7000 }] });
@@ -60,7 +61,17 @@ pub(crate) fn a_claim_at_the_wrong_path_is_named_with_the_files_that_were_writte
     assert!(!report.contains("own buffers"));
 }
 
-pub(crate) fn a_report_begins_with_the_server_and_names_only_volumes_with_new_data(rig: &Rig) {
+/// A container whose second run fails its liveness probe, and then leaves a termination message.
+fn hanging_once() -> Value {
+    let script = "trap 'echo told to stop >/dev/termination-log; exit 3' TERM; echo -n x >>/memory/starts
+        [ $(cat /memory/starts) = xx ] || httpd -p 8080; sleep 9999 & wait";
+    let mut container = with_mounts(busybox(script), "agent", &[("memory", "/memory")]);
+    container["readinessProbe"] = json!({ "tcpSocket": { "port": 8080 }, "periodSeconds": 1 });
+    container["livenessProbe"] = json!({ "tcpSocket": { "port": 8080 }, "periodSeconds": 2, "timeoutSeconds": 5 });
+    container
+}
+
+pub(crate) fn a_report_tells_a_server_from_its_sidecars_and_data_from_sockets(rig: &Rig) {
     // The sidecar is the first container, listens on the Service's own port, and has more unflushed files than a report shows.
     let writes = "httpd -p 6379; while true; do for n in 1 2 3 4 5 6 7; do echo x >>/cache/$n; done
         echo x >>/spool/queue; echo '#!/bin/sh' >/var/run/db/start; busybox chmod +x /var/run/db/start; sleep 1; done";
@@ -68,9 +79,11 @@ pub(crate) fn a_report_begins_with_the_server_and_names_only_volumes_with_new_da
     let mut server = redis("redis", 7000, "/data", "no", &[("data", "/data"), ("run", "/sockets")]);
     server["args"].as_array_mut().expect("arguments").extend(["--unixsocket", "/sockets/redis"].map(Value::from));
 
-    let report = report_of_a_loss(rig, &[sidecar, server]);
+    let report = report_of_a_loss(rig, &[sidecar, server, hanging_once()]);
     let said = observations(&report);
     assert!(said[0].contains("appendonly.aof.1.incr.aof") && said[0].contains("container redis of db-0"));
     assert!(said.iter().any(|line| line.contains("container cache of db-0")) && !report.contains("never been written"));
     assert!(report.contains("a crash does not reach emptyDir spool of db-0;") && !report.contains("emptyDir run"));
+    let restart = report.lines().find(|line| line.contains("container agent of db-0 exited with code 3")).expect("a restart");
+    assert!(restart.contains("its liveness probe failed: dial tcp") && restart.contains("; told to stop"));
 }

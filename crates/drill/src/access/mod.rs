@@ -5,6 +5,7 @@ mod client_login;
 pub mod cluster_network;
 mod conditions;
 pub(crate) mod custom_resources;
+mod endings;
 mod http_probe;
 mod logs;
 mod managers;
@@ -20,6 +21,7 @@ pub(crate) mod workloads;
 use crate::access::client_login::ClientLogin;
 use crate::access::cluster_network::ClusterNetwork;
 use crate::access::custom_resources::Resources;
+use crate::access::endings::Endings;
 use crate::access::logs::{Followers, LogBuffer};
 use crate::access::probes::Prober;
 use crate::access::scope::Scope;
@@ -38,7 +40,7 @@ use crate::workload::lock;
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use ktcw_adapters::kube::{Api, ContainerRun};
 use ktcw_engine::user_files::UserFiles;
 use ktcw_fault::harm::{self, BarePods};
@@ -87,6 +89,7 @@ pub struct Access {
     log: Arc<Mutex<LogBuffer>>,
     /// The pods of the last frame, with their names in it.
     last_pods: Mutex<Vec<(String, Pod)>>,
+    endings: Mutex<Endings>,
     api: Api,
     scope: Scope,
     has_setup: bool,
@@ -145,6 +148,7 @@ impl Access {
             all_secrets: Mutex::new(Arc::new(all_secrets)),
             log: Arc::default(),
             last_pods: Mutex::default(),
+            endings: Mutex::new(Endings::new(drill.logs)),
             api: api.within(REQUEST_TIMEOUT),
             scope: Scope::of(drill),
             has_setup: drill.setup.is_some(),
@@ -212,7 +216,9 @@ impl Access {
         let mut cache = self.cache.lock().await;
         let objects = scope.pods(api, "").await.map_err(Failure::ours)?;
         let unready = scope.unready_pods(api).await?;
-        let pods: Vec<PodState> = objects.iter().map(|pod| scope.state(pod, &unready)).collect();
+        let secrets = self.secrets();
+        let pods: Vec<PodState> =
+            objects.iter().map(|pod| lock(&self.endings).explain(pod, scope.state(pod, &unready), &secrets)).collect();
         *lock(&self.last_pods) = pods.iter().map(|pod| pod.name.clone()).zip(objects.iter().cloned()).collect();
         // A pod that is scaled away must not appear beside the old number of replicas, so the owners are read after any change.
         if let Some((read_at, frame)) = &cache.frame
@@ -329,7 +335,10 @@ impl Application for Access {
 
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
         async move {
-            let on_event = |text: String| on_event(one_line(&self.mask(&text)));
+            let on_event = |event: Event| {
+                lock(&self.endings).note(&event);
+                on_event(one_line(&self.mask(&pods::describe_event(event))));
+            };
             pods::watch_events(&self.api, &self.scope.namespaces, &on_event).await;
         }
         .boxed()

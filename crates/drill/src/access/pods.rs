@@ -3,7 +3,7 @@
 use crate::file::secrets::Secrets;
 use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{self, Container, ContainerStatus, Event, Pod};
+use k8s_openapi::api::core::v1::{self, Container, ContainerStateTerminated, ContainerStatus, Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use ktcw_adapters::kube::objects::{has_ended, is_mirror, is_read_only, is_serving};
 use ktcw_adapters::kube::{Api, ContainerRun};
@@ -79,10 +79,14 @@ fn bare_id(container_id: &str) -> Option<String> {
     container_id.split_once("://").map(|(_runtime, id)| id.to_owned())
 }
 
-/// How the container's previous instance has ended. An init container that has done its work does not count, because it runs again
-/// after a reboot.
+/// How the container's previous instance has ended.
 fn exit(pod: &Pod, container: &ContainerStatus) -> Option<Exit> {
-    let end = container.last_state.as_ref()?.terminated.as_ref()?;
+    exit_of(pod, container, container.last_state.as_ref()?.terminated.as_ref()?)
+}
+
+/// One end of a container, still without its cause. An init container that has done its work does not count, because it runs again
+/// after a reboot.
+pub(super) fn exit_of(pod: &Pod, container: &ContainerStatus, end: &ContainerStateTerminated) -> Option<Exit> {
     let mut init_containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
     if end.exit_code == 0 && init_containers.any(|init| init.name == container.name && init.restart_policy.is_none()) {
         return None;
@@ -92,10 +96,11 @@ fn exit(pod: &Pod, container: &ContainerStatus) -> Option<Exit> {
         id: bare_id(end.container_id.as_ref()?)?,
         code: end.exit_code,
         reason: one_line(end.reason.as_deref().unwrap_or_default()),
+        cause: None,
     })
 }
 
-/// What a run's history keeps about a pod.
+/// What a run's history keeps about a pod, except for the texts that `Endings` must mask first.
 pub(crate) fn state(pod: &Pod) -> PodState {
     let running = containers(pod).filter(|container| is_running(container));
     PodState {
@@ -109,6 +114,8 @@ pub(crate) fn state(pod: &Pod) -> PodState {
         restarts: containers(pod).map(|container| container.restart_count).sum(),
         claims: volumes(pod).iter().filter_map(Volume::claim).map(str::to_owned).collect(),
         exits: containers(pod).filter_map(|container| exit(pod, container)).collect(),
+        stopped: Vec::new(),
+        eviction: None,
         containers: running.filter_map(|container| bare_id(container.container_id.as_ref()?)).collect(),
     }
 }
@@ -258,11 +265,11 @@ pub(crate) fn describe_event(event: Event) -> String {
     [event.involved_object.name, event.reason, event.message].map(Option::unwrap_or_default).join(": ")
 }
 
-/// Reports the events about these namespaces and about the whole cluster. It never returns. The caller must mask and shorten them.
-pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(String) + Sync)) {
+/// Reports the events about these namespaces and about the whole cluster. It never returns.
+pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(Event) + Sync)) {
     let report = |event: Event| {
         if event.involved_object.namespace.as_ref().is_none_or(|namespace| namespaces.contains(namespace)) {
-            on_event(describe_event(event));
+            on_event(event);
         }
     };
     let mut position = String::new();

@@ -6,7 +6,7 @@ use crate::check::id::CheckId;
 use crate::check::result::{Check, Question};
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::STEADY;
-use crate::history::pods::{Exit, PodHistory};
+use crate::history::pods::{Exit, PodHistory, PodState};
 use crate::history::record::Record;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::plural::examples;
@@ -25,7 +25,7 @@ pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option
     let period = Gap::since(if record.is_control { record.marks.measured().from } else { observation.from });
     let restarted = pods.restarted(period);
     let mut problems = pods.problems(period);
-    problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
+    problems.extend(restarted.iter().map(|pod| describe_restart(pod, pods.last_exit(pod, period))));
     if problems.is_empty() && application.pods_wait == Wait::RecoveredLate {
         let excuse = Excuse::slow_host(SLOW_BOOT);
         let seen = format!("they needed more than {}, but {excuse}", record.drill.recovery.pods);
@@ -56,6 +56,11 @@ pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option
     };
     // With an excuse, the failure becomes `unknown`.
     Some(failure.unless_explained(excuse))
+}
+
+fn describe_restart(pod: &PodState, exit: Option<&Exit>) -> String {
+    let how = exit.map(|exit| format!(": container {} {exit}", exit.container)).unwrap_or_default();
+    format!("{} has restarted during the observation{how}", pod.name)
 }
 
 /// Lists the ready replicas of each owner at one moment, and the owners of which nothing is expected.

@@ -34,8 +34,8 @@ pub struct Restart {
 
 impl fmt::Display for Restart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Exit { container, code, reason, .. } = &self.exit;
-        write!(f, "container {container} of {} exited with code {code} ({reason}) at {:.1} s", self.pod, self.at.seconds())
+        let Restart { at, pod, exit, .. } = self;
+        write!(f, "container {} of {pod} {exit} at {:.1} s", exit.container, at.seconds())
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
         let restart = |nth: u64, code| Restart {
             at: At(nth * 1_000_000),
             pod: format!("db-{}", nth % 2),
-            exit: Exit { container: "db".into(), id: nth.to_string(), code, reason: "Error".into() },
+            exit: Exit { container: "db".into(), id: nth.to_string(), code, reason: "Error".into(), cause: None },
             log: vec![
                 format!("10:0{nth} starting"),
                 if code == 1 { format!("10:0{nth} no peer at 10.0.0.{nth}") } else { "panic".into() },

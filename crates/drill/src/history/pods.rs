@@ -1,5 +1,6 @@
 //! The application's pods over time, and whether each of their owners has its replicas.
 
+use crate::history::log::shape;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::spec::NodeName;
@@ -56,6 +57,12 @@ pub struct PodState {
     pub(crate) restarts: i32,
     /// The previous run of each container that has one.
     pub(crate) exits: Vec<Exit>,
+    /// The containers that have ended, and that the kubelet has not yet begun to restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stopped: Vec<Exit>,
+    /// Why Kubernetes has evicted or preempted it by itself, in its own words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) eviction: Option<String>,
     /// The IDs of its running containers.
     pub(crate) containers: Vec<String>,
     /// The claims that it can write to, named like pods.
@@ -91,10 +98,25 @@ impl PodState {
         if self.ready {
             format!("{} is not restarted yet", self.name)
         } else if self.status == "Running" {
-            format!("{} is running but not ready", self.name)
+            format!("{} is running but not ready{}", self.name, self.after_end())
         } else {
-            format!("{} is {}", self.name, self.status)
+            format!("{} is {}", self.name, self.describe_status())
         }
+    }
+
+    /// Its status, followed by the reason for the end of the pod or of one of its containers if Kubernetes knows one.
+    pub(crate) fn describe_status(&self) -> String {
+        format!("{}{}", self.status, self.after_end())
+    }
+
+    /// A clause such as " after container db exited with code 137 (OOMKilled)". It is empty if Kubernetes knows no reason.
+    fn after_end(&self) -> String {
+        if let Some(why) = &self.eviction {
+            return format!(" after an eviction: {why}");
+        }
+        let previous = self.exits.iter().filter(|exit| !self.stopped.iter().any(|newer| newer.container == exit.container));
+        let explained = self.stopped.iter().chain(previous).find(|exit| exit.has_known_reason());
+        explained.map(|exit| format!(" after container {} {exit}", exit.container)).unwrap_or_default()
     }
 }
 
@@ -108,12 +130,29 @@ pub struct Exit {
     pub(crate) code: i32,
     /// Such as `Error` or `OOMKilled`.
     pub(crate) reason: String,
+    /// What else Kubernetes knows about it, such as a failed liveness probe or a termination message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<String>,
+}
+
+/// The part of a sentence that follows the container, such as "exited with code 137 (Error: its liveness probe failed)".
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cause = self.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+        write!(f, "exited with code {} ({}{cause})", self.code, self.reason)
+    }
 }
 
 impl Exit {
     /// Whether a container with the same name has ended in the same way.
     pub(crate) fn is_like(&self, other: &Exit) -> bool {
-        self.container == other.container && self.code == other.code && self.reason == other.reason
+        let has_same_cause = self.cause.as_deref().map(shape) == other.cause.as_deref().map(shape);
+        self.container == other.container && self.code == other.code && self.reason == other.reason && has_same_cause
+    }
+
+    /// Whether Kubernetes knows more than the exit code. The reasons in this list only repeat that.
+    fn has_known_reason(&self) -> bool {
+        self.cause.is_some() || !["", "Error", "Completed", "Unknown"].contains(&self.reason.as_str())
     }
 
     /// Whether SIGKILL or SIGTERM has ended it, as after a failed liveness probe. Their exit codes are 128 plus the signal.
@@ -137,17 +176,39 @@ pub(crate) struct NewExit<'a> {
 /// The containers that have ended since the first frame, in the order of time.
 pub(crate) fn new_exits(frames: &[Frame]) -> Vec<NewExit<'_>> {
     let mut seen = BTreeSet::new();
-    let mut exits = Vec::new();
+    let mut exits: Vec<NewExit> = Vec::new();
     for (index, frame) in frames.iter().enumerate() {
         for pod in frame.pods.iter().filter(|pod| pod.is_permanent()) {
             for exit in &pod.exits {
                 if seen.insert(&exit.id) && index > 0 {
                     exits.push(NewExit { at: frame.at, pod, exit });
+                } else if exit.cause.is_some()
+                    && let Some(known) = exits.iter_mut().find(|known| known.exit.id == exit.id)
+                {
+                    // The event that explains an end may arrive after the status that shows it.
+                    known.exit = exit;
                 }
             }
         }
     }
     exits
+}
+
+/// A sentence for each pod that Kubernetes has evicted since the first frame, in the order of time.
+pub(crate) fn evictions(frames: &[Frame]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let mut sentences = Vec::new();
+    for (index, frame) in frames.iter().enumerate() {
+        for pod in &frame.pods {
+            if let Some(why) = &pod.eviction
+                && seen.insert(&pod.uid)
+                && index > 0
+            {
+                sentences.push(format!("Kubernetes evicted {} at {:.1} s: {why}", pod.name, frame.at.seconds()));
+            }
+        }
+    }
+    sentences
 }
 
 /// When a node that got its power back at `power_on` had booted, as far as its pods show. That is when a new container runs on it, or
@@ -440,6 +501,11 @@ impl<'a> PodHistory<'a> {
         self.frames.iter().flat_map(|frame| &frame.pods).any(|old| old.active && old.ready && old.uid == pod.uid)
     }
 
+    /// The last container of this pod that has ended in `period`.
+    pub(crate) fn last_exit(&self, pod: &PodState, period: Gap) -> Option<&'a Exit> {
+        new_exits(self.during(period)).into_iter().rfind(|new| new.pod.uid == pod.uid).map(|new| new.exit)
+    }
+
     /// The pods whose containers restart in `period`, in their last state.
     pub(crate) fn restarted(&self, period: Gap) -> Vec<&'a PodState> {
         let frames = self.during(period);
@@ -453,5 +519,59 @@ impl<'a> PodHistory<'a> {
             }
         }
         by_uid.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn exit(reason: &str, cause: Option<&str>) -> Exit {
+        Exit { container: "db".into(), id: "1".into(), code: 137, reason: reason.into(), cause: cause.map(str::to_owned) }
+    }
+
+    fn crashing(exits: &[Exit]) -> PodState {
+        let owner = Some("StatefulSet/db".to_owned());
+        PodState {
+            name: "db-0".into(),
+            owner,
+            active: true,
+            status: "CrashLoopBackOff".into(),
+            exits: exits.to_vec(),
+            ..PodState::default()
+        }
+    }
+
+    fn frames<const N: usize>(pods: [PodState; N]) -> [Frame; N] {
+        pods.map(|pod| Frame { pods: vec![pod], ..Frame::default() })
+    }
+
+    #[test]
+    fn a_pod_that_is_down_says_why_only_if_kubernetes_knows() {
+        let says = |exit| crashing(&[exit]).describe_not_ready();
+        assert_eq!(says(exit("Error", None)), "db-0 is CrashLoopBackOff");
+        assert_eq!(says(exit("OOMKilled", None)), "db-0 is CrashLoopBackOff after container db exited with code 137 (OOMKilled)");
+        assert!(says(exit("Error", Some("its liveness probe failed"))).ends_with("(Error: its liveness probe failed)"));
+    }
+
+    #[test]
+    fn the_reason_for_an_earlier_end_does_not_explain_a_newer_one() {
+        let pod = PodState { stopped: vec![exit("Error", None)], ..crashing(&[exit("OOMKilled", None)]) };
+        assert_eq!(pod.describe_status(), "CrashLoopBackOff");
+    }
+
+    #[test]
+    fn a_cause_that_arrives_late_still_belongs_to_its_exit() {
+        let late = exit("Error", Some("its liveness probe failed"));
+        let frames = frames([crashing(&[]), crashing(&[exit("Error", None)]), crashing(std::slice::from_ref(&late))]);
+        assert_eq!(new_exits(&frames).iter().map(|new| new.exit).collect::<Vec<_>>(), [&late]);
+        assert!(!late.is_like(&exit("Error", None)));
+    }
+
+    #[test]
+    fn an_eviction_is_named_once_unless_it_came_before_the_run() {
+        let evicted = || PodState { eviction: Some("no memory".into()), ..crashing(&[]) };
+        assert_eq!(evictions(&frames([crashing(&[]), evicted(), evicted()])), ["Kubernetes evicted db-0 at 0.0 s: no memory"]);
+        assert_eq!(evictions(&frames([evicted(), evicted()])), [""; 0]);
     }
 }

@@ -148,7 +148,8 @@ fn pod_rows(frames: &[Frame], end: At) -> impl Iterator<Item = Row> {
         let to = frames.get(index + 1).map_or(end, |next| next.at);
         for pod in &frame.pods {
             let (before, bars) = pods.entry(&pod.name).or_insert((pod, Vec::new()));
-            bars.push(bar(frame.at, to, if pod.ready { "good" } else { "bad" }, format!("{} on {}", pod.status, pod.node)));
+            let (class, status) = if pod.ready { ("good", pod.status.clone()) } else { ("bad", pod.describe_status()) };
+            bars.push(bar(frame.at, to, class, format!("{status} on {}", pod.node)));
             if pod.restarts > before.restarts || pod.uid != before.uid {
                 bars.push(bar(frame.at, frame.at, "ink", "restarted"));
             }

@@ -3,6 +3,7 @@
 use super::data::Report;
 use crate::check::coverage::Coverage;
 use crate::check::id::CheckId;
+use crate::history::pods::evictions;
 use crate::history::record::Record;
 use crate::history::step::{StepRecord, injected_acts};
 use crate::history::write_pod::WritePod;
@@ -24,6 +25,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         outside_note(record),
         refusal_note(record),
         secret_note(record),
+        eviction_note(record),
         write_pod_note(record),
         administrator_note(report),
     ];
@@ -169,6 +171,11 @@ fn refusal_note(record: &Record) -> Option<String> {
 fn secret_note(record: &Record) -> Option<String> {
     let changes: Vec<String> = record.application.as_ref()?.secret_changes.iter().map(ToString::to_string).collect();
     (!changes.is_empty()).then(|| examples(&changes))
+}
+
+fn eviction_note(record: &Record) -> Option<String> {
+    let evictions = evictions(&record.application.as_ref()?.frames);
+    (!evictions.is_empty()).then(|| examples(&evictions))
 }
 
 /// Says why the pod that takes the writes is unknown, if it was unknown at every fault of the run.

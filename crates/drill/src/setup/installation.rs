@@ -144,7 +144,7 @@ impl Installation {
     fn unready_pod(&self, scope: &Scope) -> Option<String> {
         let unready = self.pods.iter().zip(self.pod_states(scope)).filter(|(pod, state)| !state.ready && !has_ended(pod));
         let (pod, state) = unready.min_by_key(|(pod, _)| obstacle(pod).is_none())?;
-        Some(format!("pod {} is not ready ({})", state.name, obstacle(pod).unwrap_or(state.status)))
+        Some(format!("pod {} is not ready ({})", state.name, obstacle(pod).unwrap_or_else(|| state.describe_status())))
     }
 
     /// Describes the workload if fewer of its pods are ready than it wants. The other pods may not even exist yet.

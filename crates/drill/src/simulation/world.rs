@@ -317,7 +317,7 @@ impl World {
             claims: Vec::from_iter((!self.has(Trait::UsesEmptyDir)).then(|| format!("data-{name}"))),
             ..PodState::default()
         };
-        let exit = |id| Exit { container: "db".to_owned(), id, code: 2, reason: "Error".to_owned() };
+        let exit = |id| Exit { container: "db".to_owned(), id, code: 2, reason: "Error".to_owned(), cause: None };
         let has_crashed = self.suffers(&state, Trait::PeerCrashes);
         // On one node, the replicas lose power together.
         let container = if self.has(Trait::SameNode) { format!("primary-{begun}") } else { "primary".to_owned() };
