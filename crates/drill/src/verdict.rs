@@ -8,6 +8,7 @@
 
 use crate::check;
 use crate::check::availability::Availability;
+use crate::check::backup::{BackupFigures, BackupRun};
 use crate::check::coverage::{Coverage, MissedClaims};
 use crate::check::etcd::EtcdResults;
 use crate::check::etcd::upgrade::v1_versions_changed;
@@ -67,6 +68,9 @@ pub struct Judgement {
     /// How many acknowledged writes are missing, and how far back that reaches. `None`: the final reads have shown no loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<Loss>,
+    /// The times of a backup and its restore, and the writes between them. `None`: the run has taken no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupFigures>,
     /// Which pods the faults have hit. `None`: the run had no application, or no fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
@@ -117,6 +121,7 @@ pub fn judge(record: &Record) -> Judgement {
         availability,
         data,
         loss,
+        backup: record.application.as_ref().and_then(|application| Some(BackupRun::of(record, application)?.figures())),
         coverage: record.application.as_ref().and_then(|application| Coverage::of(record, application)),
         restarts,
         etcd,
@@ -152,6 +157,7 @@ impl Evidence {
         }
         if let Some(application) = &record.application {
             evidence.add_client(record, application);
+            evidence.add_backup(record, application);
             evidence.add_application(record, application);
         }
         if !record.is_control {
@@ -174,6 +180,13 @@ impl Evidence {
         }
         self.checks.extend(check::data::all_replicas(record, application, &client.may_leave));
         self.checks.extend(check::data::other_server(record, application));
+    }
+
+    /// Adds the checks of a backup and its restore, if the run has taken one. The checks of the client must come first.
+    fn add_backup(&mut self, record: &Record, application: &ApplicationHistory) {
+        let Some(backup) = BackupRun::of(record, application) else { return };
+        let earlier = std::mem::take(&mut self.checks).into_iter().map(|check| backup.excuse_duplicates(check));
+        self.checks = earlier.chain(backup.checks()).collect();
     }
 
     /// Adds the user's own check, and the checks of the application's availability and pods.

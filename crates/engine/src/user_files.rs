@@ -3,7 +3,7 @@
 use crate::caller::Caller;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempDir};
 
@@ -56,6 +56,19 @@ impl UserFiles {
             caller.give(file.path())?;
         }
         file.persist(&path)?;
+        Ok(path)
+    }
+
+    /// Creates an empty directory that only the user can enter, and returns its path.
+    ///
+    /// # Errors
+    /// The directory exists already, or cannot be created or given to the user.
+    pub fn create_directory(&self, name: &str) -> io::Result<PathBuf> {
+        let path = self.directory.path().join(name);
+        std::fs::DirBuilder::new().mode(0o700).create(&path)?;
+        if let Some(caller) = &self.caller {
+            caller.give(&path)?;
+        }
         Ok(path)
     }
 

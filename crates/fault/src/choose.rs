@@ -107,6 +107,7 @@ impl Chooser<'_> {
             | FaultTarget::NodeOf(_)
             | FaultTarget::Replicas { .. }
             | FaultTarget::EachDataNode
+            | FaultTarget::AllDataPods
             | FaultTarget::PodTakingWrites => self.pods(),
         }
     }
@@ -342,13 +343,14 @@ fn choose_pods(
         FaultTarget::PodTakingWrites if matching.is_empty() => {
             Err(FaultError::unhealthy("the pod that took the writes has ended"))
         }
+        FaultTarget::AllDataPods if matching.is_empty() => Err(FaultError::unhealthy("no running pod has a claim")),
         _ if matching.is_empty() => {
             Err(FaultError::unhealthy(format!("no running pod matches {:?}", target.selector().unwrap_or_default())))
         }
         FaultTarget::Pod(name) if matching.len() > 1 => {
             Err(FaultError::user(format!("several namespaces have a pod {name}; use {name}.NAMESPACE")))
         }
-        FaultTarget::Pods(_) | FaultTarget::Replicas { .. } => Ok(matching),
+        FaultTarget::Pods(_) | FaultTarget::Replicas { .. } | FaultTarget::AllDataPods => Ok(matching),
         _ => Ok(Vec::from_iter(in_turn(matching, seed))),
     }
 }
@@ -356,7 +358,8 @@ fn choose_pods(
 /// The pods that fit the target, sorted by name. The pods of Jobs count only if no other pod fits, because a migration or a backup
 /// often has the labels of the application.
 fn matching_pods(target: &FaultTarget, pods: &[PodView]) -> Vec<TargetPod> {
-    let fitting = pods.iter().filter(|PodView { pod, is_match, replica, .. }| match target {
+    let fitting = pods.iter().filter(|view @ PodView { pod, is_match, replica, .. }| match target {
+        FaultTarget::AllDataPods => view.keeps_data(),
         FaultTarget::Replicas { numbers, .. } => replica.is_some_and(|number| numbers.contains(&number)),
         FaultTarget::Pod(name) => pod.name == *name || format!("{}.{}", pod.name, pod.namespace) == *name,
         _ => *is_match,

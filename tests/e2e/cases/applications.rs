@@ -92,6 +92,16 @@ pub(crate) fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying(r
     assert!(matches!(&reasons[..], [only] if only.ends_with("[check: replicas]") && only.contains("standby-0")), "{reasons:?}");
 }
 
+pub(crate) fn postgresql_is_restored_only_from_a_dump_with_its_rows(rig: &Rig) {
+    let complete = run_expecting(Pass, rig, &example("postgresql/backup"), &[]);
+    let figures = complete.judgement.backup.expect("the figures of the backup");
+    assert!(figures.later_writes_missing > Some(0), "the loss must cost the writes after the dump: {figures:?}");
+    assert!(figures.restore_us.is_some() && figures.rto_us > figures.restore_us, "{figures:?}");
+
+    let without_rows = run_expecting(Fail, rig, &example("postgresql/backup-without-rows"), &[]);
+    assert_eq!(without_rows.judgement.deciding_ids(), ["lost"]);
+}
+
 pub(crate) fn a_reused_control_run_is_repeated_before_a_failure(rig: &Rig) {
     const DRILL: &str = "name = 'web'\nsetup.manifests = ['web.yaml']\nrecovery.observe = '4 s'
         probe = [{ command = 'test ! -e broken', recover = '2 s' }]

@@ -222,6 +222,7 @@ fn databases() -> Vec<Test> {
         on(PAIR, 6.0, places::a_claim_at_the_wrong_path_is_named_with_the_files_that_were_written_instead).needs(&[REDIS]),
         on(PAIR, 6.0, places::a_report_tells_a_server_from_its_sidecars_and_data_from_sockets).needs(&[REDIS]),
         on(PAIR, 8.0, crashes::a_hundred_thousand_files_do_not_delay_the_cut),
+        on(PAIR, 12.0, applications::postgresql_is_restored_only_from_a_dump_with_its_rows).needs(&[POSTGRESQL]),
         on(REPLICAS, 25.0, crashes::postgresql_survives_twenty_crashes).needs(&[POSTGRESQL]),
         on(REPLICAS, 10.0, crashes::etcd_survives_a_crash_of_all_three_members)
             .needs(&["setup/container-images.sh examples/etcd"]),

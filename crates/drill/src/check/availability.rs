@@ -79,6 +79,13 @@ fn had_blackout(record: &Record) -> bool {
     power_cuts.any(|off| record.nodes.iter().all(|node| off.contains(node)))
 }
 
+/// The period from the loss of all volumes until a series first succeeds after the restore. Returns `None` without such a loss.
+fn planned_outage(application: &ApplicationHistory, series: usize) -> Option<Gap> {
+    let without_data = application.without_data()?;
+    let first_success = application.usable(series, Gap::since(without_data.to)).into_iter().find(|attempt| attempt.is_ok());
+    Some(Gap { to: first_success.map_or(At::NEVER, |attempt| attempt.ended), ..without_data })
+}
+
 /// The attempts of one probe, or the writes of one client, with their limits.
 struct Series<'a> {
     record: &'a Record,
@@ -92,6 +99,8 @@ struct Series<'a> {
     usual: Tally,
     /// The periods in which a failure of ours kept the series from seeing the application.
     blind_spots: Vec<Gap>,
+    /// In a drill of a backup, the period from the loss to the first success after the restore.
+    planned_outage: Option<Gap>,
 }
 
 impl<'a> Series<'a> {
@@ -104,6 +113,7 @@ impl<'a> Series<'a> {
             attempts: application.usable(index, Gap::since(At::ZERO)),
             usual: application.usual(index, record.first_fault()),
             blind_spots: if had_blackout(record) { Vec::new() } else { application.blind_spots(index) },
+            planned_outage: planned_outage(application, index),
         }
     }
 
@@ -159,7 +169,10 @@ impl<'a> Series<'a> {
     /// until `end`. Returns `None` if the series was still down then.
     fn recoveries(&self, end: At) -> Option<Vec<Gap>> {
         let mut recoveries = Vec::new();
-        let mut pauses = self.record.pauses(end).into_iter().peekable();
+        // Nothing can recover between the loss of all volumes and their restore.
+        let awaits_restore =
+            |pause: &Gap| self.application.without_data().is_some_and(|it| (it.from..it.to).contains(&pause.from));
+        let mut pauses = self.record.pauses(end).into_iter().filter(|pause| !awaits_restore(pause)).peekable();
         while let Some(mut pause) = pauses.next() {
             // A command does not restart the clock of an outage that is already going on.
             while recovered_at(&self.attempts, pause, self.usual).is_none()
@@ -250,7 +263,8 @@ impl<'a> Series<'a> {
     /// The time from which a gap is due to a fault that lets a correct program stop. Only the recovery limit applies then.
     fn excused_from(&self, gap: Gap) -> Option<At> {
         let faults = self.record.steps.iter().filter(|step| step.may_stop_programs()).filter_map(StepRecord::span);
-        faults.filter(|fault| self.may_have_caused(*fault, gap)).map(|fault| fault.from.max(gap.from)).min()
+        let loss = self.planned_outage.filter(|outage| outage.from < gap.to && gap.from < outage.to);
+        faults.filter(|fault| self.may_have_caused(*fault, gap)).chain(loss).map(|fault| fault.from.max(gap.from)).min()
     }
 
     /// Whether a gap overlaps a fault, or lies between it and the next one. The repair of these faults is a power cut, whose effects

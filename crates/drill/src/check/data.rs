@@ -21,7 +21,7 @@ use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A check that fails sooner has not run into a timeout of its own, so a slow host does not explain it.
+/// A command that fails sooner has not run into a timeout of its own, so a slow host does not explain it.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message names at most this many ranges of values.
 const MAX_RANGES: usize = 3;
@@ -118,7 +118,7 @@ fn starved_while_catching_up(record: &Record, writes: &Writes) -> Option<Excuse>
 }
 
 /// Blames our connection, if it was down at any time in `period`.
-fn disconnected(application: &ApplicationHistory, period: Gap) -> Option<Excuse> {
+pub(super) fn disconnected(application: &ApplicationHistory, period: Gap) -> Option<Excuse> {
     (!overlap(period, &application.disconnected).is_zero()).then(Excuse::disconnected)
 }
 
@@ -163,9 +163,13 @@ pub(crate) fn final_check(record: &Record, application: &ApplicationHistory) -> 
     if failure.blame != Blame::Application {
         return question.unknown(&failure.message).blaming(failure.blame);
     }
-    let time = attempt.time();
+    question.fail(&failure.message).unless_explained(excuse_for_command(record, application, attempt.time()))
+}
+
+/// Blames our connection or the host for the failure of a command that ran at this time.
+pub(super) fn excuse_for_command(record: &Record, application: &ApplicationHistory, time: Gap) -> Option<Excuse> {
     let starvation = starved(record, time).filter(|_| time.length() >= SHORTEST_TIMEOUT);
-    question.fail(&failure.message).unless_explained(disconnected(application, time).or(starvation))
+    disconnected(application, time).or(starvation)
 }
 
 /// Writes that are acknowledged while no pod can answer have gone to another server, so the run says nothing.

@@ -58,6 +58,12 @@ pub enum CheckId {
     Stale,
     /// The user's own check.
     Check,
+    /// The backup had data to save, and that data was really lost.
+    Backup,
+    /// The user's command has restored the backup.
+    Restore,
+    /// `backup.rto`
+    Rto,
     /// etcd has lost no acknowledged write.
     #[strum(serialize = "I1")]
     I1,

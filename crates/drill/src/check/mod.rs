@@ -1,6 +1,7 @@
 //! The checkers. Each is a pure function from the record of a run to checks. A check without data is `unknown`, never `pass`.
 
 pub mod availability;
+pub mod backup;
 pub mod coverage;
 pub(crate) mod data;
 pub mod etcd;

@@ -5,6 +5,7 @@ use crate::check::host::starved;
 use crate::check::id::CheckId;
 use crate::check::result::{Check, Question};
 use crate::history::application::ApplicationHistory;
+use crate::history::attempts::STEADY;
 use crate::history::log::shape;
 use crate::history::pods::{Exit, NewExit, PodHistory, new_exits};
 use crate::history::record::Record;
@@ -70,7 +71,10 @@ fn describe_group(group: &[&Restart], shown: &mut BTreeSet<String>) -> String {
 /// Finds the restarts that no fault has caused, in the order of their times. Leaves out the owners that were down before the first fault.
 pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
     let pods = record.pod_history(&application.frames);
-    let unexplained = new_exits(&application.frames).into_iter().filter(|new| !is_explained(record, &pods, new));
+    // A server may exit while it has no data, and a restore may restart it. The API shows that a moment later.
+    let awaits_restore = |at: At| application.without_data().is_some_and(|it| it.from <= at && at.minus(STEADY) <= it.to);
+    let unexplained =
+        new_exits(&application.frames).into_iter().filter(|new| !is_explained(record, &pods, new) && !awaits_restore(new.at));
     unexplained
         .map(|NewExit { at, pod, exit }| Restart {
             at,

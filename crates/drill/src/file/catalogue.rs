@@ -144,7 +144,8 @@ pub fn parse(text: &str) -> Result<Drill, String> {
 }
 
 /// A line of a drill file with one of these texts may have a login or a command.
-const SIGNS_OF_A_SECRET: [&str; 9] = ["@", "?", "auth", "header", "pass", "token", "key", "command", "url"];
+const SIGNS_OF_A_SECRET: [&str; 12] =
+    ["@", "?", "auth", "header", "pass", "token", "key", "command", "url", "take", "restore =", "restore="];
 
 /// Describes a TOML error, but does not quote a line that looks like a login or a command, because the error may end up in the
 /// log of a CI job. JUnit files get only the first line of an error, which never quotes the file.

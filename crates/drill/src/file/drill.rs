@@ -2,6 +2,7 @@
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
 use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then, one, yes};
+use super::backup::Backup;
 use super::search::SearchSettings;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
@@ -74,6 +75,9 @@ pub struct Drill {
     /// Checks the application's own rules at the end of each run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<FinalCheck>,
+    /// Tests a backup and its restore, instead of a `fault`. It needs a client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Backup>,
     /// What `drill search` may do.
     #[serde(default, skip_serializing_if = "SearchSettings::is_default")]
     pub search: SearchSettings,

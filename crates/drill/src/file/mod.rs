@@ -1,6 +1,7 @@
 //! Drill files and the catalogue: their format, their validation, and the schedule that they describe.
 
 pub mod application;
+pub mod backup;
 pub mod catalogue;
 pub mod client_url;
 pub mod drill;

@@ -46,6 +46,7 @@ impl Drill {
         commands.extend(self.then.iter_mut().flat_map(|then| &mut then.command));
         commands.extend(self.client.iter_mut().flat_map(|client| &mut client.command));
         commands.extend(&mut self.after_restore);
+        commands.extend(self.backup.iter_mut().flat_map(|backup| [&mut backup.take, &mut backup.restore]));
         commands.extend(self.check.iter_mut().map(|check| &mut check.command));
         commands.extend(self.search.actions.iter_mut().map(|action| &mut action.command));
         commands

@@ -1,6 +1,7 @@
 //! The schedule of a drill: its faults and commands, as steps with times.
 
 use crate::file::application::Then;
+use crate::file::backup::Backup;
 use crate::file::drill::Drill;
 use ktcw_fault::choose::{TargetRequest, check_size};
 use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
@@ -129,7 +130,7 @@ impl Drill {
         let mut later = steps.to_vec();
         later.sort_by_key(|step| step.at.of(&Timing::native()));
         let offset = later.first()?.at.of(&Timing::native()).as_secs_f64();
-        let mut drill = Drill { fault: None, target: None, hold: None, ..self.clone() };
+        let mut drill = Drill { fault: None, target: None, hold: None, backup: None, ..self.clone() };
         if let Action::Fault { fault, target, hold, .. } = later[0].action.clone() {
             later.remove(0);
             drill = Drill { fault: Some(fault), target: Some(target), hold: Some(hold), ..drill };
@@ -145,10 +146,10 @@ impl Drill {
         self.schedule().iter().map(|step| step.end(timing)).max().unwrap_or_default()
     }
 
-    /// The first fault and those of `then`.
+    /// The first fault, those of `then`, and the loss between a backup and its restore.
     pub fn faults(&self) -> impl Iterator<Item = (&Fault, &FaultTarget)> {
         let later = self.then.iter().filter_map(|step| step.fault.as_ref().zip(step.target.as_ref()));
-        self.fault.iter().zip(&self.target).chain(later)
+        self.fault.iter().zip(&self.target).chain(later).chain(self.backup.iter().map(Backup::loss))
     }
 
     /// The stall of power cuts that do not set one, in milliseconds. Only a client can show what it makes a cut lose.

@@ -2,6 +2,7 @@
 //! Reports all problems at once, each with the accepted values.
 
 mod application;
+mod backup;
 mod overlap;
 
 use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
@@ -37,6 +38,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         problems.extend(overlap::problems(drill));
     }
     problems.extend(application::problems(drill));
+    problems.extend(backup::problems(drill));
     problems.extend(drill.search.problems());
     problems.extend(gate_problems(drill));
     problems.extend(alarm_problem(drill));
@@ -94,7 +96,7 @@ fn first_fault_problem(drill: &Drill) -> Option<String> {
     let missing: Vec<&str> = keys.iter().filter(|(_, is_set)| !is_set).map(|(key, _)| *key).collect();
     match missing.len() {
         0 => None,
-        3 => drill.watches_etcd().then(|| {
+        3 => (drill.watches_etcd() && drill.backup.is_none()).then(|| {
             "missing fault, target and hold; only a drill that judges nothing but an application can omit them".to_owned()
         }),
         _ => Some(format!("missing {}; the first fault needs fault, target and hold", missing.join(" and "))),
@@ -106,6 +108,7 @@ fn rounds_problem(drill: &Drill) -> Option<String> {
     let problem = match drill.rounds {
         1 => return None,
         rounds if !(1..=MAX_ROUNDS).contains(&rounds) => &format!("{rounds} is out of range; accepted: 1 to {MAX_ROUNDS}"),
+        _ if drill.backup.is_some() => "a run restores only one backup; use drill run --repeat",
         _ if !drill.then.is_empty() => "only a single fault can be repeated; remove [[then]], or use drill run --repeat",
         _ if drill.fault.is_none() => "there is no fault to repeat",
         _ if drill.watches_etcd() => "a drill that judges etcd has only one; use drill run --repeat",

@@ -1,6 +1,7 @@
 //! What a run has seen of the user's application.
 
 use crate::history::attempts::{Attempt, Tally};
+use crate::history::backup::BackupHistory;
 use crate::history::contacts::Contacts;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
@@ -70,6 +71,9 @@ pub struct ApplicationHistory {
     /// The user's own check, as a single attempt. `None`: it has not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) final_check: Option<Attempt>,
+    /// `None`: the run has taken no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup: Option<BackupHistory>,
 }
 
 /// A new value in a Secret. The history has neither the old value nor the new one.
@@ -180,6 +184,16 @@ impl ApplicationHistory {
     pub(crate) fn pods_at(&self, moment: At) -> &[PodState] {
         let frame = self.frames.iter().rfind(|frame| frame.at <= moment).or(self.frames.first());
         frame.map_or(&[], |frame| &frame.pods)
+    }
+
+    /// The period from the loss of all volumes to the end of the restore. Returns `None` unless a drill of a backup has got that far.
+    pub(crate) fn without_data(&self) -> Option<Gap> {
+        self.backup.as_ref()?.without_data()
+    }
+
+    /// Whether the run has destroyed the data, and no restore has brought it back. Nothing can be expected of the application then.
+    pub(crate) fn is_left_without_data(&self) -> bool {
+        self.without_data().is_some_and(|period| period.to == At::NEVER)
     }
 
     /// How often the client's URL has changed so far.

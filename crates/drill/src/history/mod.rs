@@ -2,6 +2,7 @@
 
 pub mod application;
 pub mod attempts;
+pub(crate) mod backup;
 pub mod contacts;
 pub mod etcd;
 pub mod failure;

@@ -54,6 +54,7 @@ pub fn drill(name: &str, title: String) -> Drill {
         client: None,
         after_restore: None,
         check: None,
+        backup: None,
         search: Default::default(),
         then: Vec::new(),
         recovery: Recovery::default(),

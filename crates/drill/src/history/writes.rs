@@ -129,6 +129,9 @@ pub struct Writes {
     /// When it tried in vain to read, if that is why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_read: Option<Gap>,
+    /// From the start of a backup to the loss of all volumes. The writes that were acknowledged meanwhile may be missing after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_backup: Option<Gap>,
 }
 
 /// Each list has values in ascending order.
@@ -212,6 +215,29 @@ impl Writes {
         self.existing.keys().copied().chain(self.added(Outcome::Ok))
     }
 
+    /// Whether the write was answered between the start of a backup and the loss, so that the restore need not bring it back.
+    pub(crate) fn is_after_backup(&self, add: &Add) -> bool {
+        self.after_backup.zip(add.answered).is_some_and(|(period, answered)| (period.from..=period.to).contains(&answered))
+    }
+
+    /// The values that the application must have in the end: the [`acknowledged`](Self::acknowledged) ones, except those that a
+    /// restore need not bring back.
+    pub(crate) fn required(&self) -> impl Iterator<Item = u64> {
+        self.acknowledged().filter(|value| !self.add_of(*value).is_some_and(|add| self.is_after_backup(add)))
+    }
+
+    /// Whether a read that began at `sent` must have a value. After a restore, it may lack those that became known after the
+    /// backup had begun.
+    fn is_due(&self, known: Known, sent: At) -> bool {
+        let may_be_lost = match (known, self.after_backup) {
+            (Known::Acknowledged(at) | Known::Read(at), Some(period)) => {
+                (period.from..=period.to).contains(&at) && sent > period.to
+            }
+            _ => false,
+        };
+        known.is_before(sent) && !may_be_lost
+    }
+
     /// The write of this value. Returns `None` if this run has not written it.
     pub(crate) fn add_of(&self, value: u64) -> Option<&Add> {
         self.adds.get(usize::try_from(value.checked_sub(self.first_value())?).ok()?)
@@ -237,7 +263,7 @@ impl Writes {
         let mut stale = Vec::new();
         for read in &self.interim_reads {
             for (replica, ranges) in &read.replicas {
-                let missing = due.iter().find(|(value, known)| known.is_before(read.sent) && !contains(ranges, *value));
+                let missing = due.iter().find(|(value, known)| self.is_due(*known, read.sent) && !contains(ranges, *value));
                 stale.extend(missing.map(|&(value, known)| StaleRead { read, replica, value, known }));
             }
         }
@@ -251,7 +277,7 @@ impl Writes {
 
     /// How many values the application must have: those acknowledged in this run, and those from before it.
     pub(crate) fn count_with_earlier_runs(&self) -> usize {
-        self.count(Outcome::Ok) + self.existing.len()
+        self.required().count()
     }
 
     /// The final reads that must be complete, because the replicas have had their time to catch up.
@@ -323,7 +349,9 @@ impl Writes {
             .collect();
         for (add, value) in self.adds.iter().zip(self.first_value()..=u64::MAX) {
             // A late answer may have come after this read.
-            let outcome = if add.answered > Some(read.answered) { Outcome::Unknown } else { add.outcome };
+            let is_late = add.answered > Some(read.answered);
+            let may_be_lost = add.outcome == Outcome::Ok && self.is_after_backup(add);
+            let outcome = if is_late || may_be_lost { Outcome::Unknown } else { add.outcome };
             expected.push(Expected { value, outcome, allowed_copies: 1 });
         }
         expected

@@ -57,7 +57,9 @@ pub(super) struct UpgradeTable {
 
 /// The nodes of the first fault, and why they were chosen. For `each-data-node`, it lists those of each turn.
 pub(super) fn targets(record: &Record) -> String {
-    let turns = record.steps.iter().take(record.data_turns.max(1)).map(|step| &step.chosen);
+    // The loss follows its backup.
+    let faults = record.steps.iter().skip(usize::from(record.drill.backup.is_some()));
+    let turns = faults.take(record.data_turns.max(1)).map(|step| &step.chosen);
     let targets: Vec<String> =
         turns.filter(|chosen| !chosen.nodes.is_empty()).map(|chosen| format!("{} ({})", chosen.names(), chosen.why)).collect();
     if targets.is_empty() { "none".to_owned() } else { targets.join(", then ") }
@@ -100,12 +102,32 @@ pub(super) fn key_figures(report: &Report) -> Vec<KeyFigure> {
         let reach = report.judgement.loss.map_or(NO_VALUE.to_owned(), |loss| human(loss.reach()));
         rows.push(KeyFigure::new("the loss reaches back", reach, rpo.map_or(NO_VALUE.to_owned(), |rpo| format!("≤ {rpo}"))));
     }
-    rows.extend(etcd_figures(report));
+    rows.extend(table_figures(report));
     rows
 }
 
+/// The figures for the table in the report of one run: those of a backup, or those of etcd.
+pub(super) fn table_figures(report: &Report) -> Vec<KeyFigure> {
+    backup_figures(report).into_iter().chain(etcd_figures(report)).collect()
+}
+
+/// The figures of the backup, in the order of its steps. There are none if the run has taken no backup.
+fn backup_figures(Report { record, judgement, .. }: &Report) -> Vec<KeyFigure> {
+    let Some((figures, backup)) = judgement.backup.as_ref().zip(record.drill.backup.as_ref()) else { return Vec::new() };
+    let missing =
+        figures.later_writes_missing.map_or(NO_VALUE.to_owned(), |missing| format!("{missing} of {}", figures.later_writes));
+    let rto_limit = backup.rto.as_ref().map_or(NO_VALUE.to_owned(), |limit| format!("≤ {limit}"));
+    vec![
+        KeyFigure::new("time for the backup", human_micros(Some(figures.take_us)), NO_VALUE),
+        KeyFigure::new("later writes missing", missing, "any"),
+        KeyFigure::new("how far back they reach", human_micros(figures.missing_reach_us), NO_VALUE),
+        KeyFigure::new("time for the restore", human_micros(figures.restore_us), NO_VALUE),
+        KeyFigure::new("loss until it works (RTO)", human_micros(figures.rto_us), rto_limit),
+    ]
+}
+
 /// The key figures of etcd and Kubernetes. An upgrade shows what its clients have noticed, instead of the times of an election.
-pub(super) fn etcd_figures(report: &Report) -> Vec<KeyFigure> {
+fn etcd_figures(report: &Report) -> Vec<KeyFigure> {
     let Some(etcd) = &report.judgement.etcd else { return Vec::new() };
     let figures = &etcd.figures;
     let mut rows =

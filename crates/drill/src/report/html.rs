@@ -4,7 +4,7 @@
 use super::causes;
 use super::data::{Report, ReportError};
 use super::figures::{
-    ApiRow, KeyFigure, UpgradeTable, api_rows, availability_rows, describe_baseline, etcd_figures, latency, targets,
+    ApiRow, KeyFigure, UpgradeTable, api_rows, availability_rows, describe_baseline, latency, table_figures, targets,
     upgrade_tables,
 };
 use super::lanes::attempt_bars;
@@ -83,7 +83,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         reasons: &judgement.reasons,
         files: causes::files(report),
         facts: facts(report),
-        figures: etcd_figures(report),
+        figures: table_figures(report),
         api: api_rows(report),
         upgrade: upgrade_tables(report),
         timeline: svg::timeline(report),

@@ -10,6 +10,7 @@ use crate::history::write_pod::WritePod;
 use crate::history::writes::Add;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::human;
 use ktcw_fault::model::disk::DataDisk;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
@@ -30,6 +31,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         administrator_note(report),
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
+    notes.extend(backup_notes(record));
     for step in &record.steps {
         notes.extend(stall_notes(report, step));
         notes.extend(crash_notes(step));
@@ -194,4 +196,24 @@ fn back_off_note(record: &Record) -> Option<String> {
     (!nodes.is_empty()).then(|| {
         format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and "))
     })
+}
+
+/// Says what weakens the run as a test of the backup, and what has inflated its RTO.
+fn backup_notes(record: &Record) -> Vec<String> {
+    let history = record.application.as_ref().and_then(|application| application.backup.as_ref());
+    let Some((history, backup)) = history.zip(record.drill.backup.as_ref()) else { return Vec::new() };
+    let mut notes = Vec::new();
+    if backup.continuous {
+        notes.push(
+            "with backup.continuous, the drill cannot tell restored data from data that has survived outside the claims"
+                .to_owned(),
+        );
+    }
+    if let Some(wait) = history.waited_in_vain {
+        notes.push(format!(
+            "the restore began after {}, although the empty servers were not ready; if they need it for that, set backup.wait_for_pods = false",
+            human(wait.length())
+        ));
+    }
+    notes
 }

@@ -3,7 +3,7 @@
 use super::causes;
 use super::data::Report;
 use super::figures::{
-    ApiRow, KeyFigure, api_rows, availability_rows, describe_baseline, etcd_figures, latency, targets, upgrade_tables,
+    ApiRow, KeyFigure, api_rows, availability_rows, describe_baseline, latency, table_figures, targets, upgrade_tables,
 };
 use super::notes::notes;
 use super::table_layout::table;
@@ -163,10 +163,11 @@ fn write_availability(out: &mut String, report: &Report) {
 }
 
 fn write_key_figures(out: &mut String, report: &Report) {
-    if report.judgement.etcd.is_some() {
+    let figures = table_figures(report);
+    if !figures.is_empty() {
         let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
     }
-    for KeyFigure { name, measured, expected } in etcd_figures(report) {
+    for KeyFigure { name, measured, expected } in figures {
         let _ = writeln!(out, "  {name:26} {measured:>12}  {expected}");
     }
     if let Some(latency) = latency(report) {
@@ -214,7 +215,8 @@ fn write_checks(out: &mut String, judgement: &Judgement, listed: Listed) {
 
 /// Whether the application's last log lines may explain this check.
 fn suggests_application_is_down(check: &Check) -> bool {
-    check.verdict != Verdict::Pass && matches!(check.id, CheckId::Baseline | CheckId::Recovery | CheckId::Pods | CheckId::Client)
+    check.verdict != Verdict::Pass
+        && matches!(check.id, CheckId::Baseline | CheckId::Recovery | CheckId::Pods | CheckId::Client | CheckId::Restore)
 }
 
 fn culprit(blame: Blame, record: &Record) -> &'static str {

@@ -26,6 +26,7 @@ impl RunState<'_> {
         let cancel = &self.options.cancel;
         if final_reads == FinalReads::Perform
             && let Some(client) = &self.drill.client
+            && !application.as_ref().is_some_and(|load| load.history().is_left_without_data())
         {
             let settle = self.in_real_time(client.settle.of(&self.record.environment.timing));
             self.report_progress(&format!("reading the data; missing writes may take up to {settle} to appear (client.settle)"));

@@ -195,7 +195,9 @@ impl RunState<'_> {
             }
         }
         // The user's commands may have created claims.
-        let has_commands = self.drill.after_restore.is_some() || self.drill.then.iter().any(|step| step.command.is_some());
+        let has_commands = self.drill.after_restore.is_some()
+            || self.drill.backup.is_some()
+            || self.drill.then.iter().any(|step| step.command.is_some());
         if has_commands
             && self.depends_on_volumes(fault)
             && let Some(kube) = &self.options.kube

@@ -182,10 +182,10 @@ impl Precheck<'_> {
         Ok(pods)
     }
 
-    /// Checks that the cluster has the nodes that the drill needs. The pods and roles of later faults may not exist yet.
+    /// Checks that the cluster has the nodes and the claims that the drill needs. The pods and roles of later faults may not exist yet.
     fn check_nodes(&self, view: &ClusterView) -> Result<(), RunError> {
         for (fault, target) in self.drill.faults() {
-            if matches!(target, FaultTarget::Node(_) | FaultTarget::AllWorkers) {
+            if matches!(target, FaultTarget::Node(_) | FaultTarget::AllWorkers | FaultTarget::AllDataPods) {
                 choose(&self.drill.request(fault, target), view, self.options.seed)?;
             }
         }

@@ -32,6 +32,9 @@ fn has_recovered(wait: Wait) -> bool {
 
 impl RunState<'_> {
     pub(super) async fn recover_and_observe(&self, load: &ApplicationLoad) {
+        if load.history().is_left_without_data() {
+            return;
+        }
         // A round may have waited in vain already.
         if !self.record.is_control && load.history().probes_wait == Wait::Skipped {
             self.await_recovery(load).await;
@@ -125,6 +128,20 @@ impl RunState<'_> {
             |history, now| pause.keeps_its_pods(history, now),
         );
         confirmation.await && load.history().writes.failure.is_none()
+    }
+
+    /// Waits after the loss of all volumes until a restore can reach the servers: their pods are steady, and the `tcp` probes pass.
+    /// Other probes may need the data. `record` must have the steps so far. The error has the time of a wait that was in vain.
+    pub(super) async fn await_empty_servers(&self, load: &ApplicationLoad, record: &Record) -> Result<(), Gap> {
+        let waiter = Waiter { state: self, load, record, poll_interval: ROUND_POLL_INTERVAL };
+        let rules = FinalRecovery::new(record, &load.history(), self.drill.series().len());
+        let limit = self.drill.recovery.pods.of(&record.environment.timing);
+        self.report_progress(&format!("waiting up to {} for the empty servers", describe(limit)));
+        let wait = waiter.until(rules.faults_ended, limit + STEADY, |history, _| {
+            let mut tcp_probes = self.drill.probes.iter().enumerate().filter(|(_, probe)| probe.tcp.is_some());
+            rules.pods_are_steady(history) && tcp_probes.all(|(series, _)| passes_since(history, series, rules.faults_ended))
+        });
+        if has_recovered(wait.await) { Ok(()) } else { Err(Gap { from: rules.faults_ended, to: self.clock.now() }) }
     }
 
     /// Waits until `series_rule` holds for each series of attempts, and then until `pods_rule` holds. The limit of the first wait

@@ -3,6 +3,7 @@
 //! This file decides when each step begins. `inject.rs` and `repair.rs` have the life of one fault. All steps run in one task,
 //! and share two lists: the records of the steps (`steps.rs`), and the repairs that are still due (`outstanding.rs`).
 
+mod backup;
 mod inject;
 mod outstanding;
 mod power_cut;
@@ -136,6 +137,9 @@ impl<'a> Timeline<'a> {
         if record.is_control {
             self.wait_without_faults().await;
             return Ok(());
+        }
+        if let (Some(backup), Some(load)) = (&drill.backup, &self.state.application) {
+            return Box::pin(self.run_backup(backup, load)).await;
         }
         // The times of these steps count from the moment at which this future is first polled.
         let later_steps = try_join_all(drill.later_steps().map(|step| self.run_later_step(step))).map_ok(drop);

@@ -122,6 +122,7 @@ fn describe_target(target: &FaultTarget) -> String {
             format!("{} {list} of {of}", if numbers.len() == 1 { "replica" } else { "replicas" })
         }
         FaultTarget::EachDataNode => "each pod with a claim in turn".to_owned(),
+        FaultTarget::AllDataPods => "all pods with a claim".to_owned(),
         FaultTarget::PodTakingWrites => "the pod that takes the writes".to_owned(),
         FaultTarget::OnePod(selector) => format!("one pod of {selector}"),
         FaultTarget::NodeOf(selector) => format!("the node of {selector}"),

@@ -32,9 +32,9 @@ pub fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpErro
         .hint("ktcw-vm drill new"))
 }
 
-/// Fails if the drill has neither a fault nor a later step.
+/// Fails if the drill has no fault, no later step and no backup.
 pub fn check_has_steps(drill: &Drill) -> Result<(), OpError> {
-    if !drill.schedule().is_empty() {
+    if !drill.schedule().is_empty() || drill.backup.is_some() {
         return Ok(());
     }
     Err(OpError::usage(format!("drill {} has neither a fault nor a [[then]], so there is nothing to run", drill.name))

@@ -4,6 +4,7 @@ use super::python::Interpreter;
 use crate::access::Access;
 use crate::access::shell::Shell;
 use crate::file::application::PYTHON_VARIABLE;
+use crate::file::backup::DIRECTORY_VARIABLE;
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::run::options::RunError;
@@ -26,7 +27,7 @@ pub struct Connection<'a> {
     pub drill: &'a Drill,
     /// A shell with the cluster's tools and credentials, outside the cluster's network.
     pub shell: Shell,
-    /// The copies of the credentials, which are deleted when the last owner drops them.
+    /// The copies of the credentials and the directory for a backup, which are deleted when the last owner drops them.
     pub(super) files: Arc<UserFiles>,
 }
 
@@ -35,6 +36,10 @@ impl<'a> Connection<'a> {
     pub fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
         let (mut shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
         shell.environment.extend(Interpreter::of(drill)?.map(|python| (PYTHON_VARIABLE.into(), python.program().into())));
+        if drill.backup.is_some() {
+            let failed = |error| OpError::failed(format!("could not create a directory for the backup: {error}"));
+            shell.environment.push((DIRECTORY_VARIABLE.into(), files.create_directory("backup").map_err(failed)?.into()));
+        }
         Ok(Connection { context, drill, shell, files })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! To see one run: `KTCW_SIMULATE=CrashLoop:17 cargo test --workspace --lib simulation::one_run -- --ignored --nocapture`.
 
+mod backups;
 mod contacts;
 mod data;
 mod disks;

@@ -1,6 +1,7 @@
 //! Watches the user's application during a run: its probes, its client, its pods, and our own connection to it.
 
 use super::client;
+use super::client::signals::Signals;
 use super::context::{LoadContext, Show};
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note, SecretChange};
@@ -19,7 +20,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 /// The pause between two attempts of a probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
@@ -37,7 +37,7 @@ const MAX_EVENTS: usize = 2000;
 /// The background tasks that use and observe the application. They stop when this is dropped.
 pub(crate) struct ApplicationLoad {
     context: Arc<LoadContext>,
-    stop_writing: CancellationToken,
+    signals: Signals,
     observers: JoinSet<()>,
     client: JoinSet<()>,
 }
@@ -66,10 +66,10 @@ impl ApplicationLoad {
         observers.spawn(context.clone().follow_events());
         observers.spawn(context.clone().follow_secrets());
         observers.spawn(context.clone().keep_connected());
-        let stop_writing = CancellationToken::new();
+        let signals = Signals::default();
         let mut client = JoinSet::new();
-        client.spawn(client::run(context.clone(), stop_writing.clone()));
-        ApplicationLoad { context, stop_writing, observers, client }
+        client.spawn(client::run(context.clone(), signals.clone()));
+        ApplicationLoad { context, signals, observers, client }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
@@ -103,10 +103,22 @@ impl ApplicationLoad {
         self.context.reload_secrets().await;
     }
 
+    /// Waits for the client's open writes, each of which has a timeout, and ends its processes. Fails if it has given up before.
+    pub(crate) async fn pause_client(&self) -> Result<(), Failure> {
+        self.signals.pause.cancel();
+        self.signals.is_idle.cancelled().await;
+        self.history().writes.failure.clone().map_or(Ok(()), |failure| Err(failure.during("the client")))
+    }
+
+    /// Lets a paused client go on with new processes. Without this call, it does no final reads.
+    pub(crate) fn resume_client(&self) {
+        self.signals.resume.cancel();
+    }
+
     /// Lets the client do its final reads, runs the user's check, and takes a last look at the pods.
     pub(crate) async fn conclude(&mut self) {
         self.reload_secrets().await;
-        self.stop_writing.cancel();
+        self.signals.stop.cancel();
         self.client.join_next().await;
         self.history().contacts = self.context.application.client_contacts();
         self.context.run_final_check().await;
@@ -128,6 +140,9 @@ impl LoadContext {
     /// Runs the user's own check, which gets the acknowledged values on its standard input.
     async fn run_final_check(&self) {
         let Some(check) = &self.drill.check else { return };
+        if self.history().is_left_without_data() {
+            return;
+        }
         let sent = self.clock.now();
         let values = self.values_to_check().iter().map(|value| format!("{value}\n")).collect();
         let failure = self.application.run_check(&check.command, values, check.timeout.of(&self.timing)).await.err();
@@ -137,11 +152,11 @@ impl LoadContext {
         self.history().final_check = Some(Attempt { sent, ended: self.clock.now(), failure });
     }
 
-    /// The acknowledged values. With an RPO, the lost ones are left out, or the user's check would fail for an accepted loss.
+    /// The values that must be there. With an RPO, the lost ones are left out, or the user's check would fail for an accepted loss.
     fn values_to_check(&self) -> Vec<u64> {
         let writes = &self.history().writes;
         let lost = self.drill.rpo().and_then(|_| writes.findings()).unwrap_or_default().lost;
-        writes.acknowledged().filter(|value| lost.binary_search(value).is_err()).collect()
+        writes.required().filter(|value| lost.binary_search(value).is_err()).collect()
     }
 
     /// Repeats one probe until the observation after the recovery has ended. Shows the output of its first failure that has any.

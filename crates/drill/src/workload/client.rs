@@ -3,6 +3,7 @@
 mod protocol;
 mod reads;
 pub mod rehearsal;
+pub(super) mod signals;
 pub(crate) mod trial_writes;
 
 use super::context::LoadContext;
@@ -17,6 +18,7 @@ use futures::future::try_join_all;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time::{self, sleep};
 use protocol::{Reply, Request};
+use signals::Signals;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,20 +59,29 @@ struct CopyFailure {
     failure: Failure,
 }
 
+/// How the conversations have ended, if no copy has failed.
+#[derive(PartialEq, Eq)]
+enum Ending {
+    AfterFinalReads,
+    /// The run has destroyed the data and has not restored it, so final reads would prove nothing.
+    InPause,
+}
+
 /// Runs all copies of the client. Notes in the history that they have finished, or why they could not.
-pub(super) async fn run(context: Arc<LoadContext>, stop: CancellationToken) {
+pub(super) async fn run(context: Arc<LoadContext>, signals: Signals) {
+    let _idle_at_the_end = signals.is_idle.clone().drop_guard();
     let Some(client) = &context.drill.client else { return };
     let copy_count = client.count + u8::from(client.reads.is_some());
     let started: Result<Vec<_>, _> = (0..copy_count).map(|number| Conversation::start(&context, client, number)).collect();
     let (failure, printed) = match started {
         Err(failure) => (failure, Vec::new()),
-        Ok(mut copies) => {
-            let Err(CopyFailure { number, failure }) = converse(&mut copies, &stop).await else {
-                context.history().writes.is_finished = true;
+        Ok(mut copies) => match converse(&mut copies, &signals).await {
+            Ok(ending) => {
+                context.history().writes.is_finished = ending == Ending::AfterFinalReads;
                 return;
-            };
-            (failure, copies[usize::from(number)].last_words().await)
-        }
+            }
+            Err(CopyFailure { number, failure }) => (failure, copies[usize::from(number)].last_words().await),
+        },
     };
     (context.show)(&format!("the client: {}{}", failure.with_its_output(), last_lines(&printed)));
     context.history().writes.failure = Some(failure);
@@ -81,16 +92,37 @@ fn last_lines(printed: &[u8]) -> String {
     Failure::user("").with_output(printed).output
 }
 
-/// Reads the existing values, lets all copies add and read values until `stop`, and then does the final reads. The first copy
-/// does the first and the final reads.
-async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), CopyFailure> {
-    copies[0].begin().await.map_err(|failure| CopyFailure { number: 0, failure })?;
+/// Reads the existing values, lets all copies add and read values until they must stop, and then does the final reads. The first
+/// copy does the first and the final reads.
+async fn converse(copies: &mut [Conversation<'_>], signals: &Signals) -> Result<Ending, CopyFailure> {
+    let of_first_copy = |failure| CopyFailure { number: 0, failure };
+    copies[0].begin().await.map_err(of_first_copy)?;
+    work_until(copies, &signals.pause).await?;
+    if !signals.stop.is_cancelled() {
+        // A driver may reconnect in the background and create its tables or queues again, so no process stays.
+        copies.iter_mut().for_each(|copy| copy.process = None);
+        signals.is_idle.cancel();
+        signals.stop.run_until_cancelled(signals.resume.cancelled()).await;
+        if !signals.resume.is_cancelled() {
+            copies[0].read_after_failed_restore().await;
+            return Ok(Ending::InPause);
+        }
+        for copy in copies.iter_mut() {
+            copy.restart().map_err(|failure| CopyFailure { number: copy.number, failure })?;
+        }
+        work_until(copies, &signals.stop).await?;
+    }
+    copies[0].conclude().await.map_err(of_first_copy)?;
+    Ok(Ending::AfterFinalReads)
+}
+
+/// Lets all copies write or read until `stop`, and waits for the writes that are open then.
+async fn work_until(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), CopyFailure> {
     let mut working = Vec::new();
-    for copy in copies.iter_mut() {
+    for copy in copies {
         working.push(copy.work(stop));
     }
-    try_join_all(working).await?;
-    copies[0].conclude().await.map_err(|failure| CopyFailure { number: 0, failure })
+    try_join_all(working).await.map(drop)
 }
 
 impl<'a> Conversation<'a> {

@@ -67,6 +67,8 @@ pub enum FaultTarget {
     /// Each node with a claim of the application, one after another in one run. Without claims, the nodes behind the client's URL.
     /// A fault for pods hits each of those pods.
     EachDataNode,
+    /// All pods of the application that have a claim, at once, or their nodes if the fault affects nodes.
+    AllDataPods,
     /// The pod at the other end of the connection that carries the client's writes, or its node if the fault affects nodes.
     PodTakingWrites,
     /// The node with this name, such as `worker-1`.
@@ -108,9 +110,9 @@ impl FaultTarget {
         self.is_pods() || self.selector().is_some() || self.needs_drill()
     }
 
-    /// Whether only a drill can resolve the rule, because it depends on the drill's client or on its rounds.
+    /// Whether only a drill can resolve the rule, because it depends on the drill's application, client or rounds.
     pub fn needs_drill(&self) -> bool {
-        matches!(self, FaultTarget::EachDataNode | FaultTarget::PodTakingWrites)
+        matches!(self, FaultTarget::EachDataNode | FaultTarget::AllDataPods | FaultTarget::PodTakingWrites)
     }
 
     /// The label selector of the rule, such as `app=db`, or `None` if it does not select by labels.
@@ -149,6 +151,7 @@ impl FaultTarget {
             FaultTarget::NodeOf(_) => "node-of",
             FaultTarget::Replicas { .. } => "replicas",
             FaultTarget::EachDataNode => "each-data-node",
+            FaultTarget::AllDataPods => "all-data-pods",
             FaultTarget::PodTakingWrites => "pod-taking-writes",
             FaultTarget::Node(_) => "node",
             FaultTarget::AllWorkers => "all-workers",

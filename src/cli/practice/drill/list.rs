@@ -62,6 +62,11 @@ fn text(drill: &Drill, width: usize) -> String {
     for Step { at, action } in drill.later_steps() {
         text += &paragraph("    then      ", format!("at {at}: {}", action_words(drill, action)).split(' '), width);
     }
+    if let Some(backup) = &drill.backup {
+        let (fault, target) = backup.loss();
+        let steps = format!("your backup, then {} on {}, then your restore", fault_words(drill, fault), word(target));
+        text += &paragraph("    steps     ", steps.split(' '), width);
+    }
     // Lines wrap between expectations, not within one.
     text + &paragraph("    expected  ", expectations(drill).join(" ·\n").lines(), width)
 }
@@ -117,7 +122,11 @@ fn expectations(drill: &Drill) -> Vec<String> {
     let expect = serde_json::to_value(&drill.expect).unwrap_or_default();
     let mut all: Vec<String> = expect.as_object().into_iter().flatten().filter_map(|(key, value)| gate(key, value)).collect();
     let clients = drill.client.as_ref().map_or(0, |client| client.count);
-    if clients > 0 {
+    if let Some(backup) = &drill.backup {
+        all.push("the restore succeeds".to_owned());
+        all.push("no lost write from before the backup or after the restore".to_owned());
+        all.extend(backup.rto.iter().map(|rto| format!("rto ≤ {rto}")));
+    } else if clients > 0 {
         let rpo = drill.client.as_ref().and_then(|client| client.rpo.as_ref());
         all.push(rpo.map_or("no lost write".to_owned(), |rpo| format!("rpo ≤ {rpo}")));
     }

@@ -18,10 +18,14 @@ use std::time::Duration;
 /// Checks the request, and creates the shrinker; see [`Shrinker::new`]. The result will go into `file`. It needs no cluster.
 ///
 /// # Errors
-/// `Kind::Usage` if the drill has no steps, or neither a probe nor a client, or if `file` exists or does not end with `.toml`.
+/// `Kind::Usage` if the drill has no steps, a backup, or neither a probe nor a client, or if `file` exists or does not end with `.toml`.
 pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
     check_watches_application("shrinker", &drill)?;
     check_has_steps(&drill)?;
+    if drill.backup.is_some() {
+        return Err(OpError::usage(format!("drill {} tests a backup, and none of its steps can be left out", drill.name))
+            .hint("to repeat it: ktcw-vm drill run FILE"));
+    }
     if file.extension().is_none_or(|extension| extension != "toml") || file.exists() {
         return Err(OpError::usage(format!("{} must be a new file whose name ends with .toml", file.display()))
             .hint("choose another --out"));

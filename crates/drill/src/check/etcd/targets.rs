@@ -47,6 +47,7 @@ pub(crate) fn target_role(target: &FaultTarget) -> TargetRole {
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::EachDataNode
+        | FaultTarget::AllDataPods
         | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)

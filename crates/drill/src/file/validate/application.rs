@@ -125,6 +125,7 @@ fn timeouts(drill: &Drill) -> Vec<&DurationExpr> {
     let mut timeouts = Vec::new();
     timeouts.extend(drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]));
     timeouts.extend(drill.check.iter().map(|check| &check.timeout));
+    timeouts.extend(drill.backup.iter().map(|backup| &backup.timeout));
     timeouts.extend(drill.then.iter().flat_map(|then| &then.timeout));
     timeouts.extend(drill.search.actions.iter().flat_map(|action| &action.timeout));
     timeouts.extend(drill.setup.iter().map(|setup| &setup.timeout));

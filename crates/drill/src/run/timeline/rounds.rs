@@ -46,7 +46,7 @@ impl Timeline<'_> {
     }
 
     /// Repeats what has failed in the repair of a round, and waits for the nodes that it has started, whose clocks must be set.
-    async fn complete_repair(&self, round: StepHandle<'_>) -> Result<(), Stop> {
+    pub(super) async fn complete_repair(&self, round: StepHandle<'_>) -> Result<(), Stop> {
         let script = round.script();
         let failed_acts = self.outstanding.acts();
         if failed_acts.is_empty() && !script.repair.iter().any(|act| act.starts_vms() || act.stops_vms()) {
@@ -60,7 +60,7 @@ impl Timeline<'_> {
     }
 
     /// Returns the record of the run with the steps so far. The run's own record gets them only at the end.
-    fn record_so_far(&self) -> Record {
+    pub(super) fn record_so_far(&self) -> Record {
         let record = &self.state.record;
         let steps = self.steps.read(<[_]>::to_vec);
         Record { marks: Marks { inject: steps[0].inject, ..record.marks }, steps, ..record.clone() }

@@ -2,6 +2,7 @@
 
 use super::Conversation;
 use super::protocol::{Reply, Request, too_many_values};
+use crate::history::backup::BackupHistory;
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
@@ -50,6 +51,21 @@ impl Conversation<'_> {
             self.final_reads(Replicas::Settled).await?;
         }
         Ok(())
+    }
+
+    /// Tries one read if a restore has failed. The data may have survived the loss, and a correct restore may have collided with it.
+    pub(super) async fn read_after_failed_restore(&mut self) {
+        let has_failed = self.context.history().backup.as_ref().is_some_and(BackupHistory::has_restore_failed);
+        if !has_failed || self.restart().is_err() {
+            return;
+        }
+        let reply = self.ask_to_read(Request::Read, self.client.start_timeout(&self.context.timing)).await;
+        if let Ok(Some(mut reply @ Reply { result: Outcome::Ok, .. })) = reply
+            && let Ok(replicas) = reply.take_values()
+            && let Some(backup) = &mut self.context.history().backup
+        {
+            backup.values_after_failure = replicas.into_values().flatten().collect();
+        }
     }
 
     /// Makes one pass of final reads that should reach every replica: first repeatedly with this process, and then once through

@@ -22,8 +22,9 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
     let show = Arc::new(|_: &str| ());
     let context =
         LoadContext { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
-    let (stop, (ours, theirs)) = (CancellationToken::new(), tokio::io::duplex(4096));
-    let stop_writing = stop.clone();
+    let signals = Signals::default();
+    let (ours, theirs) = tokio::io::duplex(4096);
+    let stop_writing = signals.stop.clone();
     tokio::spawn(async move {
         sleep(Duration::from_secs(5)).await;
         let mut theirs = BufReader::new(theirs);
@@ -41,7 +42,7 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
         errors: Box::pin(tokio::io::empty()),
         process: Box::new(()),
     };
-    converse(&mut [Conversation::new(&context, client, 0, pipes)], &stop).await.map_err(|error| error.failure)?;
+    converse(&mut [Conversation::new(&context, client, 0, pipes)], &signals).await.map_err(|error| error.failure)?;
     Ok(context.history().writes.clone())
 }
 

@@ -130,6 +130,7 @@ pub(super) fn min_cluster_size(hit: &FaultTarget) -> Needs {
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::EachDataNode
+        | FaultTarget::AllDataPods
         | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
@@ -174,6 +175,7 @@ pub(super) fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::EachDataNode
+        | FaultTarget::AllDataPods
         | FaultTarget::PodTakingWrites
         | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
