@@ -41,6 +41,7 @@ jobs:
           - pods
           - verdicts
           - setups
+          - charts
           - databases
           - data
           - searches
