@@ -117,7 +117,7 @@ fn rounds_problem(drill: &Drill) -> Option<String> {
     Some(format!("rounds: {problem}"))
 }
 
-/// Refuses `pod-taking-writes` without a client, and `each-data-node` where rounds are not possible.
+/// Refuses `pod-taking-writes` without a client, and `each-data-node` where rounds are not possible or would destroy every copy.
 fn data_target_problem(drill: &Drill) -> Option<String> {
     if drill.client.is_none() && drill.faults().any(|(_, target)| *target == FaultTarget::PodTakingWrites) {
         return Some("target: pod-taking-writes needs a [client]".to_owned());
@@ -126,6 +126,8 @@ fn data_target_problem(drill: &Drill) -> Option<String> {
         "[[then]]"
     } else if drill.watches_application() && drill.watches_etcd() {
         "a drill that judges etcd"
+    } else if drill.fault.as_ref().is_some_and(Fault::loses_volumes) {
+        "lose-volume, because a replica may be ready before it has copied the data again"
     } else {
         return None;
     };

@@ -2,6 +2,7 @@
 
 use super::world::Trait::*;
 use super::{CLIENT, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
+use crate::file::catalogue::parse;
 use crate::report::text;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
@@ -31,7 +32,16 @@ fn only_a_pod_that_stays_down_without_a_loss_needs_an_administrator() {
     let report = |traits| text(&simulate(&Scenario(traits, &[VOLUME], CLIENT, Fail, ""), 0));
     let stays_down = report(&[NeedsANewClaim]);
     assert!(stays_down.contains("administrator") && stays_down.contains("delete_claim"), "{stays_down}");
+    let interrupted = text(&simulate(&Scenario(&[NeedsANewClaim], &[THEN_KILL], CLIENT, Fail, ""), 0));
+    assert!(interrupted.contains("administrator") && !interrupted.contains("delete_claim"), "{interrupted}");
     for other in [report(&[]), report(&[NeedsANewClaim, LosesWrites]), report(&[FailsOneInFive])] {
         assert!(!other.contains("administrator"), "{other}");
     }
+}
+
+#[test]
+fn one_run_does_not_empty_each_replica_in_turn() {
+    let drill = |fault: &str| parse(&format!("name = 'db'\nfault.type = '{fault}'\ntarget = 'each-data-node'\n{NO_RESTARTS}"));
+    assert!(drill("lose-volume").expect_err("refused").contains("pod-taking-writes"));
+    assert!(drill("kill-pod").is_ok());
 }

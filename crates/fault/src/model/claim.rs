@@ -135,7 +135,7 @@ pub enum Claim {
         /// The claims that it only reads do not count.
         pod: TargetPod,
     },
-    /// The pod has written files to its emptied volumes, and has no process left again.
+    /// The pod has had its time to write to its emptied volumes, and has no process left again.
     StartInterrupted {
         /// It is recognised by its UID, because its containers are new.
         pod: TargetPod,
@@ -261,7 +261,7 @@ impl fmt::Display for Claim {
                 write!(f, "the processes of container {name} of pod {} are gone", pod.name)
             }
             Claim::VolumesEmptied { pod } => write!(f, "the volumes of pod {} are empty", pod.name),
-            Claim::StartInterrupted { pod } => write!(f, "pod {} was killed while it refilled its volumes", pod.name),
+            Claim::StartInterrupted { pod } => write!(f, "pod {} was killed again after the loss of its volumes", pod.name),
             Claim::ClaimsDeleted { pod } => write!(f, "the claims of pod {} are gone", pod.name),
             Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
             Claim::Drained { node } => write!(f, "{node} is drained"),

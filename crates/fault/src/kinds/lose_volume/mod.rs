@@ -35,7 +35,7 @@ use std::time::Duration;
 /// The directory `state` of `steps.sh`.
 const STATE: &str = "/run/ktcw-drill/lose-volume";
 
-/// How long a pod with an empty volume may take to write its first file, if its start is to be interrupted.
+/// If a start is to be interrupted, a pod that has written no file to its empty volume is killed after this time.
 const FIRST_FILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for one step on a node, which may delete many files, or wait for the first new one.
@@ -132,8 +132,10 @@ pub(crate) async fn inject(vms: &TargetVms, pods: &[TargetPod], options: LoseVol
         volumes.iter().try_for_each(LostVolume::check_is_replaceable)?;
     }
     let nodes: BTreeSet<&NodeName> = pods.iter().map(|pod| &pod.node).collect();
+    let counts = run_on_all(vms, &nodes, |node| prepare_and_count(node, &volumes)).await?;
+    check_has_files(&counts)?;
     // No pod may die before those on all nodes are frozen, because the others would see that, and react.
-    run_on_all(vms, &nodes, |node| prepare_and_freeze(node, &volumes)).await?;
+    run_on_all(vms, &nodes, |_| call("freeze")).await?;
     run_on_all(vms, &nodes, |_| call("kill_pods; empty_volumes")).await?;
     if options.delete_claim {
         claims::delete(vms.api()?, pods, &volumes).await?;
@@ -145,24 +147,31 @@ pub(crate) async fn inject(vms: &TargetVms, pods: &[TargetPod], options: LoseVol
 }
 
 /// The first script for a node, which gets those of the `volumes` that are on it.
-fn prepare_and_freeze(node: &NodeName, volumes: &[LostVolume]) -> String {
+fn prepare_and_count(node: &NodeName, volumes: &[LostVolume]) -> String {
     let mut arguments = Vec::new();
     for volume in volumes.iter().filter(|volume| volume.pod.node == *node) {
         arguments.extend([quote(&volume.pod.uid), quote(volume.claim_name()), quote(&volume.directory.to_string_lossy())]);
     }
-    format!("{}prepare {}\nfreeze\n", include_str!("steps.sh"), arguments.join(" "))
+    format!("{}prepare {}\ncount_files\n", include_str!("steps.sh"), arguments.join(" "))
+}
+
+/// Refuses to empty volumes that are empty already, because the application would pass without having lost anything.
+fn check_has_files(counts: &str) -> Result<(), FaultError> {
+    let counts = parse_counts(counts);
+    if counts.iter().any(|count| count.files > 0) {
+        return Ok(());
+    }
+    let claims: Vec<&str> = counts.iter().map(|count| count.claim).collect();
+    Err(FaultError::not_applicable(format!(
+        "there is no file to lose in claim {}; check where the application keeps its data",
+        claims.join(", ")
+    )))
 }
 
 /// Lets the pods start, and kills them again `delay` after they have written their first files.
 async fn interrupt_start(vms: &TargetVms, nodes: &BTreeSet<&NodeName>, delay: Duration) -> Result<(), FaultError> {
     let timeout_s = FIRST_FILE_TIMEOUT.as_secs();
-    let output = run_on_all(vms, nodes, |_| call(&format!("interrupt_start {} {timeout_s}", delay.as_secs_f64()))).await?;
-    if output.contains("idle") {
-        return Err(FaultError::not_applicable(format!(
-            "a pod wrote no file to its empty volume within {timeout_s} s, so there was no start to interrupt"
-        )));
-    }
-    Ok(())
+    run_on_all(vms, nodes, |_| call(&format!("interrupt_start {} {timeout_s}", delay.as_secs_f64()))).await.map(drop)
 }
 
 /// Runs a script on each node at once, and returns their outputs one after another.
@@ -181,22 +190,34 @@ pub(crate) async fn prove_emptied(vms: &TargetVms, pod: &TargetPod) -> Result<Pr
     Ok(proof_from(&counts, "deleted from"))
 }
 
-/// Checks that the pod has written to its emptied volumes, and has no process again.
+/// Checks that the pod has no process again, and counts the files that it has written to its emptied volumes.
 pub(crate) async fn prove_interrupted(vms: &TargetVms, pod: &TargetPod) -> Result<Proof, FaultError> {
     let counts = vms.output(&pod.node, call(&format!("prove_interrupted {}", quote(&pod.uid)))).await?;
     Ok(proof_from(&counts, "written to the emptied"))
 }
 
-/// Turns lines of `count_files` into evidence such as "3 files deleted from claim data". There are no lines if the claim is false.
-fn proof_from(counts: &str, what_happened: &str) -> Proof {
-    let mut parts = Vec::new();
-    for line in counts.lines() {
+/// A line of `count_files`.
+struct FileCount<'a> {
+    claim: &'a str,
+    files: usize,
+}
+
+fn parse_counts(output: &str) -> Vec<FileCount<'_>> {
+    let mut counts = Vec::new();
+    for line in output.lines() {
         if let [_uid, claim, files] = line.split(' ').collect::<Vec<_>>()[..]
-            && let Ok(files) = files.parse::<usize>()
+            && let Ok(files) = files.parse()
         {
-            parts.push(format!("{} {what_happened} claim {claim}", counted(files, "file")));
+            counts.push(FileCount { claim, files });
         }
     }
+    counts
+}
+
+/// Turns lines of `count_files` into evidence such as "3 files deleted from claim data". There are no lines if the claim is false.
+fn proof_from(counts: &str, what_happened: &str) -> Proof {
+    let describe = |count: &FileCount| format!("{} {what_happened} claim {}", counted(count.files, "file"), count.claim);
+    let parts: Vec<String> = parse_counts(counts).iter().map(describe).collect();
     if parts.is_empty() {
         return Proof { held: false, evidence: "it still has processes or its old files".to_owned() };
     }
@@ -223,6 +244,12 @@ mod tests {
         assert!(proof.held);
         assert_eq!(proof.evidence, "3 files deleted from claim data, 1 file deleted from claim log");
         assert!(!proof_from("", "deleted from").held);
+    }
+
+    #[test]
+    fn volumes_without_any_file_are_not_emptied() {
+        assert!(check_has_files("1f data 0\n2e data 1\n").is_ok());
+        assert!(check_has_files("1f data 0\n1f log 0\n").expect_err("nothing to lose").message.contains("claim data, log"));
     }
 
     #[test]

@@ -105,14 +105,11 @@ has_each_pod_written() {
   count_files | awk '{ files[$1] += $3 } END { for (pod in files) if (!files[pod]) exit 1 }'
 }
 
-# interrupt_start DELAY TIMEOUT, in seconds. Kills the pods DELAY after their first files. Prints "idle" instead if there are none.
+# interrupt_start DELAY TIMEOUT, in seconds. Kills the pods DELAY after their first files, or after TIMEOUT if there are none.
 interrupt_start() {
   local end=$((SECONDS + $2))
   start_pods
-  until has_each_pod_written; do
-    [ "$SECONDS" -lt "$end" ] || { echo idle && return; }
-    sleep 0.05
-  done
+  until has_each_pod_written || [ "$SECONDS" -ge "$end" ]; do sleep 0.05; done
   sleep "$1"
   freeze
   kill_pods
@@ -130,6 +127,6 @@ restart_pods() {
     kill_pods
     empty_volumes
   fi
-  # The pods already run if `interrupt_start` has given up.
+  # The pods still run if the loss was refused, or has stopped while they were starting.
   if [ -e "$state/frozen" ]; then start_pods; fi
 }
