@@ -9,7 +9,7 @@ pub mod excuse;
 pub(crate) mod fault;
 pub(crate) mod host;
 pub mod id;
-mod incidents;
+pub(crate) mod incidents;
 pub(crate) mod limit;
 pub(crate) mod pods;
 pub mod recovery_point;

@@ -351,6 +351,11 @@ impl<'a> PodHistory<'a> {
         self
     }
 
+    /// Believes the API about all containers. Otherwise one that a late fault has ended counts as dead from the start.
+    pub(crate) fn without_dead(self) -> PodHistory<'a> {
+        PodHistory { dead: BTreeSet::new(), ..self }
+    }
+
     /// The frame that was current at this moment.
     fn at(&self, moment: At) -> Option<&'a Frame> {
         self.frames.iter().rfind(|frame| frame.at <= moment)

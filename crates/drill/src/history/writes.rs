@@ -296,6 +296,12 @@ impl Writes {
         returned
     }
 
+    /// The start of the last read during the run in which a replica had this value.
+    pub(crate) fn last_seen(&self, value: u64) -> Option<At> {
+        let last = self.interim_reads.iter().rfind(|read| read.replicas.values().any(|ranges| contains(ranges, value)))?;
+        Some(last.sent)
+    }
+
     /// Whether a read lacks anything that it should have in the end.
     pub(crate) fn is_incomplete(&self, read: &Read) -> bool {
         let Findings { lost, behind, .. } = self.check_read(read);

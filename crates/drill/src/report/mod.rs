@@ -20,6 +20,7 @@ pub use compare::compare;
 pub use data::{Report, ReportError};
 pub(crate) use hint::hint;
 pub use html::html;
+pub(crate) use notes::accepted_loss_notes;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series};
 pub use text::{full_text, headline, quote_logs, text};
 pub use truncate::MAX_REPORT_BYTES;

@@ -3,6 +3,7 @@
 use super::data::Report;
 use crate::check::coverage::Coverage;
 use crate::check::id::CheckId;
+use crate::check::incidents::{has_lost_a_whole_pause, may_reach_further};
 use crate::history::pods::evictions;
 use crate::history::record::Record;
 use crate::history::step::{StepRecord, injected_acts};
@@ -32,6 +33,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
     notes.extend(backup_notes(record));
+    notes.extend(accepted_loss_notes(report));
     for step in &record.steps {
         notes.extend(stall_notes(report, step));
         notes.extend(crash_notes(step));
@@ -99,27 +101,48 @@ fn crash_notes(step: &StepRecord) -> Vec<String> {
     notes
 }
 
-/// Says that a pod has stayed down with its empty volume, unless data was lost, which is the larger problem.
+/// Says why a loss that the RPO accepts may be worse than it looks.
+pub(crate) fn accepted_loss_notes(Report { record, judgement, .. }: &Report) -> Vec<String> {
+    let evidence = judgement.data.as_ref().zip(record.application.as_ref());
+    let Some((findings, application)) = evidence.filter(|_| judgement.loss.is_some_and(|loss| loss.is_accepted)) else {
+        return Vec::new();
+    };
+    let lost: BTreeSet<u64> = findings.missing().collect();
+    let mut notes = Vec::new();
+    if may_reach_further(record, &application.writes, &lost) {
+        notes.push(
+            "writes that were sent during a fault count as lost by that fault, although a later one may have lost them; \
+             to find out, set reads = \"eventual\" in [client]"
+                .to_owned(),
+        );
+    }
+    if has_lost_a_whole_pause(record, &application.writes, &lost) {
+        notes.push("all writes between two faults were lost, so a longer pause between them might exceed the rpo".to_owned());
+    }
+    notes
+}
+
+/// Says that a pod has stayed down with its empty volume, unless too much data was lost, which is the larger problem.
 fn administrator_note(Report { record, judgement, .. }: &Report) -> Option<String> {
-    let has_lost_data = judgement.data.as_ref().is_some_and(|findings| findings.missing().next().is_some());
-    if judgement.result != DrillOutcome::Fail || has_lost_data {
+    let has_lost_too_much = judgement.loss.is_some_and(|loss| !loss.is_accepted);
+    // After the loss of all volumes, only the restore can help.
+    if judgement.result != DrillOutcome::Fail || has_lost_too_much || record.drill.backup.is_some() {
         return None;
     }
-    let mut emptied = Vec::new();
-    for (_, act) in injected_acts(&record.steps) {
-        if let Act::LoseVolumes { pods, delete_claim: false, .. } = act {
-            emptied.extend(pods.iter().map(|pod| record.drill.name_of(pod)));
-        }
-    }
     let last_pods = &record.application.as_ref()?.frames.last()?.pods;
-    let down = last_pods.iter().find(|pod| !pod.ready && emptied.contains(&pod.name))?;
-    let has_kept_data = judgement.checks.iter().any(|check| check.id == CheckId::Lost && check.verdict == Verdict::Pass);
-    Some(format!(
-        "{}{} stays down after the loss of its volume, so it needs an administrator. Some operators refill only a new claim; \
-         to test that, add delete_claim = true to the fault",
-        if has_kept_data { "no data was lost, but " } else { "" },
-        down.name
-    ))
+    let is_down = |name: &String| last_pods.iter().any(|pod| !pod.ready && pod.name == *name);
+    let has_kept_data = judgement.loss.is_none()
+        && judgement.checks.iter().any(|check| check.id == CheckId::Lost && check.verdict == Verdict::Pass);
+    let data = if has_kept_data { "no data was lost, but " } else { "" };
+    injected_acts(&record.steps).into_iter().rev().find_map(|(_, act)| {
+        let Act::LoseVolumes { pods, delete_claim: false, kill_after_ms } = act else { return None };
+        let down = pods.iter().map(|pod| record.drill.name_of(pod)).find(is_down)?;
+        let advice = match kill_after_ms {
+            None => "Some operators refill only a new claim; to test that, add delete_claim = true to the fault",
+            Some(_) => "It was killed during its first start, and may take its incomplete files for a finished installation",
+        };
+        Some(format!("{data}{down} stays down after the loss of its volume, so it needs an administrator. {advice}"))
+    })
 }
 
 /// Counts the lost writes that the application has acknowledged while its disk could not have stored them.

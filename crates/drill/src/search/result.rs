@@ -9,7 +9,7 @@ use crate::history::attempts::Tally;
 use crate::history::pods::Frame;
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
-use crate::report::Report;
+use crate::report::{Report, accepted_loss_notes};
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::time_bounds::Timing;
@@ -56,7 +56,7 @@ pub struct RunResult {
     /// Which pods the faults have hit. `None` for an invalid run.
     #[serde(default)]
     pub coverage: Option<Coverage>,
-    /// What the installation has kept the run from testing; one sentence each.
+    /// What the installation has kept the run from testing, and why an accepted loss may be worse than it looks; one sentence each.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
 }
@@ -107,7 +107,9 @@ impl Control {
 
 impl RunResult {
     /// Reduces a report. Only a FAIL has failed checks, and an INVALID run counts as having tested nothing.
-    pub fn of(Report { judgement, record, .. }: &Report) -> RunResult {
+    pub fn of(report: &Report) -> RunResult {
+        let Report { judgement, record, .. } = report;
+        let about_installation = record.application.iter().flat_map(|history| history.warnings.clone());
         let mut result = RunResult {
             run: record.run.clone(),
             verdict: judgement.result,
@@ -120,7 +122,7 @@ impl RunResult {
             restarts: judgement.restarts.clone(),
             loss: judgement.loss,
             coverage: None,
-            warnings: record.application.iter().flat_map(|history| history.warnings.clone()).collect(),
+            warnings: about_installation.chain(accepted_loss_notes(report)).collect(),
         };
         if judgement.result == DrillOutcome::Invalid {
             result.not_applicable = record.first_step().not_applicable().map(str::to_owned);

@@ -164,6 +164,42 @@ async fn writes_that_are_lost_during_a_fault_count_up_to_the_newest_even_if_othe
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_tells_which_fault_has_lost_a_write_from_during_the_first() {
+    const DOUBT: &str = "a later one may have lost them";
+    let crash = "then = [{ at = '40 s', fault.type = 'crash', target.node = 'worker-1', hold = '1 s' }]";
+    let by_the_first: Forgets = |write| write.is_near(0, 2.0..3.0);
+    let by_the_second: Forgets = |write| write.is_near(0, 2.0..3.0) && write.is_near(1, f64::MIN..0.0);
+    let with_reads = with_rpo(&format!("{CUT_OFF}\n{crash}\nclient.reads = 'eventual'"), 5.0);
+    assert_refused(&run(by_the_second, &with_reads).await, TOO_FAR_BACK);
+    let certain = run(by_the_first, &with_reads).await;
+    assert_accepted(&certain);
+    assert!(!text(&certain).contains(DOUBT));
+
+    let without_reads = with_rpo(&format!("{CUT_OFF}\n{crash}"), 5.0);
+    assert!(text(&run(by_the_second, &without_reads).await).contains(DOUBT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_during_another_fault_does_not_shorten_its_loss() {
+    let crash = "then = [{ at = '6 s', fault.type = 'crash', target.node = 'worker-1', hold = '1 s' }]";
+    let forgets: Forgets = |write| write.is_near(0, 0.5..7.0);
+    assert_refused(&run(forgets, &with_rpo(&format!("{CUT_OFF}\n{crash}"), 5.0)).await, TOO_FAR_BACK);
+    assert_accepted(&run(forgets, &with_rpo(&format!("{CUT_OFF}\n{crash}"), 7.0)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pass_says_so_if_a_fault_has_lost_everything_since_the_one_before() {
+    const WARNING: &str = "all writes between two faults were lost";
+    let drill = with_rpo(
+        &format!("{CRASH}\nthen = [{{ at = '16 s', fault.type = 'crash', target.node = 'worker-1', hold = '1 s' }}]"),
+        60.0,
+    );
+    let since_the_restart: Forgets = |write| write.is_near(0, 0.0..f64::MAX) && write.is_near(1, f64::MIN..0.0);
+    assert!(text(&run(since_the_restart, &drill).await).contains(WARNING));
+    assert!(!text(&run(LAST_SECOND, &drill).await).contains(WARNING));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_is_lost_after_the_recovery_fails() {
     assert_refused(&run(|write| write.is_within(4.5..4.6), &with_rpo(CRASH, 60.0)).await, NO_FAULT);
     assert_refused(&run(|write| write.is_within(-1.0..f64::MAX), &with_rpo(CRASH, 60.0)).await, NO_FAULT);
