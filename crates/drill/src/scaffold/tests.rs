@@ -127,3 +127,8 @@ async fn nothing_is_written_beside_an_existing_client() {
     assert_eq!(std::fs::read_dir(&root).expect("a directory").count(), 1);
     assert_eq!(std::fs::read_to_string(root.join("db-client.py")).expect("kept"), "mine");
 }
+
+#[test]
+fn the_example_has_no_title_that_a_change_of_its_fault_would_make_untrue() {
+    assert_eq!(catalogue::parse(TEMPLATE).expect("a drill").title, "");
+}
