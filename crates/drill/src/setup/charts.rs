@@ -29,7 +29,7 @@ impl Charts {
     pub(crate) async fn prepare(env: &Env, drill: &Drill) -> Result<Charts, OpError> {
         let mut all = Vec::new();
         for chart in drill.charts() {
-            let directory = tempfile::tempdir().map_err(OpError::failed)?;
+            let directory = helm::private_directory()?;
             let path = match chart.local_path().map(|path| drill.directory().join(path)) {
                 Some(source) if source.is_dir() => copy(&source, directory.path())
                     .map_err(|error| OpError::usage(format!("setup: could not copy {}: {error}", source.display())))?,

@@ -10,9 +10,12 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::user_files::UserFiles;
 use ktcw_model::host_time;
 use ktcw_model::sanitize::one_line;
+use std::fs::Permissions;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// The real time that the download of one chart may take.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,6 +34,11 @@ pub(super) fn check_installed() -> Result<(), OpError> {
     Err(OpError::host("the setup needs Helm, which is not on your PATH").hint("install it: https://helm.sh/docs/intro/install"))
 }
 
+/// Creates a temporary directory that other users cannot enter, because a chart may be private or have passwords in its values.
+pub(super) fn private_directory() -> Result<TempDir, OpError> {
+    tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().map_err(OpError::failed)
+}
+
 /// Returns the chart with the exact version that its reference and its `version`, which may be missing or a range, mean today.
 /// Like Docker, it accepts a registry on this computer without TLS.
 ///
@@ -38,7 +46,7 @@ pub(super) fn check_installed() -> Result<(), OpError> {
 /// `Kind::Host` if Helm is missing. `Kind::Usage` if it cannot download the chart.
 pub(crate) async fn pin(mut chart: Chart) -> Result<Chart, OpError> {
     check_installed()?;
-    let directory = tempfile::tempdir().map_err(OpError::failed)?;
+    let directory = private_directory()?;
     let result = match download(&chart, directory.path()).await {
         Err(error) if lacks_tls(&error) && is_local_registry(&chart.reference) => {
             chart.plain_http = true;
@@ -162,5 +170,11 @@ mod tests {
     fn only_a_registry_on_this_computer_may_lack_tls_by_itself() {
         assert!(is_local_registry("oci://localhost:5000/db") && is_local_registry("oci://127.0.0.1/db"));
         assert!(!is_local_registry("oci://registry.example/db") && !is_local_registry("oci://127.example/db"));
+    }
+
+    #[test]
+    fn only_its_owner_can_enter_the_directory_of_a_chart() {
+        let directory = private_directory().expect("created");
+        assert_eq!(directory.path().metadata().expect("it exists").permissions().mode() & 0o777, 0o700);
     }
 }
