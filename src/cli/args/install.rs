@@ -13,7 +13,7 @@ fn option(name: &'static str, value_name: &'static str, help: &'static str, pars
     Arg::new(name).long(name).value_name(value_name).help(help).action(ArgAction::Append).value_parser(parser).requires("url")
 }
 
-fn options() -> [Arg; 9] {
+fn options() -> [Arg; 10] {
     use InstallOption::{Chart, Manifest, Namespace, OfChart};
     [
         option("manifest", "PATH", "Manifest, directory or kustomization to apply", |path| Manifest(path.into()))
@@ -28,6 +28,9 @@ fn options() -> [Arg; 9] {
             .default_missing_value(""),
         option("values", "FILE", "Values for that chart", |file| OfChart(ChartOption::Values(file.into()))).short('f'),
         option("set", "KEY=VALUE", "A value for that chart", |assignment| OfChart(ChartOption::Set(assignment))),
+        option("set-string", "KEY=VALUE", "Like --set, but the value is always a string", |assignment| {
+            OfChart(ChartOption::SetString(assignment))
+        }),
         option("release", "NAME", "Release of that chart [default for the last chart: the name of the file]", |name| {
             OfChart(ChartOption::Release(name))
         }),
@@ -35,9 +38,16 @@ fn options() -> [Arg; 9] {
     ]
 }
 
+/// Instructions for Helm often have this option. It changes nothing, because a setup always creates its namespaces.
+fn create_namespace() -> Arg {
+    Arg::new("create-namespace").long("create-namespace").action(ArgAction::Count).hide(true)
+}
+
 impl Args for InstallArgs {
     fn augment_args(command: Command) -> Command {
-        command.args(options().map(|option| option.help_heading("What to install, in the order of these options")))
+        command
+            .args(options().map(|option| option.help_heading("What to install, in the order of these options")))
+            .arg(create_namespace())
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -76,5 +86,13 @@ mod tests {
         let plain_http = || OfChart(ChartOption::PlainHttp);
         let set = OfChart(ChartOption::Set("d=e".into()));
         assert_eq!(found, [Chart("a".into()), plain_http(), Manifest("b".into()), Chart("c".into()), plain_http(), set]);
+    }
+
+    #[test]
+    fn further_options_of_helm_are_accepted() {
+        let command = InstallArgs::augment_args(Command::new("new").arg(Arg::new("url").long("url")));
+        let words = "new --url u --create-namespace --set-string a=1 --create-namespace".split(' ');
+        let found = InstallArgs::from_arg_matches(&command.try_get_matches_from(words).expect("valid")).expect("valid").0;
+        assert_eq!(found, [InstallOption::OfChart(ChartOption::SetString("a=1".into()))]);
     }
 }

@@ -19,7 +19,7 @@ impl Drill {
         drill.commands_mut().into_iter().for_each(hide);
         for step in drill.setup.iter_mut().flat_map(|setup| &mut setup.install) {
             if let SetupStep::Chart(chart) = step {
-                chart.set.iter_mut().for_each(hide);
+                chart.set.iter_mut().chain(&mut chart.set_string).for_each(hide);
             }
         }
         drill.client.iter_mut().flat_map(|client| &mut client.url).for_each(hide);

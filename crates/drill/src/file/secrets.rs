@@ -3,6 +3,7 @@
 use super::client_url::passwords_in;
 use super::drill::Drill;
 use super::references::{Reference, SecretData, SecretKey, expand_in_url};
+use super::steps::Chart;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
@@ -50,7 +51,7 @@ impl Secrets {
             .iter()
             .filter_map(|probe| probe.request(&|reference: Reference| reference.resolve_before_setup()).ok()?);
         let mut encoded = Vec::new();
-        let chart_values = drill.charts().flat_map(|chart| &chart.set).map(String::as_str);
+        let chart_values = drill.charts().flat_map(Chart::assignments).map(String::as_str);
         for text in drill.client_url().into_iter().chain(chart_values) {
             // A variable that is not set has stopped the drill before.
             let _ = expand_in_url(text, &|reference| reference.resolve_before_setup(), &mut encoded);

@@ -33,6 +33,7 @@ pub struct Chart {
     pub(crate) namespace: Option<String>,
     pub(crate) values: Vec<PathBuf>,
     pub(crate) set: Vec<String>,
+    pub(crate) set_string: Vec<String>,
 }
 
 /// One of `manifest`, `chart` and `command`. All other keys belong to a chart.
@@ -70,6 +71,9 @@ struct StepKeys {
     /// `KEY=VALUE`, as for Helm's `--set`. In a value, `${NAME}` stands for an environment variable. No report has them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     set: Vec<String>,
+    /// Like `set`, but each value is a string, as for Helm's `--set-string`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    set_string: Vec<String>,
 }
 
 impl TryFrom<StepKeys> for SetupStep {
@@ -78,9 +82,9 @@ impl TryFrom<StepKeys> for SetupStep {
     fn try_from(mut keys: StepKeys) -> Result<SetupStep, &'static str> {
         match (keys.manifest.take(), keys.command.take(), keys.chart.take()) {
             (None, None, Some(reference)) => {
-                let StepKeys { version, repo, plain_http, release, namespace, values, set, .. } = keys;
+                let StepKeys { version, repo, plain_http, release, namespace, values, set, set_string, .. } = keys;
                 let release = release.ok_or("a chart needs a release")?;
-                Ok(SetupStep::Chart(Chart { reference, version, repo, plain_http, release, namespace, values, set }))
+                Ok(SetupStep::Chart(Chart { reference, version, repo, plain_http, release, namespace, values, set, set_string }))
             }
             (Some(_), None, None) | (None, Some(_), None) if keys != StepKeys::default() => {
                 Err("only a chart has further keys, such as namespace or values")
@@ -97,17 +101,20 @@ impl From<SetupStep> for StepKeys {
         match step {
             SetupStep::Manifest(manifest) => StepKeys { manifest: Some(manifest), ..StepKeys::default() },
             SetupStep::Command(command) => StepKeys { command: Some(command), ..StepKeys::default() },
-            SetupStep::Chart(Chart { reference, version, repo, plain_http, release, namespace, values, set }) => StepKeys {
-                chart: Some(reference),
-                version,
-                repo,
-                plain_http,
-                release: Some(release),
-                namespace,
-                values,
-                set,
-                ..StepKeys::default()
-            },
+            SetupStep::Chart(Chart { reference, version, repo, plain_http, release, namespace, values, set, set_string }) => {
+                StepKeys {
+                    chart: Some(reference),
+                    version,
+                    repo,
+                    plain_http,
+                    release: Some(release),
+                    namespace,
+                    values,
+                    set,
+                    set_string,
+                    ..StepKeys::default()
+                }
+            }
         }
     }
 }
@@ -117,6 +124,11 @@ impl Chart {
     pub(crate) fn local_path(&self) -> Option<&Path> {
         let is_remote = self.version.is_some() || self.repo.is_some() || self.reference.contains("://");
         (!is_remote).then(|| Path::new(&self.reference))
+    }
+
+    /// The entries of `set` and `set_string`.
+    pub(crate) fn assignments(&self) -> impl Iterator<Item = &String> {
+        self.set.iter().chain(&self.set_string)
     }
 
     /// Returns what is wrong with the place that the chart comes from. The text does not quote it.
@@ -140,6 +152,8 @@ impl Chart {
                 .push(format!("release: accepted: up to {MAX_RELEASE_LEN} lower-case letters and digits, with '-' between them"));
         }
         problems.extend(self.set.iter().filter_map(|assignment| assignment_problem(assignment)).map(|why| format!("set: {why}")));
+        let of_strings = self.set_string.iter().filter_map(|assignment| assignment_problem(assignment));
+        problems.extend(of_strings.map(|why| format!("set_string: {why}")));
         problems
     }
 }

@@ -33,6 +33,8 @@ pub enum ChartOption {
     Values(PathBuf),
     /// `--set`
     Set(String),
+    /// `--set-string`
+    SetString(String),
 }
 
 /// What the options say.
@@ -89,6 +91,7 @@ fn apply(chart: &mut Chart, option: ChartOption) -> Result<(), OpError> {
         ChartOption::Release(_) => return Err(repeated("--release")),
         ChartOption::Values(file) => chart.values.push(file),
         ChartOption::Set(assignment) => chart.set.push(assignment),
+        ChartOption::SetString(assignment) => chart.set_string.push(assignment),
     }
     Ok(())
 }

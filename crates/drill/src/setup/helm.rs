@@ -108,9 +108,11 @@ pub(super) fn install_command(chart: &Chart, path: &Path, namespace: &str, files
     let mut words = vec!["helm".to_owned(), "install".to_owned(), chart.release.clone(), path.display().to_string()];
     words.push(format!("--namespace={namespace}"));
     words.extend(chart.values.iter().map(|file| format!("--values={}", file.display())));
-    for (index, assignment) in chart.set.iter().enumerate() {
+    let typed = chart.set.iter().map(|assignment| ("--set", assignment));
+    let strings = chart.set_string.iter().map(|assignment| ("--set-string", assignment));
+    for (index, (option, assignment)) in typed.chain(strings).enumerate() {
         match assignment.split_once('=').filter(|(_, value)| value.contains("${")) {
-            None => words.push(format!("--set={assignment}")),
+            None => words.push(format!("{option}={assignment}")),
             Some((key, value)) => {
                 let value =
                     expand(value, &|reference| reference.resolve_before_setup(), &mut Vec::new()).map_err(OpError::usage)?;
@@ -176,5 +178,14 @@ mod tests {
     fn only_its_owner_can_enter_the_directory_of_a_chart() {
         let directory = private_directory().expect("created");
         assert_eq!(directory.path().metadata().expect("it exists").permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_string_reaches_helm_as_one() {
+        let place = tempfile::tempdir().expect("a directory");
+        let files = UserFiles::create(place.path(), None).expect("created");
+        let chart = Chart { set: vec!["a=1".to_owned()], set_string: vec!["b=2".to_owned()], ..Chart::default() };
+        let words = shlex::split(&install_command(&chart, Path::new("db"), "shop", &files).expect("a command")).expect("words");
+        assert_eq!(words[5..7], ["--set=a=1", "--set-string=b=2"]);
     }
 }

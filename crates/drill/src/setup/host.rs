@@ -6,6 +6,7 @@ use super::python::Interpreter;
 use crate::file::client_url;
 use crate::file::drill::Drill;
 use crate::file::references::{Reference, expand};
+use crate::file::steps::Chart;
 use crate::network::sandbox;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
@@ -34,7 +35,7 @@ fn check_references(drill: &Drill) -> Result<(), OpError> {
     for (index, probe) in drill.probes.iter().enumerate() {
         probe.request(&lookup).map_err(|why| unresolved(format!("probe {:?}: {why}", probe.label(index))))?;
     }
-    for assignment in drill.charts().flat_map(|chart| &chart.set) {
+    for assignment in drill.charts().flat_map(Chart::assignments) {
         expand(assignment, &lookup, &mut Vec::new()).map_err(|why| unresolved(format!("setup: set: {why}")))?;
     }
     // The host of a URL in a Secret is known only after the setup.

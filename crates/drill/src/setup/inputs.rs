@@ -5,6 +5,7 @@ use super::manifests::{Source, directories_of, sources};
 use super::own_files::application_files;
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
+use crate::file::steps::Chart;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
 use ktcw_engine::error::OpError;
@@ -106,7 +107,7 @@ pub(crate) fn steps_digest(
     let commands = setup.commands();
     let scripts = scripts(&commands, directory);
     let inputs = setup.inputs.iter().flat_map(|input| application_files(&directory.join(input)).unwrap_or_default());
-    let references = setup.charts().flat_map(|chart| &chart.set).filter(|assignment| assignment.contains("${"));
+    let references = setup.charts().flat_map(Chart::assignments).filter(|assignment| assignment.contains("${"));
     let texts: Vec<&str> = commands.iter().chain(references).map(String::as_str).collect();
     let variables = variables_in(texts.join(" "), inputs.chain(scripts.clone()), variable);
     let place = (!commands.is_empty()).then_some(directory);
