@@ -11,7 +11,7 @@ use crate::file::drill::Drill;
 use crate::file::steps::{Chart, SetupStep};
 use crate::file::{TEMPLATE, catalogue, jdbc};
 use crate::series::files::relative;
-use crate::setup::{check_files, helm};
+use crate::setup::{check_files, check_is_local, helm};
 use known_clients::KnownClient;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
@@ -157,7 +157,10 @@ impl Inputs {
 
 fn rebase_step(mut step: SetupStep, directory: &Path) -> Result<SetupStep, OpError> {
     match &mut step {
-        SetupStep::Manifest(path) => *path = rebase(path, directory)?,
+        SetupStep::Manifest(path) => {
+            check_is_local(path)?;
+            *path = rebase(path, directory)?;
+        }
         SetupStep::Chart(chart) => {
             if !is_remote(chart) {
                 let hint = "--chart needs a directory, an archive, REPOSITORY/NAME, oci://…, or a name together with --repo";

@@ -132,3 +132,11 @@ async fn nothing_is_written_beside_an_existing_client() {
 fn the_example_has_no_title_that_a_change_of_its_fault_would_make_untrue() {
     assert_eq!(catalogue::parse(TEMPLATE).expect("a drill").title, "");
 }
+
+#[tokio::test]
+async fn the_url_of_a_manifest_is_refused_with_the_remedy() {
+    for (manifest, reason) in [("https://example.org/db.yaml", "download the file"), ("missing.yaml", "No such file")] {
+        let install = vec![InstallOption::Manifest(manifest.into())];
+        assert!(refusal(Application { install, ..application("redis://db") }).await.contains(reason), "{manifest}");
+    }
+}

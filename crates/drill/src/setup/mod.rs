@@ -37,7 +37,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use manifests::check_syntax;
 use python::Interpreter;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Checks the files that the drill's setup and client name. Needs no cluster.
 ///
@@ -47,9 +47,7 @@ use std::path::PathBuf;
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };
-    if setup.all_manifests().any(|manifest| manifest.to_string_lossy().contains("://")) {
-        return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
-    }
+    setup.all_manifests().try_for_each(|manifest| check_is_local(manifest))?;
     for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
         if let Err(error) = archive.metadata() {
             return Err(OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound));
@@ -60,6 +58,14 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     }
     file_digests(setup, drill.directory())?;
     setup.all_manifests().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
+}
+
+/// Fails if a manifest is a URL, whose content could change without a new setup.
+pub(crate) fn check_is_local(manifest: &Path) -> Result<(), OpError> {
+    if manifest.to_string_lossy().contains("://") {
+        return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
+    }
+    Ok(())
 }
 
 /// The file that an entry of `setup.images` names, or `None` if the entry is the name of an image in Docker or Podman.
