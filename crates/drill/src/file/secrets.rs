@@ -28,6 +28,9 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// What the ready-made clients call their tables, lists, queues and topics.
 const CLIENT_DATA_NAMES: [&str; 4] = ["ktcw_values", "ktcw:values", "ktcw.values", "ktcw-values"];
 
+/// How the keys of a chart's values end if they hold a password.
+const PASSWORD_ENDINGS: [&str; 5] = ["password", "passwd", "secret", "token", "key"];
+
 /// The texts that no report may show.
 #[derive(Clone, Default)]
 pub struct Secrets {
@@ -56,7 +59,8 @@ impl Secrets {
             // A variable that is not set has stopped the drill before.
             let _ = expand_in_url(text, &|reference| reference.resolve_before_setup(), &mut encoded);
         }
-        let values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
+        let mut values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
+        values.extend(drill.charts().flat_map(Chart::assignments).flat_map(|entry| literal_passwords(entry)));
         let secrets = Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values);
         Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), ..secrets }
             .except(CLIENT_DATA_NAMES.map(str::to_owned))
@@ -163,6 +167,22 @@ impl Secrets {
         }
         remnants
     }
+}
+
+/// The passwords in an entry of a chart's `set`, which has the form `KEY=VALUE,KEY=VALUE`.
+fn literal_passwords(entry: &str) -> Vec<Vec<u8>> {
+    // A comma after a backslash belongs to the value. No command line can have the character that stands for it meanwhile.
+    let entry = entry.replace(r"\,", "\0");
+    let pairs = entry.split(',').filter_map(|pair| pair.split_once('='));
+    let passwords = pairs.filter(|(key, value)| names_password(key) && !["true", "false", "null"].contains(value));
+    passwords.map(|(_, value)| value.replace('\0', ",").into_bytes()).collect()
+}
+
+/// Whether the key of a chart's value looks like `auth.rootPassword` or `secrets.admin`. By convention, `existingSecret` has only
+/// the name of a Secret, which errors must be able to show.
+fn names_password(key: &str) -> bool {
+    let is_password = |part: &str| PASSWORD_ENDINGS.iter().any(|ending| part.trim_end_matches('s').ends_with(ending));
+    key.to_lowercase().split('.').any(|part| is_password(part) && !part.starts_with("existing"))
 }
 
 /// Returns the start of a long value, and all of a shorter one.
@@ -332,5 +352,14 @@ mod tests {
             let masked = beside_a_service(&[("uri", url)]).mask("open sesame, open%20sesame at shop-rw");
             assert_eq!(masked, "***, *** at shop-rw", "{url}");
         }
+    }
+
+    #[test]
+    fn a_literal_password_among_the_values_of_a_chart_is_masked() {
+        let set =
+            r"['auth.password=hunter22,image.tag=stable', 'secrets.admin=open\,sesame', 'usePassword=true,existingSecret=mine']";
+        let chart = format!("[[setup.install]]\nchart = '.'\nrelease = 'db'\nset = {set}\nset_string = ['API_KEY=12345']");
+        let secrets = Secrets::of(&drill(&chart));
+        assert_eq!(secrets.mask("hunter22 open,sesame 12345 stable true mine"), "*** *** *** stable true mine");
     }
 }
