@@ -162,11 +162,12 @@ fn has_login(address: &str) -> bool {
     address.split_once("://").is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|authority| authority.contains('@')))
 }
 
-/// Whether Helm takes a version for one version, and not for a range such as `1.2` or `^1.2.3`.
+/// Whether this can be the version of a chart, unlike a range such as `1.2.x` or `^1.2.3`. Some charts have a short one, such as
+/// `25.3`. If Helm takes that for a range and finds another version, the setup refuses the download.
 fn is_exact_version(version: &str) -> bool {
     let numbers = version.trim_start_matches('v').split(['-', '+']).next().unwrap_or_default();
     let parts: Vec<&str> = numbers.split('.').collect();
-    parts.len() == 3 && parts.iter().all(|part| part.parse::<u64>().is_ok()) && !version.contains([' ', ',', '|'])
+    parts.len() <= 3 && parts.iter().all(|part| part.parse::<u64>().is_ok()) && !version.contains([' ', ',', '|'])
 }
 
 /// Returns what is wrong with an entry of `set`. The text does not quote it, because it may have a password.
@@ -211,10 +212,12 @@ mod tests {
 
     #[test]
     fn a_chart_that_is_downloaded_needs_an_exact_version() {
-        for version in ["1.2.3", "v1.2.3", "1.2.3-rc.1+build"] {
+        for version in ["1.2.3", "v1.2.3", "1.2.3-rc.1+build", "25.3"] {
             assert_eq!(problems(&format!("chart = 'oci://registry/db'\nversion = '{version}'")), "", "{version}");
         }
-        for keys in ["", "version = '1.2'", "version = '^1.2.3'", "version = '1.2.x'", "version = '1.2.3-0 || 2.0.0'"] {
+        for keys in
+            ["", "version = ''", "version = '~1.2'", "version = '^1.2.3'", "version = '1.2.x'", "version = '1.2.3-0 || 2.0.0'"]
+        {
             assert!(problems(&format!("chart = 'oci://registry/db'\n{keys}")).contains("exact"), "{keys}");
         }
     }
