@@ -53,7 +53,7 @@ async fn download(env: &Env, chart: &Chart, directory: &Path) -> Result<PathBuf,
     env.status(&format!("setup: downloading {} {wanted}", chart.reference));
     let found = helm::download(chart, directory).await.map_err(|error| error.left("Nothing was installed."))?;
     // Helm ignores the version if the reference is the URL of an archive.
-    if found.version.trim_start_matches('v') != wanted.trim_start_matches('v') {
+    if !helm::is_same_version(&found.version, wanted) {
         let message = format!("setup: {} has the version {}, but the drill file names {wanted}", chart.reference, found.version);
         return Err(OpError::usage(message).left("Nothing was installed.").hint("to test that one, change the key version"));
     }

@@ -23,6 +23,7 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// A chart that Helm has downloaded.
 pub(super) struct Download {
     pub archive: PathBuf,
+    /// The version with which Helm finds the chart again. In a registry, that is its tag.
     pub version: String,
 }
 
@@ -86,9 +87,30 @@ pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download
     }
     let archive = std::fs::read_dir(directory).map_err(OpError::failed)?.flatten().map(|entry| entry.path()).next();
     let found = archive.and_then(|archive| Some(Download { version: Metadata::of_archive(&archive)?.version, archive }));
-    let found = found.ok_or_else(|| not_downloaded(chart, "the result is not the archive of a chart"))?;
+    let mut found = found.ok_or_else(|| not_downloaded(chart, "the result is not the archive of a chart"))?;
     check_chart(&found.archive)?;
+    // The stream with the tag depends on the version of Helm.
+    let printed = [output.stdout, output.stderr].join(&b'\n');
+    found.version = version_to_record(chart.version.as_deref(), &String::from_utf8_lossy(&printed), &found.version);
     Ok(found)
+}
+
+/// A registry knows a chart only by its tag, which may differ from the version `in_archive`, if only by a leading `v`.
+fn version_to_record(requested: Option<&str>, printed: &str, in_archive: &str) -> String {
+    let found = pulled_tag(printed).unwrap_or_else(|| in_archive.to_owned());
+    requested.filter(|requested| is_same_version(requested, &found)).map_or(found, str::to_owned)
+}
+
+/// The tag in Helm's line `Pulled: REGISTRY/NAME:TAG`. A tag cannot have the `+` of a version, so Helm writes `_` for it.
+fn pulled_tag(printed: &str) -> Option<String> {
+    let reference = printed.lines().find_map(|line| line.strip_prefix("Pulled: "))?;
+    let without_digest = reference.split('@').next()?;
+    let (_, tag) = without_digest.rsplit('/').next()?.split_once(':')?;
+    Some(tag.trim().replace('_', "+"))
+}
+
+pub(super) fn is_same_version(one: &str, other: &str) -> bool {
+    one.trim_start_matches('v') == other.trim_start_matches('v')
 }
 
 fn not_downloaded(chart: &Chart, why: &str) -> OpError {
@@ -187,5 +209,18 @@ mod tests {
         let chart = Chart { set: vec!["a=1".to_owned()], set_string: vec!["b=2".to_owned()], ..Chart::default() };
         let words = shlex::split(&install_command(&chart, Path::new("db"), "shop", &files).expect("a command")).expect("words");
         assert_eq!(words[5..7], ["--set=a=1", "--set-string=b=2"]);
+    }
+
+    #[test]
+    fn the_tag_in_a_registry_wins_over_the_version_in_the_archive() {
+        for (requested, printed, expected) in [
+            (None, "Pulled: localhost:5000/store:2.0.0\nDigest: sha256:00", "2.0.0"),
+            (Some("^2"), "Pulled: registry/store:2.0.1_build", "2.0.1+build"),
+            (None, "Pulled: localhost:5000/store@sha256:00", "v2.0.0"),
+            (Some("2.0.0"), "", "2.0.0"),
+            (Some("2.0"), "", "v2.0.0"),
+        ] {
+            assert_eq!(version_to_record(requested, printed, "v2.0.0"), expected, "{requested:?}, {printed}");
+        }
     }
 }
