@@ -143,15 +143,18 @@ pub(super) fn install_command(chart: &Chart, path: &Path, namespace: &str, files
             }
         }
     }
+    // This lets another attempt take the place of a failed release that could not be uninstalled.
+    words.push("--replace".to_owned());
     // Helm waits for a chart's hooks in real time, which passes faster than the cluster's.
     words.push("--timeout=1h".to_owned());
     Ok(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns the shell command that removes what a failed installation has left, so that the next attempt is an installation too,
-/// with the hooks of one.
-pub(super) fn uninstall_command(chart: &Chart, namespace: &str) -> String {
-    format!("helm uninstall {} --namespace={namespace} --no-hooks || true", chart.release)
+/// with the hooks of one. A release that has `adopted` a Namespace must stay: Helm would delete that with all that earlier steps
+/// have put there, and it ignores a resource policy that is not in the chart itself.
+pub(super) fn uninstall_command(chart: &Chart, namespace: &str, adopted: &[String]) -> Option<String> {
+    adopted.is_empty().then(|| format!("helm uninstall {} --namespace={namespace} --no-hooks || true", chart.release))
 }
 
 /// Whether Helm has refused a chart that has this Namespace, because it exists already.
@@ -222,5 +225,11 @@ mod tests {
         ] {
             assert_eq!(version_to_record(requested, printed, "v2.0.0"), expected, "{requested:?}, {printed}");
         }
+    }
+
+    #[test]
+    fn a_release_that_has_adopted_a_namespace_is_not_uninstalled() {
+        assert!(uninstall_command(&Chart::default(), "shop", &[]).is_some());
+        assert_eq!(uninstall_command(&Chart::default(), "shop", &["shop".to_owned()]), None);
     }
 }

@@ -150,13 +150,17 @@ impl Installer<'_> {
     async fn run_helm(&self, chart: &Chart, namespace: &str, command: &str) -> Result<(), Failure> {
         let shell = &self.connection.shell;
         let mut retries = Retries::new(self.timeout, Instant::now());
-        let mut adoptable = self.created_namespaces.clone();
+        let mut adopted = Vec::new();
         while let Err(error) = self.run(command).await {
-            if let Some(index) = adoptable.iter().position(|name| helm::refuses_namespace(&error.printed, name)) {
-                shell.run(&helm::adoption_command(chart, namespace, &adoptable.remove(index)), self.timeout).await?;
+            let refused = self.created_namespaces.iter().find(|name| helm::refuses_namespace(&error.printed, name));
+            if let Some(name) = refused.filter(|name| !adopted.contains(*name)) {
+                shell.run(&helm::adoption_command(chart, namespace, name), self.timeout).await?;
+                adopted.push(name.clone());
             } else {
                 self.await_next_attempt(&mut retries, error).await?;
-                shell.run(&helm::uninstall_command(chart, namespace), self.timeout).await?;
+                if let Some(uninstall) = helm::uninstall_command(chart, namespace, &adopted) {
+                    shell.run(&uninstall, self.timeout).await?;
+                }
             }
         }
         Ok(())
