@@ -31,7 +31,7 @@ mod wait;
 mod watch;
 
 use crate::file::drill::Drill;
-use chart_files::check_chart;
+use chart_files::{check_chart, check_values};
 use inputs::file_digests;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -43,7 +43,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// `Kind::Usage` if a manifest, a chart, an input, an image archive or the script is missing, if a manifest is malformed, a URL or a
-/// Helm chart, or if a chart lacks a dependency.
+/// Helm chart, if a chart lacks a dependency, or if its values are malformed.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };
@@ -57,6 +57,7 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
         check_chart(&drill.directory().join(path))?;
     }
     file_digests(setup, drill.directory())?;
+    setup.charts().flat_map(|chart| &chart.values).try_for_each(|file| check_values(&drill.directory().join(file)))?;
     setup.all_manifests().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
 }
 
