@@ -134,8 +134,13 @@ fn is_remote(chart: &Chart) -> bool {
 
 /// The file's stem, in the characters that drills and Helm's releases accept.
 fn name_of(path: &Path) -> String {
-    let stem = path.file_stem().unwrap_or_default().to_string_lossy().to_lowercase();
-    stem.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
+    as_name(&path.file_stem().unwrap_or_default().to_string_lossy())
+}
+
+/// The words of a text in lower case, with hyphens between them.
+fn as_name(text: &str) -> String {
+    let text = text.to_lowercase();
+    text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }
 
 /// An absolute path without links. Its last parts need not exist yet.

@@ -1,7 +1,8 @@
 //! Turns the options of `drill new` into the steps of a setup. Their order matters: each option of a chart follows its `--chart`.
 
-use super::name_of;
+use super::as_name;
 use crate::file::steps::{Chart, SetupStep};
+use crate::setup::chart_files::declared_name;
 use ktcw_engine::error::OpError;
 use std::path::{Path, PathBuf};
 
@@ -106,14 +107,31 @@ fn repeated(option: &str) -> OpError {
 
 /// Operators come first, so the last chart is the one whose Service the URL names.
 fn name_releases(steps: &mut [SetupStep], drill_name: &str) {
+    let mut taken = vec![drill_name.to_owned()];
     for (charts_after_it, chart) in charts(steps).rev().enumerate().filter(|(_, chart)| chart.release.is_empty()) {
-        let own_name = name_of(Path::new(&chart.reference));
+        let own_name = own_name(&chart.reference);
         chart.release = match charts_after_it {
             0 => drill_name.to_owned(),
-            _ if own_name.is_empty() || own_name == drill_name => format!("{drill_name}-{charts_after_it}"),
+            _ if own_name.is_empty() || taken.contains(&own_name) => format!("{drill_name}-{charts_after_it}"),
             _ => own_name,
         };
+        taken.push(chart.release.clone());
     }
+}
+
+/// The name of a chart, as a release may have it. A remote chart is not downloaded yet, so its address must tell.
+fn own_name(reference: &str) -> String {
+    as_name(&declared_name(Path::new(reference)).unwrap_or_else(|| name_in_address(reference).to_owned()))
+}
+
+/// Returns `NAME` for an address that ends in `NAME`, `NAME:TAG`, `NAME@DIGEST` or `NAME-VERSION.tgz`.
+fn name_in_address(address: &str) -> &str {
+    let last = address.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let name = last.split([':', '@', '?']).next().unwrap_or_default();
+    let Some(stem) = name.strip_suffix(".tgz") else { return name };
+    // The first dot of an archive's name is in its version, which begins after the last hyphen before that.
+    let versioned = stem.split_once('.').and_then(|(start, _)| start.rsplit_once('-'));
+    versioned.map_or(stem, |(name, _)| name)
 }
 
 #[cfg(test)]
@@ -177,5 +195,17 @@ mod tests {
     fn an_earlier_chart_does_not_take_the_name_of_the_drill() {
         let steps = group(&[chart_option("repo/db"), chart_option(".")], "db").expect("valid").steps;
         assert_eq!(steps, [SetupStep::Chart(chart("repo/db", "db-1")), SetupStep::Chart(chart(".", "db"))]);
+    }
+
+    #[test]
+    fn an_earlier_release_has_the_name_of_its_chart_without_a_version() {
+        let (_directory, root) = crate::setup::samples::tree(&[]);
+        let archive = root.join("download.tgz");
+        crate::setup::samples::write_archive(&archive, "name: my-store");
+        let remote = ["repo/my-store", "https://charts/my-store-1.2.3-rc.1.tgz", "oci://registry:5000/my-store:v1.2.3"];
+        for reference in remote.into_iter().chain(archive.to_str()) {
+            let steps = group(&[chart_option(reference), chart_option(".")], "db").expect("valid").steps;
+            assert_eq!(steps[0], SetupStep::Chart(chart(reference, "my-store")));
+        }
     }
 }

@@ -116,6 +116,11 @@ impl Dependencies {
     }
 }
 
+/// The name that a chart on this computer gives itself.
+pub(crate) fn declared_name(path: &Path) -> Option<String> {
+    Metadata::of_chart(path).map(|metadata| metadata.name).filter(|name| !name.is_empty())
+}
+
 pub(super) fn is_chart_directory(path: &Path) -> bool {
     path.join(METADATA_FILE).is_file()
 }

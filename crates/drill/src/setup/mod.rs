@@ -11,7 +11,7 @@
 //! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files` |
 //! | `host`, `python`, `connection` | what the user's programs need on this computer, and their way into the cluster |
 
-mod chart_files;
+pub(crate) mod chart_files;
 pub(crate) mod charts;
 pub mod connection;
 mod diagnosis;
