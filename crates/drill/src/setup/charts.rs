@@ -1,7 +1,7 @@
 //! Puts the charts of a setup into a temporary directory, before the cluster is changed.
 
 use super::helm;
-use super::own_files::application_files;
+use super::own_files::files_of_chart;
 use crate::file::drill::Drill;
 use crate::file::steps::Chart;
 use ktcw_engine::caller::Caller;
@@ -60,9 +60,9 @@ async fn download(env: &Env, chart: &Chart, directory: &Path) -> Result<PathBuf,
     Ok(found.archive)
 }
 
-/// Copies the application's files from `source` into the empty directory `target`, and returns that.
+/// Copies the chart's files from `source` into the empty directory `target`, and returns that.
 fn copy(source: &Path, target: &Path) -> io::Result<PathBuf> {
-    for file in application_files(source)? {
+    for file in files_of_chart(source)? {
         let copy = target.join(file.strip_prefix(source).map_err(io::Error::other)?);
         std::fs::create_dir_all(copy.with_file_name(""))?;
         std::fs::copy(&file, &copy)?;

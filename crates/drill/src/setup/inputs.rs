@@ -2,7 +2,7 @@
 //! If one of them were missed, a drill would test an old release.
 
 use super::manifests::{Source, directories_of, sources};
-use super::own_files::application_files;
+use super::own_files::{application_files, files_of_chart};
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
 use crate::file::steps::Chart;
@@ -39,23 +39,20 @@ pub(crate) fn digest(value: &impl Serialize) -> Result<String, OpError> {
 
 /// The relative path and the digest of each file that the steps read, except the files of drills among them.
 pub(crate) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
-    let mut digests = Vec::new();
+    let mut files = Vec::new();
     for root in input_roots(setup, directory)? {
-        for file in application_files(&directory.join(&root)).map_err(|error| missing_input(&root, &error))? {
-            let relative = file.strip_prefix(directory).unwrap_or(&file);
-            digests.push((relative.to_owned(), file_digest(&file)?));
-        }
+        files.extend(application_files(&directory.join(&root)).map_err(|error| missing_input(&root, &error))?);
     }
-    Ok(digests)
+    for chart in setup.charts().filter_map(Chart::local_path) {
+        files.extend(files_of_chart(&directory.join(chart)).map_err(|error| missing_input(chart, &error))?);
+    }
+    files.iter().map(|file| Ok((file.strip_prefix(directory).unwrap_or(file).to_owned(), file_digest(file)?))).collect()
 }
 
-/// The manifests, local charts, values and inputs of a setup, and the directories that its kustomizations build on.
+/// The manifests, values and inputs of a setup, and the directories that its kustomizations build on.
 fn input_roots(setup: &Setup, directory: &Path) -> Result<Vec<PathBuf>, OpError> {
     let mut roots: Vec<PathBuf> = setup.all_manifests().chain(&setup.inputs).cloned().collect();
-    for chart in setup.charts() {
-        roots.extend(chart.local_path().map(Path::to_owned));
-        roots.extend(chart.values.iter().cloned());
-    }
+    roots.extend(setup.charts().flat_map(|chart| &chart.values).cloned());
     for manifest in setup.all_manifests() {
         for source in sources(&directory.join(manifest))? {
             if let Source::Kustomization(kustomization) = source {

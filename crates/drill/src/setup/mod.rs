@@ -8,7 +8,7 @@
 //! | `watch` | shows what keeps a setup from finishing |
 //! | `installation` | what exists in the cluster at one moment, and what is still missing |
 //! | `diagnosis` | the error message of a setup that has failed |
-//! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files` |
+//! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files`, and what a `helmignore` names |
 //! | `host`, `python`, `connection` | what the user's programs need on this computer, and their way into the cluster |
 
 pub(crate) mod chart_files;
@@ -16,6 +16,7 @@ pub(crate) mod charts;
 pub mod connection;
 mod diagnosis;
 pub(crate) mod helm;
+mod helmignore;
 pub(crate) mod host;
 pub(crate) mod inputs;
 pub(crate) mod install;

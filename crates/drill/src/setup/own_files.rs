@@ -2,6 +2,7 @@
 //! neither run the setup again nor become a part of the release.
 
 use super::archive_path;
+use super::helmignore::Helmignore;
 use crate::file::catalogue;
 use ktcw_model::input_file;
 use serde::Deserialize;
@@ -22,18 +23,31 @@ const MAX_PROGRESS_BYTES: u64 = 64 << 20;
 /// Lists the files at or below `root` in a fixed order, following links. It leaves out drill files, their clients and image
 /// archives, and the results of runs, sweeps and searches. If `root` itself is such a file, it is listed.
 pub(super) fn application_files(root: &Path) -> walkdir::Result<Vec<PathBuf>> {
+    list(root, &Helmignore::default())
+}
+
+/// Like [`application_files`], but also leaves out what the chart's `.helmignore` names.
+pub(super) fn files_of_chart(chart: &Path) -> walkdir::Result<Vec<PathBuf>> {
+    list(chart, &Helmignore::of(chart))
+}
+
+fn list(root: &Path, rules: &Helmignore) -> walkdir::Result<Vec<PathBuf>> {
     let is_lasting =
         |entry: &walkdir::DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
+    // An ignored file is dropped only at the end, because it may be a drill that names its client.
+    let is_ignored_directory = |entry: &walkdir::DirEntry| entry.file_type().is_dir() && rules.ignores(entry.path());
+    let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
     let mut files = Vec::new();
-    for entry in WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_lasting) {
-        let entry = entry?;
-        if entry.file_type().is_file() {
-            files.push(entry.into_path());
+    for entry in entries.filter_entry(|entry| is_lasting(entry) && !is_ignored_directory(entry)) {
+        match entry {
+            Ok(entry) if entry.file_type().is_file() => files.push(entry.into_path()),
+            Err(error) if !error.path().is_some_and(|path| rules.ignores(path)) => return Err(error),
+            _ => {}
         }
     }
     if root.is_dir() {
         let own: BTreeSet<PathBuf> = files.iter().flat_map(|file| own_files_named_by(file)).map(|file| resolved(&file)).collect();
-        files.retain(|file| !own.contains(&resolved(&edited_file(file))));
+        files.retain(|file| !own.contains(&resolved(&edited_file(file))) && !rules.ignores(file));
     }
     Ok(files)
 }
@@ -118,5 +132,17 @@ mod tests {
     fn files_that_only_look_like_ours_stay() {
         let files = [("config.toml", "name = 'db'"), ("db-client.py", ""), ("log.xml", "<a/>"), ("search.json", "{}")];
         assert_eq!(listed(&files), files.map(|(name, _)| name));
+    }
+
+    #[test]
+    fn what_a_chart_ignores_is_left_out_even_if_it_is_a_dangling_link() {
+        let rules = (".helmignore", ".venv/\n*.toml\n*.log");
+        let (_directory, root) =
+            tree(&[rules, (".venv/bin/pip", ""), ("db.toml", DRILL), ("db-client.py", ""), ("Chart.yaml", "")]);
+        for link in [".venv/bin/python", "last.log"] {
+            std::os::unix::fs::symlink("missing", root.join(link)).expect("linked");
+        }
+        assert_eq!(files_of_chart(&root).expect("readable"), [root.join(".helmignore"), root.join("Chart.yaml")]);
+        assert!(application_files(&root).is_err());
     }
 }
