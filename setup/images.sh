@@ -11,14 +11,19 @@ program=$(realpath -- "${1:?usage: setup/images.sh PROGRAM [OPTIONS]}")
 shift
 [ -z "${MIRROR:-}" ] || set -- "$@" --mirror "$MIRROR"
 
+# Without any tools, a build succeeds only if the cache has an intact image that fits this program, and the requested versions.
+has_fitting_image() { PATH=/nonexistent "$program" image build "$@" >/dev/null 2>&1; }
+
 if imports_image; then
-  # Without any tools, a build succeeds only if the cache has an intact image that fits this program, and the requested versions.
-  if PATH=/nonexistent "$program" image build "$@" >/dev/null 2>&1; then
+  if has_fitting_image "$@"; then
     say "the cache has a VM image that fits, so nothing is imported"
   else
     "$program" image import ${KTCW_IMAGE_SHA256:+--sha256 "$KTCW_IMAGE_SHA256"} -- "$KTCW_IMAGE_SOURCE"
   fi
 fi
+
+# `make setup` skips the tools if there is any image. It runs before the program is built, so it cannot tell whether that one fits.
+if has_image && ! has_fitting_image "$@"; then "$root/setup/install.sh" image; fi
 
 [ "$EUID" -ne 0 ] || exec "$program" image build "$@"
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Usage: setup/install.sh [build] [run] [test] [e2e] [browser] [ci] [dist]   (default: build run)
+# Usage: setup/install.sh [build] [run] [image] [test] [e2e] [browser] [ci] [dist]   (default: build run)
 # Installs what is missing of requirements.txt on Debian and Ubuntu. On other distributions, lists it and exits with code 69.
+# `image` is for a build of the VM image. `run` includes it until there is an image of any version.
 # `browser` is for tests of the HTML report. `ci` is for tests that only run in CI: they need an SSH server.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -212,7 +213,7 @@ explain() {
 
 [ $# -gt 0 ] || set -- build run
 for group; do
-  case $group in build | run | test | e2e | browser | ci | dist) ;; *) die 2 "unknown group '$group'; use build, run, test, e2e, browser, ci or dist" ;; esac
+  case $group in build | run | image | test | e2e | browser | ci | dist) ;; *) die 2 "unknown group '$group'; use build, run, image, test, e2e, browser, ci or dist" ;; esac
 done
 groups=("$@") upgrade=no can_install=no
 if imports_image; then check_image_file; fi
@@ -227,10 +228,8 @@ if wants run && [ "$can_install" = yes ]; then
   # The tests build container images with the tools for the VM image, and a release needs all add-ons.
   if wants test || wants dist; then groups+=(image rootless); fi
 fi
-if wants run && ! has_image && ! imports_image; then
-  groups+=(image)
-  if [ "$can_install" = yes ] || [ "$EUID" -ne 0 ]; then groups+=(rootless); fi
-fi
+if wants run && ! has_image && ! imports_image; then groups+=(image); fi
+if wants image && { [ "$can_install" = yes ] || [ "$EUID" -ne 0 ]; }; then groups+=(rootless); fi
 
 find_missing
 if [ "$can_install" = no ] && { [ "${#missing[@]}" -gt 0 ] || [ "$upgrade" = yes ]; }; then

@@ -213,6 +213,17 @@ fn make_up_imports_an_image_once_and_needs_no_go_then_or_later() {
 }
 
 #[test]
+fn make_up_demands_the_image_tools_once_the_image_no_longer_fits() {
+    let host = Host::debian_without_image_tools();
+    host.add(".cache/ktcw-vm/images/outdated/image.json");
+    let (succeeded, output) = host.run_with_stand_in(&["make", "up"]);
+    assert!(!succeeded && output.contains("go is missing"), "{output}");
+    host.add(".cache/ktcw-vm/images/imported/image.json");
+    let (succeeded, output) = host.run_with_stand_in(&["make", "up"]);
+    assert!(succeeded, "{output}");
+}
+
+#[test]
 fn make_up_takes_a_relative_path_and_refuses_a_missing_file_before_the_build() {
     let host = Host::debian_without_image_tools();
     let (succeeded, output) = host.run_with_stand_in(&["make", "up", "IMAGE=docs/no such file"]);
