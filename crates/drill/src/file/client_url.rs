@@ -34,7 +34,20 @@ impl ClientUrl {
         expand_in_url(text, &placeholder, &mut Vec::new())?;
         let text = escape_for_url(&to_plain_url(text));
         Parts::split(&text).ok_or(SYNTAX)?.refuse_literal_passwords()?;
-        ClientUrl::parse_any(&text)
+        ClientUrl::parse_any(&text)?.refuse_short_srv_host()
+    }
+
+    /// With `mongodb+srv://`, a driver accepts only servers in the domain of the host, and DNS answers with their full names.
+    fn refuse_short_srv_host(self) -> Result<ClientUrl, String> {
+        if self.scheme != "mongodb+srv" {
+            return Ok(self);
+        }
+        let full = match self.host.split('.').collect::<Vec<_>>()[..] {
+            [name] => format!("{name}.NAMESPACE.svc.cluster.local"),
+            [name, namespace] | [name, namespace, "svc"] => format!("{name}.{namespace}.svc.cluster.local"),
+            _ => return Ok(self),
+        };
+        Err(format!("its host must be the full name of a headless Service; write mongodb+srv://{full}"))
     }
 
     /// Parses a URL that may have a password. The error does not quote it.
@@ -177,7 +190,8 @@ pub(crate) fn host(text: &str, lookup: Lookup) -> Result<String, String> {
     let url = if is_whole_reference(text) {
         let (reference, _) = split_whole_reference(text)?;
         let value = to_plain_url(&resolve(reference, lookup)?);
-        ClientUrl::parse_any(&value).map_err(|why| format!("the value of {reference} is no URL; {why}"))
+        let parsed = ClientUrl::parse_any(&value).map_err(|why| format!("the value of {reference} is no URL; {why}"));
+        parsed.and_then(ClientUrl::refuse_short_srv_host)
     } else {
         ClientUrl::parse(text)
     };
@@ -262,6 +276,19 @@ mod tests {
         for value in ["sesame", "db://sesame:12/34@db", "db://app:sesame@"] {
             let why = host(WHOLE, &|_| Ok(value.into())).expect_err(value);
             assert!(why.contains("${secret:db-app/uri} is no URL") && !why.contains("sesame"), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_short_host_for_srv_records_is_refused_with_the_full_one() {
+        for (short, namespace) in [("db", "NAMESPACE"), ("db.shop", "shop"), ("db.shop.svc", "shop")] {
+            let url = format!("mongodb+srv://{short}/admin");
+            let remedy = format!("mongodb+srv://db.{namespace}.svc.cluster.local");
+            assert!(check(&url).expect_err(short).contains(&remedy), "{short}");
+            assert!(host(WHOLE, &|_| Ok(url.clone().into())).expect_err(short).contains(&remedy), "{short}");
+        }
+        for valid in ["mongodb+srv://db.shop.svc.cluster.local/admin", "mongodb://db.shop"] {
+            assert_eq!(check(valid), Ok(()), "{valid}");
         }
     }
 }

@@ -65,7 +65,7 @@ async fn the_namespace_of_the_last_chart_is_that_of_the_application() {
 #[tokio::test]
 async fn each_scheme_gives_a_valid_drill() {
     for scheme in known_clients::ALL.iter().flat_map(|client| client.schemes) {
-        generated(application(&format!("{scheme}://app:${{WORD}}@db/0"))).await;
+        generated(application(&format!("{scheme}://app:${{WORD}}@db.shop.svc.cluster.local/0"))).await;
     }
 }
 
