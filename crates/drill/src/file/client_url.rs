@@ -178,8 +178,26 @@ fn resolve_whole(text: &str, lookup: Lookup) -> Result<String, String> {
     if parameters.is_empty() {
         return Ok(url);
     }
-    let separator = if url.contains('?') { '&' } else { '?' };
-    Ok(format!("{url}{separator}{}", expand_in_url(parameters, lookup, &mut Vec::new())?))
+    Ok(with_parameters(&url, &expand_in_url(parameters, lookup, &mut Vec::new())?))
+}
+
+/// Appends parameters to a URL, and removes its own of the same names. Drivers disagree about which of two values counts.
+fn with_parameters(url: &str, appended: &str) -> String {
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_replaced = |pair: &str| appended.split('&').any(|new| name_of(new).eq_ignore_ascii_case(name_of(pair)));
+    let kept = query.split('&').filter(|pair| !pair.is_empty() && !is_replaced(pair));
+    format!("{address}?{}", kept.chain([appended]).collect::<Vec<_>>().join("&"))
+}
+
+/// The name in `NAME=VALUE`.
+fn name_of(pair: &str) -> &str {
+    pair.split_once('=').map_or(pair, |(name, _)| name)
+}
+
+/// The names of the parameters that follow a reference to the whole URL.
+pub(crate) fn appended_parameters(text: &str) -> Vec<String> {
+    let (_, parameters) = split_whole_reference(text).unwrap_or_default();
+    parameters.split('&').filter(|pair| !pair.is_empty()).map(|pair| name_of(pair).to_owned()).collect()
 }
 
 /// The first host of the URL. `lookup` is asked only if the whole URL is a reference.
@@ -290,5 +308,12 @@ mod tests {
         for valid in ["mongodb+srv://db.shop.svc.cluster.local/admin", "mongodb://db.shop"] {
             assert_eq!(check(valid), Ok(()), "{valid}");
         }
+    }
+
+    #[test]
+    fn an_appended_parameter_replaces_that_of_the_whole_url() {
+        let url =
+            resolve("${URL}?w=1&readconcernlevel=local", &|_| Ok("db://db?w=majority&wait=2&readConcernLevel=majority".into()));
+        assert_eq!(url.as_deref(), Ok("db://db?wait=2&w=1&readconcernlevel=local"));
     }
 }

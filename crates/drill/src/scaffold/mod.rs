@@ -48,6 +48,9 @@ pub async fn create(path: &Path, application: Option<&Application>) -> Result<Ve
     client_url::check(&url_text).map_err(|why| OpError::usage(format!("--url: {why}")))?;
     let url = ClientUrl::parse(&url_text).ok();
     let client = client_for(url.as_ref(), application.client.as_deref())?;
+    if url.is_none() {
+        check_parameters(client, &client_url::appended_parameters(&url_text))?;
+    }
     let name = name_of(path);
     if let Some(why) = catalogue::reserved(&name) {
         return Err(OpError::usage(why));
@@ -96,15 +99,20 @@ fn no_client_for(scheme: &str) -> OpError {
 
 /// Fails unless the client understands the URL's parameters and path.
 fn check_understands(client: &KnownClient, url: &ClientUrl) -> Result<(), OpError> {
-    if let Some(accepted) = client.accepted_parameters()
-        && let Some(unknown) = url.parameters.iter().find(|name| !accepted.contains(&name.as_str()))
-    {
-        return Err(OpError::usage(format!("--url: unknown parameter {unknown:?}; accepted: {}", accepted.join(", "))));
-    }
+    check_parameters(client, &url.parameters)?;
     match client.path.filter(|_| url.path.is_empty()) {
         Some(what) => Err(OpError::usage(format!("--url: it needs a path: {}://HOST/{what}", url.scheme))),
         None => Ok(()),
     }
+}
+
+fn check_parameters(client: &KnownClient, names: &[String]) -> Result<(), OpError> {
+    if let Some(accepted) = client.accepted_parameters()
+        && let Some(unknown) = names.iter().find(|name| !accepted.contains(&name.as_str()))
+    {
+        return Err(OpError::usage(format!("--url: unknown parameter {unknown:?}; accepted: {}", accepted.join(", "))));
+    }
+    Ok(())
 }
 
 /// Gives each remote chart its exact version.

@@ -140,3 +140,10 @@ async fn the_url_of_a_manifest_is_refused_with_the_remedy() {
         assert!(refusal(Application { install, ..application("redis://db") }).await.contains(reason), "{manifest}");
     }
 }
+
+#[tokio::test]
+async fn the_named_client_must_know_the_parameters_after_a_whole_url() {
+    let for_redis = |url: &str| Application { client: Some("redis".to_owned()), ..application(url) };
+    assert!(refusal(for_redis("${secret:db/uri}?wiat=1")).await.contains("accepted: wait,"));
+    generated(for_redis("${secret:db/uri}?wait=1")).await;
+}
