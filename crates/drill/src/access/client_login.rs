@@ -45,7 +45,9 @@ impl ClientLogin {
 
     /// Says what may keep the client from logging in, although its references are right.
     pub(super) fn remark(&self, secrets: &SecretData) -> Option<String> {
+        let lookup = |reference: Reference| reference.resolve(secrets);
         line_break_remark(|lookup| drop(client_url::resolve(&self.url, lookup)), secrets)
+            .or_else(|| client_url::password_remark(&self.url, &lookup))
     }
 }
 
@@ -88,5 +90,16 @@ mod tests {
             let login = ClientLogin { url: "${secret:db/uri}".to_owned(), is_python };
             assert_eq!(login.resolve(&secret("uri", jdbc), &files).as_deref(), Ok(expected));
         }
+    }
+
+    fn remark_about(url: &str) -> Option<String> {
+        ClientLogin { url: "${secret:db/uri}".to_owned(), is_python: true }.remark(&secret("uri", url))
+    }
+
+    #[test]
+    fn a_line_break_in_the_password_of_a_whole_url_gets_a_remark() {
+        let remark = remark_about("redis://:sesame%0A@db").expect("a remark");
+        assert!(remark.contains("${secret:db/uri} ends in a line break") && !remark.contains("sesame"), "{remark}");
+        assert_eq!(remark_about("redis://:sesame@db\n"), None);
     }
 }

@@ -216,6 +216,19 @@ pub(crate) fn host(text: &str, lookup: Lookup) -> Result<String, String> {
     url.map(|url| url.host).map_err(|why| format!("client.url: {why}"))
 }
 
+/// Returns a remark for a failed login if a password inside a whole URL ends in an encoded line break.
+pub(crate) fn password_remark(text: &str, lookup: Lookup) -> Option<String> {
+    let (reference, url) = whole_value(text, lookup)?;
+    let is_affected = passwords_in(&url).iter().any(|password| matches!(password.last(), Some(b'\n' | b'\r')));
+    is_affected.then(|| format!("the password in {reference} ends in a line break, which the server may have dropped"))
+}
+
+/// Returns the reference to the whole URL, if there is one, and its value.
+fn whole_value<'a>(text: &'a str, lookup: Lookup) -> Option<(&'a str, String)> {
+    let (reference, _) = split_whole_reference(text).ok().filter(|_| is_whole_reference(text))?;
+    Some((reference, resolve(reference, lookup).ok()?))
+}
+
 /// The passwords of all URLs in a text, as they are written and decoded.
 pub(super) fn passwords_in(text: &str) -> Vec<Vec<u8>> {
     let urls = text.split(|c: char| c.is_whitespace() || c == '"').filter_map(Parts::split);
