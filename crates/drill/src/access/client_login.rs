@@ -2,7 +2,6 @@
 
 use crate::file::application::Client;
 use crate::file::client_url;
-use crate::file::jdbc;
 use crate::file::references::{Reference, SecretData, is_pem, line_break_remark};
 use crate::history::failure::Failure;
 use crate::network::router::Router;
@@ -39,8 +38,9 @@ impl ClientLogin {
                 Ok(value)
             }
         };
-        let url = client_url::resolve(&self.url, &lookup).map_err(Failure::user)?;
-        Ok(if self.is_python { jdbc::to_plain_url(&url) } else { url })
+        let url =
+            if self.is_python { client_url::resolve_plain(&self.url, &lookup) } else { client_url::resolve(&self.url, &lookup) };
+        url.map_err(Failure::user)
     }
 
     /// Says what may keep the client from logging in, although its references are right.
@@ -48,6 +48,7 @@ impl ClientLogin {
         let lookup = |reference: Reference| reference.resolve(secrets);
         line_break_remark(|lookup| drop(client_url::resolve(&self.url, lookup)), secrets)
             .or_else(|| client_url::password_remark(&self.url, &lookup))
+            .or_else(|| client_url::jdbc_remark(&self.url, &lookup).filter(|_| self.is_python))
     }
 }
 
@@ -101,5 +102,11 @@ mod tests {
         let remark = remark_about("redis://:sesame%0A@db").expect("a remark");
         assert!(remark.contains("${secret:db/uri} ends in a line break") && !remark.contains("sesame"), "{remark}");
         assert_eq!(remark_about("redis://:sesame@db\n"), None);
+    }
+
+    #[test]
+    fn an_option_that_a_script_does_not_get_is_named() {
+        assert!(remark_about("jdbc:postgresql://db/app?sslfactory=a.B").is_some_and(|remark| remark.contains("sslfactory")));
+        assert_eq!(remark_about("jdbc:postgresql://db/app?sslmode=require"), None);
     }
 }

@@ -1,7 +1,7 @@
 //! The URL of a client. The crate `url` cannot parse it, because it may have references and several hosts. It may also
 //! be one reference as a whole, as in `${secret:db-app/uri}`.
 
-use super::jdbc::to_plain_url;
+use super::jdbc::{omission_remark, to_plain_url};
 use super::references::{Lookup, escape_for_url, expand, expand_in_url, placeholder};
 use percent_encoding::percent_decode_str;
 
@@ -167,14 +167,26 @@ pub fn check(text: &str) -> Result<(), String> {
 /// # Errors
 /// A reference has no value.
 pub fn resolve(text: &str, lookup: Lookup) -> Result<String, String> {
-    let resolved =
-        if is_whole_reference(text) { resolve_whole(text, lookup) } else { expand_in_url(text, lookup, &mut Vec::new()) };
+    resolve_with(text, lookup, str::to_owned)
+}
+
+/// Like [`resolve`], but translates a URL for JDBC. Appended parameters are meant for the client, so they stay as they are.
+pub(crate) fn resolve_plain(text: &str, lookup: Lookup) -> Result<String, String> {
+    resolve_with(text, lookup, to_plain_url)
+}
+
+fn resolve_with(text: &str, lookup: Lookup, convert: fn(&str) -> String) -> Result<String, String> {
+    let resolved = if is_whole_reference(text) {
+        resolve_whole(text, lookup, convert)
+    } else {
+        expand_in_url(text, lookup, &mut Vec::new()).map(|url| convert(&url))
+    };
     resolved.map_err(|why| format!("client.url: {why}"))
 }
 
-fn resolve_whole(text: &str, lookup: Lookup) -> Result<String, String> {
+fn resolve_whole(text: &str, lookup: Lookup, convert: fn(&str) -> String) -> Result<String, String> {
     let (reference, parameters) = split_whole_reference(text)?;
-    let url = expand(reference, lookup, &mut Vec::new())?.trim().to_owned();
+    let url = convert(expand(reference, lookup, &mut Vec::new())?.trim());
     if parameters.is_empty() {
         return Ok(url);
     }
@@ -207,7 +219,7 @@ pub(crate) fn appended_parameters(text: &str) -> Vec<String> {
 pub(crate) fn host(text: &str, lookup: Lookup) -> Result<String, String> {
     let url = if is_whole_reference(text) {
         let (reference, _) = split_whole_reference(text)?;
-        let value = to_plain_url(&resolve(reference, lookup)?);
+        let value = resolve_plain(reference, lookup)?;
         let parsed = ClientUrl::parse_any(&value).map_err(|why| format!("the value of {reference} is no URL; {why}"));
         parsed.and_then(ClientUrl::refuse_short_srv_host)
     } else {
@@ -221,6 +233,11 @@ pub(crate) fn password_remark(text: &str, lookup: Lookup) -> Option<String> {
     let (reference, url) = whole_value(text, lookup)?;
     let is_affected = passwords_in(&url).iter().any(|password| matches!(password.last(), Some(b'\n' | b'\r')));
     is_affected.then(|| format!("the password in {reference} ends in a line break, which the server may have dropped"))
+}
+
+/// Returns a remark for a failed login if [`resolve_plain`] leaves out options of a URL for JDBC.
+pub(crate) fn jdbc_remark(text: &str, lookup: Lookup) -> Option<String> {
+    whole_value(text, lookup).map_or_else(|| omission_remark(text), |(_, url)| omission_remark(&url))
 }
 
 /// Returns the reference to the whole URL, if there is one, and its value.
@@ -328,5 +345,15 @@ mod tests {
         let url =
             resolve("${URL}?w=1&readconcernlevel=local", &|_| Ok("db://db?w=majority&wait=2&readConcernLevel=majority".into()));
         assert_eq!(url.as_deref(), Ok("db://db?wait=2&w=1&readconcernlevel=local"));
+    }
+
+    #[test]
+    fn a_parameter_after_a_url_for_jdbc_is_not_left_out() {
+        let url =
+            resolve_plain(
+                "${URL}?keepalives=0&sslmode=disable",
+                &|_| Ok("jdbc:postgresql://db/app?ssl=true&stringtype=a".into()),
+            );
+        assert_eq!(url.as_deref(), Ok("postgresql://db/app?keepalives=0&sslmode=disable"));
     }
 }

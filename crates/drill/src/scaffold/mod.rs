@@ -61,7 +61,9 @@ pub async fn create(path: &Path, application: Option<&Application>) -> Result<Ve
     // With a hyphen in its name, the script cannot hide the driver that it imports.
     let script = format!("{name}-client.py");
     let namespace = requested.namespace.as_deref();
-    let new_drill = NewDrill { name: &name, script: &script, url_text: &url_text, url: url.as_ref(), client, namespace };
+    let url_remark = jdbc::omission_remark(&application.url);
+    let new_drill =
+        NewDrill { name: &name, script: &script, url_text: &url_text, url: url.as_ref(), url_remark, client, namespace };
     let text = new_drill.text(&inputs.seen_from(&resolved(&path.with_file_name("."))?)?)?;
     let drill =
         catalogue::parse(&text).map_err(|why| OpError::usage(format!("cannot write a drill for these options: {why}")))?;

@@ -147,3 +147,9 @@ async fn the_named_client_must_know_the_parameters_after_a_whole_url() {
     assert!(refusal(for_redis("${secret:db/uri}?wiat=1")).await.contains("accepted: wait,"));
     generated(for_redis("${secret:db/uri}?wait=1")).await;
 }
+
+#[tokio::test]
+async fn a_comment_names_the_options_of_jdbc_that_were_left_out() {
+    assert!(generated(application("jdbc:mysql://db/app?serverTimezone=UTC")).await.contains("left out: serverTimezone"));
+    assert!(!generated(application("jdbc:mysql://db/app?useSSL=true")).await.contains("left out"));
+}

@@ -21,6 +21,8 @@ pub(super) struct NewDrill<'a> {
     pub url_text: &'a str,
     /// It is `None` if the whole URL is a reference.
     pub url: Option<&'a ClientUrl>,
+    /// What the user must know about the URL that was written instead of theirs.
+    pub url_remark: Option<String>,
     pub client: &'a KnownClient,
     /// The application's namespace, if an option names it.
     pub namespace: Option<&'a str>,
@@ -37,9 +39,14 @@ impl NewDrill<'_> {
             probe = self.url.map(|url| self.probe_table(url)).unwrap_or_default(),
             script = self.script,
             full_url = Value::from(self.with_defaults()),
-            url_comment = if self.url.is_none() { "   # to add parameters, append ?NAME=VALUE" } else { "" },
+            url_comment = self.url_comment(),
             settle_s = self.client.settle_s,
         ))
+    }
+
+    fn url_comment(&self) -> String {
+        let remark = if self.url.is_none() { Some("to add parameters, append ?NAME=VALUE") } else { self.url_remark.as_deref() };
+        remark.map(|remark| format!("   # {remark}")).unwrap_or_default()
     }
 
     /// Returns the keys `namespace` and `other_namespaces`. What the charts install elsewhere, such as an operator, must recover too.
