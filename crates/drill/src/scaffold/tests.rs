@@ -153,3 +153,27 @@ async fn a_comment_names_the_options_of_jdbc_that_were_left_out() {
     assert!(generated(application("jdbc:mysql://db/app?serverTimezone=UTC")).await.contains("left out: serverTimezone"));
     assert!(!generated(application("jdbc:mysql://db/app?useSSL=true")).await.contains("left out"));
 }
+
+#[tokio::test]
+async fn a_further_manifest_leaves_the_application_in_the_namespace_of_its_chart() {
+    let (_directory, root) = tree(&[("db/Chart.yaml", ""), ("extra.yaml", "")]);
+    let install = vec![
+        chart(&root.join("db")),
+        InstallOption::Namespace("shop".to_owned()),
+        InstallOption::Manifest(root.join("extra.yaml")),
+    ];
+    let drill = catalogue::parse(&generated(Application { install, ..application("redis://db") }).await).expect("a drill");
+    assert_eq!(drill.namespaces(), ["shop"]);
+}
+
+#[tokio::test]
+async fn the_secret_of_a_whole_url_may_name_the_namespace() {
+    for (secret, namespace, written) in
+        [("db.shop", "shop", "db"), ("db", "default", "db"), ("app.db.login", "default", "app.db.login")]
+    {
+        let application = Application { client: Some("redis".to_owned()), ..application(&format!("${{secret:{secret}/uri}}")) };
+        let drill = catalogue::parse(&generated(application).await).expect("a drill");
+        assert_eq!(drill.namespaces(), [namespace]);
+        assert_eq!(drill.client_url(), Some(format!("${{secret:{written}/uri}}").as_str()));
+    }
+}

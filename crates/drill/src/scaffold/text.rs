@@ -7,6 +7,9 @@ use ktcw_engine::error::OpError;
 use std::collections::BTreeSet;
 use toml::Value;
 
+/// How a reference to a Secret begins.
+const SECRET_START: &str = "${secret:";
+
 /// The parts of a new drill that have paths.
 pub(super) struct Inputs {
     pub steps: Vec<SetupStep>,
@@ -31,14 +34,15 @@ pub(super) struct NewDrill<'a> {
 impl NewDrill<'_> {
     /// Returns the text of the drill file. It has the paths of `inputs` as they are.
     pub(super) fn text(&self, inputs: &Inputs) -> Result<String, OpError> {
+        let main = self.main_namespace(&inputs.steps)?;
         Ok(format!(
             include_str!("../file/templates/for_url.toml.in"),
             name = self.name,
-            namespaces = self.namespace_keys(&inputs.steps)?,
+            namespaces = namespace_keys(main, &inputs.steps),
             setup = setup_table(inputs)?,
             probe = self.url.map(|url| self.probe_table(url)).unwrap_or_default(),
             script = self.script,
-            full_url = Value::from(self.with_defaults()),
+            full_url = Value::from(unqualified(&self.with_defaults(), main.unwrap_or("default"))),
             url_comment = self.url_comment(),
             settle_s = self.client.settle_s,
         ))
@@ -49,24 +53,21 @@ impl NewDrill<'_> {
         remark.map(|remark| format!("   # {remark}")).unwrap_or_default()
     }
 
-    /// Returns the keys `namespace` and `other_namespaces`. What the charts install elsewhere, such as an operator, must recover too.
-    fn namespace_keys(&self, steps: &[SetupStep]) -> Result<String, OpError> {
-        let main = self.main_namespace(steps.last().and_then(namespace_of_chart))?;
-        let others: BTreeSet<&str> =
-            steps.iter().filter_map(namespace_of_chart).filter(|other| *other != main.unwrap_or("default")).collect();
-        let mut keys = main.map(|main| line("namespace", main)).unwrap_or_default();
-        if !others.is_empty() {
-            keys += &line("other_namespaces", Vec::from_iter(others));
-        }
-        Ok(keys)
-    }
-
-    /// The namespace that an option or the URL names, or else that of the last step, which installs the application itself.
-    fn main_namespace<'a>(&'a self, of_last_step: Option<&'a str>) -> Result<Option<&'a str>, OpError> {
-        let preferred = self.namespace.or(of_last_step);
+    /// The namespace that an option or the URL names, or else that of the chart which installs the application itself.
+    fn main_namespace<'a>(&'a self, steps: &'a [SetupStep]) -> Result<Option<&'a str>, OpError> {
+        let preferred =
+            self.namespace.or_else(|| namespace_of_secret(self.url_text)).or_else(|| self.namespace_of_own_chart(steps));
         let Some(url) = self.url else { return Ok(preferred) };
         let in_url = namespace_of(&url.host, preferred).or_else(|_| namespace_of(&url.host, self.namespace))?;
         Ok(in_url.or(preferred))
+    }
+
+    /// The last chart is taken for the application. But a whole URL in a Secret usually comes from an operator, so with such a URL,
+    /// a chart that a manifest follows is taken for the operator of that resource.
+    fn namespace_of_own_chart<'a>(&self, steps: &'a [SetupStep]) -> Option<&'a str> {
+        let last_chart = steps.iter().rfind(|step| matches!(step, SetupStep::Chart(_)));
+        let own_step = if self.url.is_some() { last_chart } else { steps.last() };
+        own_step.and_then(namespace_of_chart)
     }
 
     /// Returns a TCP probe for the server's port, unless the server would not tolerate one, or only DNS knows its port.
@@ -93,6 +94,43 @@ impl NewDrill<'_> {
         }
         text
     }
+}
+
+/// Returns the keys `namespace` and `other_namespaces`. What the charts install elsewhere, such as an operator, must recover too.
+fn namespace_keys(main: Option<&str>, steps: &[SetupStep]) -> String {
+    let others: BTreeSet<&str> =
+        steps.iter().filter_map(namespace_of_chart).filter(|other| *other != main.unwrap_or("default")).collect();
+    let mut keys = main.map(|main| line("namespace", main)).unwrap_or_default();
+    if !others.is_empty() {
+        keys += &line("other_namespaces", Vec::from_iter(others));
+    }
+    keys
+}
+
+/// The namespace of a whole URL in `${secret:NAME.NAMESPACE/KEY}`.
+fn namespace_of_secret(url: &str) -> Option<&str> {
+    split_qualified(url.strip_prefix(SECRET_START)?).map(|(_, namespace, _)| namespace)
+}
+
+/// Splits `NAME.NAMESPACE/REST`. Several dots are taken for a part of the name, as some operators have them.
+fn split_qualified(reference: &str) -> Option<(&str, &str, &str)> {
+    let (secret, rest) = reference.split_once('/')?;
+    let (name, namespace) = secret.split_once('.')?;
+    (!namespace.contains('.')).then_some((name, namespace, rest))
+}
+
+/// Removes the `main` namespace from the references in a URL, because a drill knows the Secrets there by their plain names.
+fn unqualified(url: &str, main: &str) -> String {
+    let mut parts = url.split(SECRET_START);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        text += SECRET_START;
+        match split_qualified(part) {
+            Some((name, namespace, rest)) if namespace == main => text += &format!("{name}/{rest}"),
+            _ => text += part,
+        }
+    }
+    text
 }
 
 fn namespace_of_chart(step: &SetupStep) -> Option<&str> {
