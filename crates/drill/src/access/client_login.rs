@@ -1,9 +1,11 @@
 //! Gives a client its URL, with the current values of its references.
 
+use super::scope::Scope;
 use crate::file::application::Client;
 use crate::file::client_url;
 use crate::file::references::{Reference, SecretData, is_pem, line_break_remark};
 use crate::history::failure::Failure;
+use crate::network::names::{Meaning, Names};
 use crate::network::router::Router;
 use ktcw_engine::user_files::UserFiles;
 
@@ -52,6 +54,35 @@ impl ClientLogin {
     }
 }
 
+/// Fails if a whole URL leads to a namespace that the drill does not watch. Its faults would miss the server, so it would pass
+/// without a reason. The host of any other URL is in the drill file, where the user has chosen it.
+pub(super) fn check_in_scope(url: &str, router: &Router, scope: &Scope) -> Result<(), Failure> {
+    let Some(host) = router.url_host.as_ref().filter(|_| client_url::is_whole_reference(url)) else { return Ok(()) };
+    match namespace_of(host, &router.names.borrow()) {
+        Some(namespace) if !scope.namespaces.contains(&namespace) => Err(Failure::user(format!(
+            "client.url: {host} is in the namespace {namespace}, which the drill does not test; {}",
+            namespace_remedy(&namespace)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The namespace of the Service or the pod that a host leads to.
+fn namespace_of(host: &str, names: &Names) -> Option<String> {
+    match names.follow(host)? {
+        Meaning::Service(service) => service.metadata.namespace.clone(),
+        Meaning::Address(ip) => names.pod_at(ip).map(|(namespace, _)| namespace.clone()),
+        Meaning::Absent => None,
+    }
+}
+
+/// Says how to make this the namespace of the application.
+pub(super) fn namespace_remedy(namespace: &str) -> String {
+    format!(
+        "set namespace = \"{namespace}\" in the drill file, or pass --namespace {namespace} to `drill new` before any --chart"
+    )
+}
+
 /// Writes a private file, and returns its path. Each content has a name of its own, so a renewed certificate does not change the
 /// files of a client that is still running.
 fn store(content: &[u8], files: &UserFiles) -> std::io::Result<Vec<u8>> {
@@ -62,6 +93,8 @@ fn store(content: &[u8], files: &UserFiles) -> std::io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::failure::Blame;
+    use crate::network::samples;
     use std::os::unix::fs::PermissionsExt as _;
 
     fn secret(key: &str, value: &str) -> SecretData {
@@ -108,5 +141,17 @@ mod tests {
     fn an_option_that_a_script_does_not_get_is_named() {
         assert!(remark_about("jdbc:postgresql://db/app?sslfactory=a.B").is_some_and(|remark| remark.contains("sslfactory")));
         assert_eq!(remark_about("jdbc:postgresql://db/app?sslmode=require"), None);
+    }
+
+    #[tokio::test]
+    async fn a_whole_url_must_lead_to_a_namespace_of_the_drill() {
+        let mut router = samples::router(&std::sync::Arc::default(), samples::names());
+        let scope = |namespaces: [&str; 2]| Scope { namespaces: namespaces.map(str::to_owned).into(), unready: None };
+        for host in ["plain.shop", "db-0.db.shop.svc", "10.96.0.2"] {
+            router.url_host = Some(host.to_owned());
+            let failure = check_in_scope("${secret:db/uri}", &router, &scope(["default", "ops"])).expect_err(host);
+            assert!(failure.blame == Blame::User && failure.message.contains("--namespace shop"), "{failure}");
+            assert_eq!(check_in_scope("${secret:db/uri}", &router, &scope(["default", "shop"])), Ok(()));
+        }
     }
 }

@@ -18,7 +18,7 @@ pub mod shell;
 mod variables;
 pub(crate) mod workloads;
 
-use crate::access::client_login::ClientLogin;
+use crate::access::client_login::{ClientLogin, check_in_scope};
 use crate::access::cluster_network::ClusterNetwork;
 use crate::access::custom_resources::Resources;
 use crate::access::endings::Endings;
@@ -129,7 +129,8 @@ impl Access {
         if let Some((client, url)) = drill.client.as_ref().zip(drill.client_url()) {
             // A client with a URL needs nothing outside the cluster, unless the drill says so.
             client_router.outside = Outside::Only(client.allow_outside.clone());
-            client_login = Some(ClientLogin::new(client, url, &secrets, &mut client_router));
+            let login = ClientLogin::new(client, url, &secrets, &mut client_router);
+            client_login = Some(check_in_scope(url, &client_router, &Scope::of(drill)).and(login));
         }
         let client_router = Arc::new(client_router);
         let all_secrets = Secrets::of(drill).and_data(&secrets).except(network.public_words());
@@ -165,6 +166,11 @@ impl Access {
         let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
         let answer = prober.attempt(timeout).await;
         answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
+    }
+
+    /// Fails if the client's `url` is a reference whose value leads to a namespace that the drill does not test.
+    pub(crate) fn check_url_in_scope(&self, url: &str) -> Result<(), Failure> {
+        check_in_scope(url, &self.client_router, &self.scope)
     }
 
     /// Fails unless the client's URL has a value, and a ready pod serves its host.

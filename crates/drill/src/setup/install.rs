@@ -8,6 +8,7 @@ use super::manifests::{Source, has_duplicate_keys, is_only_about_size, sources};
 use super::retry::{Retries, Started, transient_line};
 use super::wait::{Blocked, Next, SetupWait};
 use super::watch::Watch;
+use crate::access::Access;
 use crate::access::shell::CommandError;
 use crate::file::application::Setup;
 use crate::file::client_url::is_whole_reference;
@@ -195,7 +196,8 @@ impl Installer<'_> {
     /// Looks at the cluster once. Returns what is still missing, or `None` if all pods are ready and all probes pass.
     ///
     /// # Errors
-    /// Waiting would not help: the API rejects the drill's selector, a Job has failed, or a pod will never get a node.
+    /// Waiting would not help: the API rejects the drill's selector, a Job has failed, a pod will never get a node, or the
+    /// client's URL leads to another namespace.
     async fn find_missing(&self, wait: &mut SetupWait) -> Result<Option<Failure>, Failure> {
         let scope = &self.watch.scope;
         let installation = match self.watch.installation().await {
@@ -212,7 +214,13 @@ impl Installer<'_> {
                 Ok(Some(Failure::application(obstacle.unwrap_or(missing))))
             }
             InstallationState::Complete => {
-                let failure = self.probe().await.err();
+                // It joins the network again, because an operator may have created more Services, which commands need variables for.
+                let access = match self.connection.try_access().await {
+                    Ok(access) => access,
+                    Err(failure) => return Ok(Some(failure)),
+                };
+                access.check_url_in_scope(self.connection.drill.client_url().unwrap_or_default())?;
+                let failure = self.probe(&access).await.err();
                 if failure.is_some() {
                     self.watch.show_caveats().await;
                 }
@@ -233,17 +241,15 @@ impl Installer<'_> {
         }
     }
 
-    /// Tries each probe once. It joins the network again, because an operator may have created more Services, which commands need
-    /// variables for.
-    async fn probe(&self) -> Result<(), Failure> {
+    /// Tries each probe once.
+    async fn probe(&self, access: &Access) -> Result<(), Failure> {
         let Connection { context, drill, .. } = self.connection;
-        let access = self.connection.try_access().await?;
         // No probe can name the host of such a URL. Without this, a setup could end before an operator has begun its work.
         if drill.client_url().is_some_and(is_whole_reference) {
             access.check_url_has_server()?;
         }
         let timing = &context.etcd_cluster.environment.timing;
-        await_working(&access, drill, timing, &BTreeSet::new(), Duration::ZERO, |_| ()).await.map(drop)
+        await_working(access, drill, timing, &BTreeSet::new(), Duration::ZERO, |_| ()).await.map(drop)
     }
 
     /// Whether the cluster may have custom resources. Once all pods are ready and all Jobs complete, only an operator will still
