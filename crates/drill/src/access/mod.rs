@@ -10,6 +10,7 @@ mod http_probe;
 mod logs;
 mod managers;
 pub mod masking;
+pub(crate) mod misplaced;
 mod network_policies;
 pub mod pods;
 mod probes;

@@ -8,8 +8,8 @@ use super::manifests::{Source, has_duplicate_keys, is_only_about_size, sources};
 use super::retry::{Retries, Started, transient_line};
 use super::wait::{Blocked, Next, SetupWait};
 use super::watch::Watch;
-use crate::access::Access;
 use crate::access::shell::CommandError;
+use crate::access::{Access, misplaced};
 use crate::file::application::Setup;
 use crate::file::client_url::is_whole_reference;
 use crate::file::steps::{Chart, SetupStep};
@@ -179,10 +179,14 @@ impl Installer<'_> {
         let mut wait = SetupWait::new(self.timeout, Instant::now());
         loop {
             let missing = self.find_missing(&mut wait).await?;
-            if let Some(mistake) = wait.lasting_mistake(missing.as_ref(), Instant::now())
-                && !self.may_have_operators().await
-            {
-                return Err(mistake.clone());
+            let misplaced = if missing.is_some() { self.report_misplaced().await } else { None };
+            if let Some(mistake) = wait.lasting_mistake(missing.as_ref(), Instant::now()) {
+                if let Some(misplaced) = misplaced {
+                    return Err(misplaced);
+                }
+                if !self.may_have_operators().await {
+                    return Err(mistake.clone());
+                }
             }
             match wait.next(missing, Instant::now()) {
                 Next::Done => return Ok(()),
@@ -191,6 +195,14 @@ impl Installer<'_> {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Warns about a Service or a Secret of the drill that is in another namespace, and returns that mistake. It does not end the
+    /// setup while pods are starting, because an operator may still create an object of the same name in the right place.
+    async fn report_misplaced(&self) -> Option<Failure> {
+        let mistake = misplaced::find(&self.connection.context.kube.fresh, self.connection.drill).await?;
+        self.watch.show_once(format!("warning: {mistake}")).await;
+        Some(mistake)
     }
 
     /// Looks at the cluster once. Returns what is still missing, or `None` if all pods are ready and all probes pass.

@@ -129,7 +129,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    async fn show_once(&self, text: String) {
+    pub(super) async fn show_once(&self, text: String) {
         if !lock(&self.shown).contains(&text) && self.show(&text).await {
             lock(&self.shown).insert(text);
         }
