@@ -40,7 +40,7 @@ fn options() -> [Arg; 10] {
 
 /// Instructions for Helm often have this option. It changes nothing, because a setup always creates its namespaces.
 fn create_namespace() -> Arg {
-    Arg::new("create-namespace").long("create-namespace").action(ArgAction::Count).hide(true)
+    Arg::new("create-namespace").long("create-namespace").action(ArgAction::Count).help("Has no effect").hide(true)
 }
 
 impl Args for InstallArgs {

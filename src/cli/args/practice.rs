@@ -120,8 +120,7 @@ pub(crate) enum DrillCommand {
     #[command(after_help = "\
 Examples:
   ktcw-vm drill new db.toml --url 'mysql://app:${secret:db/password}@db/app' --chart ./mariadb
-  ktcw-vm drill new db.toml --url '${secret:db-app/uri}' --client postgresql \\
-    --chart cnpg/cloudnative-pg --namespace cnpg-system --manifest cluster.yaml")]
+  ktcw-vm drill new db.toml --url '${secret:db-app/uri}' --client postgresql --chart ./operator --manifest db.yaml")]
     New(DrillNew),
     /// Run a drill's setup, and try its probes, client and check once, without a fault; writes one value
     Try {
