@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 #[track_caller]
 pub(super) fn delete_saved_installation(rig: &Rig) {
     let snapshots = rig.snapshots();
-    let mut names = snapshots.iter().filter_map(|snapshot| snapshot["name"].as_str());
+    let mut names = snapshots.iter().filter_map(|row| row["snapshot"]["name"].as_str());
     let saved = names.rfind(|name| name.starts_with("before-drill-")).expect("the drill has saved a snapshot");
     rig.run(&["snapshot", "delete", saved, "--yes"]).exits(0);
 }
