@@ -35,7 +35,7 @@ Examples:
   ktcw-vm fault inject kill process=etcd --target leader")]
 pub(crate) struct FaultInject {
     /// power-off, crash, reboot, freeze, partition, slow, drain, stall-disk, slow-disk, fail-disk, fill-disk, skew-clock, kill-pod,
-    /// delete-pod, pause-pod, lose-volume, kill, stop, pause or cut
+    /// delete-pod, rollout-restart, pause-pod, lose-volume, kill, stop, pause or cut
     #[arg(value_name = "TYPE")]
     pub kind: String,
     /// The fault's options, as in a drill file

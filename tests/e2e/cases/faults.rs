@@ -61,6 +61,27 @@ pub(crate) fn preset_is_proven_and_repaired(rig: &Rig, fault: &Fault) {
     }
 }
 
+pub(crate) fn a_rollout_replaces_all_pods_unless_its_workload_leaves_that_to_the_user(rig: &Rig) {
+    let application = Application::with_claims(rig, "rollout", 1, CAREFUL_SERVER);
+    let drill = "fault.type = 'rollout-restart'\ntarget.pods = 'app=db'\nhold = '0 s'\nrecovery.observe = '4 s'
+        load.interval_ms = 500\nclient = { command = 'python3 client.py', settle = '4 s' }";
+    let uid = || application.kubectl("get pod db-0 -o jsonpath={.metadata.uid}");
+    let first = uid();
+    application.gets(Pass, drill);
+    let second = uid();
+    assert_ne!(second, first);
+
+    application.kubectl(r#"patch statefulset db -p {"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}"#);
+    assert!(application.gets(Invalid, drill).judgement.reasons[0].contains("OnDelete"));
+    assert_eq!(uid(), second);
+
+    // The pods of a Deployment belong to it only through a ReplicaSet.
+    let web = Deployed::new(rig, "web", 2, json!({ "containers": [busybox("exec sleep 9999")] }));
+    let old = web.pods();
+    inject(rig, "rollout-restart --target pods=app=web");
+    assert!(web.pods().iter().all(|pod| old.iter().all(|old| old["metadata"]["uid"] != pod["metadata"]["uid"])));
+}
+
 pub(crate) fn a_full_system_disk_is_freed_again(rig: &Rig) {
     let free_mib = || rig.on("worker-0", "df --output=avail --block-size=1M / | tail -n 1").parse::<u64>().expect("a number");
     assert!(free_mib() > 1000);

@@ -216,6 +216,7 @@ fn faults() -> Vec<Test> {
         on(PAIR, 3.0, lost_volumes::a_pod_returns_with_a_volume_like_a_new_one_and_its_neighbour_loses_nothing),
         on(PAIR, 1.0, lost_volumes::one_container_is_killed_while_its_sidecar_lives),
         on(PAIR, 3.0, lost_volumes::a_killed_drill_leaves_a_working_node),
+        on(PAIR, 5.0, faults::a_rollout_replaces_all_pods_unless_its_workload_leaves_that_to_the_user).injects("rollout-restart"),
         on(PAIR, 3.0, faults::a_full_system_disk_is_freed_again),
         on(PAIR, 4.0, verdicts::stale_rules_on_the_controller_do_not_fail_an_application),
         on(PAIR, 8.0, verdicts::a_sweep_without_a_setup_tests_what_is_installed_now).proves(&["drill sweep"]),

@@ -75,6 +75,12 @@ impl Api {
         if_exists(self.send(collection.delete(name, &DeleteParams::default())).await).map(drop)
     }
 
+    /// Changes some fields of an object with a JSON merge patch.
+    pub async fn merge_patch(&self, object: &Value, patch: &Value) -> Result<(), ApiError> {
+        let (collection, name) = self.locate(object);
+        self.send(collection.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await.map(drop)
+    }
+
     /// Creates or updates an object with server-side apply. This overwrites the values that other managers have given to its fields.
     pub async fn force_apply(&self, object: &Value) -> Result<(), ApiError> {
         self.apply_with(object, PatchParams::apply(FIELD_MANAGER).force()).await

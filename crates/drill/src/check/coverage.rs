@@ -70,8 +70,7 @@ impl Coverage {
             never_hit: never_hit.map(|pod| pod.name.clone()).collect(),
             untested_servers: untested_servers(application, &strikes, application.pods_at(first_fault)),
             pods_with_claims: data_pods.len(),
-            all_at_once: !data_pods.is_empty()
-                && strikes.iter().any(|strike| data_pods.iter().all(|pod| strike.reaches_claims_of(pod))),
+            all_at_once: !data_pods.is_empty() && strikes.iter().any(|strike| strike.hits_at_once(&data_pods)),
             missed_claims: missed_claims(record, &strikes, &data_pods),
         })
     }
@@ -135,6 +134,12 @@ impl<'a> Strike<'a> {
     fn reaches_claims_of(&self, pod: &PodState) -> bool {
         let reached: BTreeSet<&String> = self.pods.iter().filter(|hit| hit.keeps_data()).flat_map(|hit| &hit.claims).collect();
         pod.claims.iter().all(|claim| reached.contains(claim))
+    }
+
+    /// Whether the fault has reached the claims of all these pods at the same time. A rollout takes them one after another.
+    fn hits_at_once(&self, pods: &[&PodState]) -> bool {
+        let takes_turns = pods.len() > 1 && self.step.fault == Some(Fault::RolloutRestart {});
+        !takes_turns && pods.iter().all(|pod| self.reaches_claims_of(pod))
     }
 
     /// The pods that the report names. It leaves out the bystanders on a node, unless the fault has hit nothing else.

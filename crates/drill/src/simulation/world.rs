@@ -252,7 +252,7 @@ impl World {
                 self.start_replica(state, state.back_off);
                 state.back_off += Duration::from_secs(if state.has_short_back_off { 0 } else { 10 });
             }
-            Act::DeletePod { .. } | Act::ForceDeletePod { .. } => {
+            Act::DeletePod { .. } | Act::ForceDeletePod { .. } | Act::RestartWorkloads { .. } => {
                 self.stop_replica(state);
                 (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
                 self.start_replica(state, Duration::ZERO);

@@ -6,7 +6,7 @@ use crate::kinds::slow::Slow;
 use crate::kinds::{
     back_off, crash, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod,
     lose_volume, move_leader, partition, partition_etcd, pause, pause_pod, power_off, reboot, replace_member, restore,
-    skew_clock, slow, slow_disk, stall_disk, writeback,
+    rollout_restart, skew_clock, slow, slow_disk, stall_disk, writeback,
 };
 use crate::model::act::Act;
 use crate::model::claim::Claim;
@@ -93,6 +93,7 @@ pub(super) async fn perform_on_vms(vms: &TargetVms, act: &Act) -> Result<(), Fau
         Act::StartJoining { node } => vms.change(node, replace_member::start_joining()).await,
         Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
+        Act::RestartWorkloads { pods } => rollout_restart::inject(vms, pods).await,
         Act::ForceDeletePod { pod } => vms.force_delete_pod(pod).await,
         Act::KillPod { pod, .. } => vms.change_containers(pod, kill_pod::KILL).await,
         &Act::LoseVolumes { ref pods, delete_claim, kill_after_ms } => {

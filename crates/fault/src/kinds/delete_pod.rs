@@ -126,7 +126,7 @@ impl TargetVms {
     }
 
     /// Reads the pod from the API. A successor with the same name does not count.
-    async fn find_pod(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
+    pub(super) async fn find_pod(&self, pod: &TargetPod) -> Result<Option<Pod>, FaultError> {
         let named = self.api()?.pods(&format!("metadata.name={}", pod.name)).await.map_err(FaultError::ours)?;
         Ok(named.into_iter().find(|live| live.metadata.uid.as_ref() == Some(&pod.uid)))
     }

@@ -25,6 +25,7 @@ pub(crate) mod reboot;
 pub(crate) mod replace_member;
 pub mod restore;
 pub(crate) mod rolling_restart;
+pub(crate) mod rollout_restart;
 pub(crate) mod skew_clock;
 pub(crate) mod slow;
 pub(crate) mod slow_disk;
@@ -152,7 +153,7 @@ pub trait FaultKind {
         None
     }
 
-    /// How sweeps and searches use the fault. Without a profile they never use it, and no optional step shares a node with it.
+    /// How sweeps and searches use the fault. Without a profile, searches never use it, and no optional step shares a node with it.
     fn profile(&self) -> Option<Profile>;
 
     /// The acts that inject and repair the fault on these targets, and the claims that prove it.
@@ -180,6 +181,7 @@ impl Fault {
             Fault::FailDisk { disk } => Box::new(fail_disk::FailDisk { disk }),
             Fault::FillDisk { disk } => Box::new(fill_disk::FillDisk { disk }),
             Fault::DeletePod { force } => Box::new(delete_pod::DeletePod { force }),
+            Fault::RolloutRestart {} => Box::new(rollout_restart::RolloutRestart),
             Fault::Reboot {} => Box::new(reboot::Reboot),
             Fault::KillPod { ref container } => Box::new(kill_pod::KillPod { container: container.clone() }),
             Fault::LoseVolume { delete_claim, kill_after_ms } => {

@@ -181,7 +181,8 @@ fn exactly_the_faults_with_a_profile_have_a_preset() {
     let type_of = |fault: &Fault| serde_json::json!(fault)["type"].clone();
     let presets = super::PRESETS.map(|(_, fault)| fault);
     let of_etcd = crate::catalogue::built_in().expect("parses").into_iter().map(|drill| drill.fault);
-    let samples: Vec<Fault> = presets.iter().cloned().chain(of_etcd).chain([Fault::Upgrade {}]).collect();
+    let samples: Vec<Fault> =
+        presets.iter().cloned().chain(of_etcd).chain([Fault::Upgrade {}, Fault::RolloutRestart {}]).collect();
     for variant in schemars::schema_for!(Fault).as_value()["oneOf"].as_array().expect("variants") {
         let name = &variant["properties"]["type"]["const"];
         let fault =

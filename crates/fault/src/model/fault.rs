@@ -112,6 +112,8 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
+    /// Has the workloads of pods replace them, as `kubectl rollout restart` does.
+    RolloutRestart {},
     /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
     KillPod {
         /// Kills only the container with this name, as the OOM killer does. The others keep running.
@@ -215,11 +217,12 @@ impl Fault {
 
     /// Whether only the pods of an application can show its effect.
     pub fn is_for_pods(&self) -> bool {
-        use Fault::{Crash, DeletePod, Drain, FillDisk, KillPod, LoseVolume, Partition, PausePod, Reboot};
+        use Fault::{Crash, DeletePod, Drain, FillDisk, KillPod, LoseVolume, Partition, PausePod, Reboot, RolloutRestart};
         matches!(
             self,
             Crash { .. }
                 | DeletePod { .. }
+                | RolloutRestart {}
                 | Reboot {}
                 | KillPod { .. }
                 | LoseVolume { .. }

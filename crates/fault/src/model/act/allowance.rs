@@ -23,6 +23,7 @@ impl Act {
             Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
             Act::Drain { .. } | Act::DeletePod { .. } | Act::ForceDeletePod { .. } | Act::ShutDown { .. } => POD_TERMINATION,
             Act::LoseVolumes { .. } => POD_TERMINATION * 2,
+            Act::RestartWorkloads { pods } => POD_TERMINATION * u32::try_from(pods.len()).unwrap_or(u32::MAX),
             Act::AwaitHealthy => (election * 20).max(boot),
             Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
             Act::ExpireCert { seconds, .. } => {

@@ -59,6 +59,10 @@ impl fmt::Display for Act {
             }
             Act::RemountVolumes { node } => write!(f, "mount the volume disk of {node} again, and start its kubelet"),
             Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
+            Act::RestartWorkloads { pods } => {
+                let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
+                write!(f, "replace {} in a rollout", names.join(", "))
+            }
             Act::ForceDeletePod { pod } => write!(f, "delete pod {} by force", pod.name),
             Act::ShutDown { node } => write!(f, "shut down {node}"),
             Act::KillPod { pod, container: None } => write!(f, "kill pod {}", pod.name),

@@ -242,6 +242,11 @@ pub enum Act {
         /// It is deleted by its UID, so a successor with the same name stays.
         pod: TargetPod,
     },
+    /// Starts a rollout of the workloads that own these pods, and waits until the pods are gone.
+    RestartWorkloads {
+        /// The other pods of their workloads are replaced too.
+        pods: Vec<TargetPod>,
+    },
     /// Sends SIGKILL to all processes of a pod. The kubelet restarts its containers.
     KillPod {
         /// Only the listed containers are hit. The act fails if all of them have already ended.

@@ -62,7 +62,9 @@ impl Act {
             | Act::RestoreData { nodes, .. }
             | Act::PowerOffHost { nodes, .. }
             | Act::PowerOnHost { nodes, .. } => nodes.iter().collect(),
-            Act::LoseVolumes { pods, .. } => pods.iter().map(|pod| &pod.node).collect::<BTreeSet<_>>().into_iter().collect(),
+            Act::LoseVolumes { pods, .. } | Act::RestartWorkloads { pods } => {
+                pods.iter().map(|pod| &pod.node).collect::<BTreeSet<_>>().into_iter().collect()
+            }
             Act::MoveLeader { from, to } => vec![from, to],
             Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::Flap { .. } | Act::AwaitHealthy | Act::Rest { .. } => {
                 vec![]
@@ -105,6 +107,7 @@ impl Act {
                 Act::Drain { .. }
                     | Act::DeletePod { .. }
                     | Act::ForceDeletePod { .. }
+                    | Act::RestartWorkloads { .. }
                     | Act::ExpireCert { .. }
                     | Act::RemoveMember { .. }
             )
