@@ -7,6 +7,7 @@ use super::output::Output;
 use super::values::{count, duration, number, tour_step};
 use clap::{Args, Subcommand};
 use ktcw_drill::search::Shard;
+use ktcw_drill::sweep::faults::fault_names;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::kinds::PRESETS;
 use std::ffi::OsString;
@@ -132,7 +133,7 @@ Examples:
     },
     /// Run a program on this computer, with the cluster's DNS names and addresses
     Exec(DrillExec),
-    /// Try every fault on every role of your application, and print a matrix
+    /// Try each kind of fault on your application, and print its outage and its loss for each
     Sweep(DrillSweep),
     /// Try schedules of overlapping faults on your application, and keep those that fail
     Search(DrillSearch),
@@ -230,15 +231,21 @@ pub(crate) struct DrillSweep {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = |text: &str| count::<u16>(text, 1..=1000))]
     pub runs: u16,
     /// Try only these faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = PRESETS.map(|(name, _)| name))]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = fault_names())]
     pub faults: Vec<String>,
-    /// Directory for the progress, and for a drill file of each failure
+    /// Try every fault on every replica, and not only on the pod that takes the writes
+    #[arg(long)]
+    pub all_replicas: bool,
+    /// Try only one part of the faults, such as 2/4
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    pub shard: Shard,
+    /// Directory for the scorecard, the progress, and a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "sweep")]
     pub out: PathBuf,
     /// Run the setup again, even if nothing seems to have changed
     #[arg(long)]
     pub fresh_setup: bool,
-    /// Also write the matrix as JUnit XML
+    /// Also write the scorecard as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
 }

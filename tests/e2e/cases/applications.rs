@@ -277,7 +277,7 @@ pub(crate) fn a_web_service_is_set_up_once_and_judged_without_code(rig: &Rig) {
 
     step("without a setup, a drain spares a pod without a controller");
     let cells = sweep(rig, &dir.join("sweep"), &[&file, "--faults", "drain", "--junit", &junit.to_string_lossy()], 1);
-    assert!(std::fs::read_to_string(&junit).expect("a file").contains("<error message=\"1 invalid"));
+    assert!(std::fs::read_to_string(&junit).expect("a file").contains("<error message=\"INVALID"));
     assert!(cells[0]["runs"][0]["reasons"].to_string().contains("shop/web for good"), "{cells:?}");
     let first = snapshots();
 

@@ -110,6 +110,53 @@ pub(crate) fn a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary(
     }
 }
 
+/// Sweeps a primary and its replicas, and returns the result with the exit code. All calls for one `out` continue the same sweep.
+fn sweep(rig: &Rig, drill: &Generated, out: &str, options: &[&str]) -> (Value, i32) {
+    let out = drill.directory.path().join(out).display().to_string();
+    let ended = rig.run_json(&[&["drill", "sweep", &drill.file, "--yes", "--out", &out], options].concat());
+    step(&std::fs::read_to_string(format!("{out}/scorecard.md")).expect("a scorecard"));
+    (ended.json(), ended.code)
+}
+
+fn cells_with_runs(sweep: &Value) -> Vec<&Value> {
+    sweep["cells"].as_array().expect("cells").iter().filter(|cell| !cell["score"].is_null()).collect()
+}
+
+pub(crate) fn a_sweep_finds_the_lost_volume_of_a_primary_first_and_completes(rig: &Rig) {
+    let drill = primary_and_replicas(rig, "redis://redis");
+    let (first, code) = sweep(rig, &drill, "sweep", &["--budget", "0s"]);
+    let [cell] = cells_with_runs(&first)[..] else { panic!("{first}") };
+    assert_eq!(code, 3);
+    assert!(cell["fault"] == "lose-volume" && cell["hits"] == format!("{PRIMARY}, takes the writes"), "{cell}");
+    assert_eq!(cell["score"]["damage"]["lost"]["extent"], "all");
+    let timeline = format!("runs/{}.html", cell["score"]["run"].as_str().expect("a run"));
+    let out = drill.directory.path().join("sweep");
+    assert!(std::fs::read_to_string(out.join("scorecard.html")).expect("a page").contains(&timeline));
+    assert!(out.join(timeline).is_file());
+
+    let (whole, _) = sweep(rig, &drill, "sweep", &["--budget", "24h"]);
+    assert_eq!(whole["runs_left"], 0);
+    for fault in ["delete-all-pods", "rollout-restart", "long-power-off"] {
+        assert!(
+            cells_with_runs(&whole).iter().any(|cell| cell["fault"] == fault && cell["score"]["verdict"] == "pass"),
+            "{fault}"
+        );
+    }
+}
+
+pub(crate) fn two_shards_have_the_rows_of_a_whole_sweep(rig: &Rig) {
+    let drill = primary_and_replicas(rig, "redis://redis");
+    let rows_of = |shard: &str| -> Vec<String> {
+        let (result, code) =
+            sweep(rig, &drill, &shard.replace('/', "-of-"), &["--faults", "kill-pod,delete-pod", "--shard", shard]);
+        assert_eq!(code, 0);
+        cells_with_runs(&result).iter().map(|cell| format!("{} {}", cell["fault"], cell["hits"])).collect()
+    };
+    let whole = rows_of("1/1");
+    assert_eq!(whole.len(), 3);
+    assert_eq!([rows_of("1/2"), rows_of("2/2")].concat(), whole);
+}
+
 pub(crate) fn the_target_pod_taking_writes_is_the_primary_behind_its_service(rig: &Rig) {
     let drill = primary_and_replicas(rig, "redis://primary");
     drill.remove_keys(&["fault", "target"]);

@@ -248,6 +248,8 @@ fn data() -> Vec<Test> {
         on(PAIR, 12.0, generated::minio_loses_no_object_if_it_syncs_after_each_rename).needs(&[MINIO]),
         on(REPLICAS, 20.0, data::a_redis_that_loses_writes_behind_a_proxy_fails_for_three_seeds).needs(&[REDIS, HAPROXY]),
         on(REPLICAS, 10.0, data::a_safe_redis_behind_a_proxy_passes_a_cut_of_its_own_node).needs(&[REDIS, HAPROXY]),
+        on(REPLICAS, 120.0, data::a_sweep_finds_the_lost_volume_of_a_primary_first_and_completes).needs(&[REDIS]),
+        on(REPLICAS, 20.0, data::two_shards_have_the_rows_of_a_whole_sweep).needs(&[REDIS]),
         on(REPLICAS, 25.0, data::a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary).needs(&[REDIS]),
         on(REPLICAS, 8.0, data::the_target_pod_taking_writes_is_the_primary_behind_its_service).needs(&[REDIS]),
         on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_writes_if_it_flushes_once_a_second).needs(&[REDIS]),

@@ -4,6 +4,7 @@
 //!
 //! Every run starts from the snapshot, so one history covers everything that has happened to the application.
 
+pub mod damage;
 pub mod draw;
 pub mod layout;
 mod patterns;
@@ -25,7 +26,7 @@ const SAMPLE: usize = 50;
 /// The name of a drill that repeats a failure ends with at most this many characters of the failed check.
 const CHECK_ID_IN_NAME: usize = 10;
 
-/// One part of a search that is split among several computers. Part `number` of `count` has every `count`-th schedule, and
+/// One part of a search or a sweep that is split among several computers. Part `number` of `count` has every `count`-th schedule, and
 /// `number` is between 1 and `count`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
@@ -36,6 +37,11 @@ pub struct Shard {
 impl Shard {
     /// `1/1`: the whole search.
     pub const ALL: Shard = Shard { number: 1, count: 1 };
+
+    /// Whether the item with this index, counted from 0, belongs to this part.
+    pub(crate) fn has(self, index: usize) -> bool {
+        index % usize::from(self.count) + 1 == usize::from(self.number)
+    }
 }
 
 impl std::str::FromStr for Shard {

@@ -10,6 +10,7 @@ use crate::history::pods::Frame;
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
 use crate::report::{Report, accepted_loss_notes};
+use crate::search::damage::Damage;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::time_bounds::Timing;
@@ -29,7 +30,7 @@ pub struct FailedCheck {
     pub title: String,
 }
 
-/// The verdict of a run and what is needed to repeat it, without its measurements.
+/// The verdict of a run, its main figures, and what is needed to repeat it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
     /// The name of the run, as `drill report` takes it. It is empty if the run has no report.
@@ -53,6 +54,9 @@ pub struct RunResult {
     /// The client's writes that are missing. A PASS has some if the drill's RPO accepts them.
     #[serde(default)]
     pub loss: Option<Loss>,
+    /// The longest outage, and what was lost. `None` for an invalid run.
+    #[serde(default)]
+    pub damage: Option<Damage>,
     /// Which pods the faults have hit. `None` for an invalid run.
     #[serde(default)]
     pub coverage: Option<Coverage>,
@@ -121,6 +125,7 @@ impl RunResult {
             not_applicable: None,
             restarts: judgement.restarts.clone(),
             loss: judgement.loss,
+            damage: Damage::of(report),
             coverage: None,
             warnings: about_installation.chain(accepted_loss_notes(report)).collect(),
         };
@@ -155,6 +160,7 @@ impl RunResult {
             not_applicable: None,
             restarts: Vec::new(),
             loss: None,
+            damage: None,
             coverage: None,
             warnings: Vec::new(),
         }

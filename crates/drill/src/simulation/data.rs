@@ -13,7 +13,8 @@ use crate::search::draw::Space;
 use crate::search::layout::Layout;
 use crate::search::result::{Control, RunResult, limits};
 use crate::search::{Search, Shard};
-use crate::sweep::{Entry, cells, matrix, next};
+use crate::sweep::scorecard::{DrillCells, Scorecard};
+use crate::sweep::{Depth, Entry, cells, next};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
@@ -175,16 +176,19 @@ async fn write_pod_of_control_run(topology: Topology) -> Option<String> {
     Control::of(&report).expect("it has passed").write_pod
 }
 
-/// The matrix of a sweep of `kill-pod` and `power-off` on an application that loses writes.
-async fn sweep(topology: Topology, runs: usize) -> String {
+/// The scorecard of a sweep of `kill-pod` and `power-off` on an application that loses writes, and the sweep's runs.
+async fn sweep(topology: Topology, runs: usize) -> (String, Search) {
     let file = generated(1);
     let write_pod = write_pod_of_control_run(topology).await;
     let mut cells = cells(&file, &Servers::new(topology, &[]).all_pods(), &cluster(), write_pod.as_deref());
-    cells.retain(|cell| ["kill-pod", "power-off"].contains(&cell.fault.as_str()));
+    cells.retain(|cell| ["kill-pod", "power-off"].contains(&cell.fault.as_str()) && cell.is_at(Depth::Usual));
     let mut search = Search::new(Vec::new(), 1, Shard::ALL);
     loop {
-        let entries: Vec<Entry> = cells.iter().map(|cell| Entry { drill: &file, cell, search: &search }).collect();
-        let Some(schedule) = next(&entries, runs).map(Entry::next_schedule) else { return matrix(&entries) };
+        let wanted: Vec<Entry> = cells.iter().map(|cell| Entry { drill: &file, cell, search: &search }).collect();
+        let Some(schedule) = next(&wanted, runs).map(Entry::next_schedule) else {
+            let scorecard = Scorecard::of(&[DrillCells { wanted, left_out: Vec::new() }], "sweep".as_ref());
+            return (scorecard.text(""), search);
+        };
         let report = run(topology, &[FlushesLate], &search.drill(&file, &schedule).expect("a drill")).await;
         search.record(schedule, RunResult::of(&report)).expect("it goes on");
     }
@@ -192,13 +196,16 @@ async fn sweep(topology: Topology, runs: usize) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn a_sweep_with_one_run_hits_the_pod_that_takes_the_writes_or_else_each_claim() {
-    insta::assert_snapshot!([sweep(Primary, 1).await, sweep(Brokers, 1).await, sweep(Proxy, 1).await].join("\n"));
+    insta::assert_snapshot!([sweep(Primary, 1).await.0, sweep(Brokers, 1).await.0, sweep(Proxy, 1).await.0].join("\n"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn further_runs_of_a_sweep_take_the_other_replicas_in_turn() {
-    let matrix = sweep(Primary, 2).await;
-    assert!(matrix.contains("db-0 (not taking the writes), db-2 (not taking the writes)"), "{matrix}");
+    let (_, search) = sweep(Primary, 2).await;
+    let of_replicas = search.runs.iter().filter(|run| run.schedule.origin.starts_with("kill-pod: another pod"));
+    let hit: Vec<String> =
+        of_replicas.flat_map(|run| &run.result.coverage).map(|coverage| coverage.hit[0].name.clone()).collect();
+    assert_eq!(hit, ["db-0", "db-2"]);
 }
 
 /// The results of the first schedules of a search.

@@ -4,6 +4,8 @@ use super::world::Trait::*;
 use super::{CLIENT, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
 use crate::file::catalogue::parse;
 use crate::report::text;
+use crate::search::damage::LostWrites;
+use crate::search::result::RunResult;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
 const VOLUME: &str = "fault = { type = 'lose-volume' }\ntarget = { pod = 'db-1' }";
@@ -44,4 +46,12 @@ fn one_run_does_not_empty_each_replica_in_turn() {
     let drill = |fault: &str| parse(&format!("name = 'db'\nfault.type = '{fault}'\ntarget = 'each-data-node'\n{NO_RESTARTS}"));
     assert!(drill("lose-volume").expect_err("refused").contains("pod-taking-writes"));
     assert!(drill("kill-pod").is_ok());
+}
+
+#[test]
+fn a_scorecard_claims_no_figure_that_the_run_has_not_shown() {
+    let damage = |traits| RunResult::of(&simulate(&Scenario(traits, &[VOLUME], CLIENT, Fail, ""), 0)).damage;
+    let healthy = damage(&[]).expect("a valid run");
+    assert!(healthy.lost == LostWrites::Nothing && healthy.outage.is_some_and(|outage| !outage.is_unfinished), "{healthy:?}");
+    assert_eq!(damage(&[FaultHasNoEffect]), None);
 }

@@ -13,6 +13,7 @@ use crate::report::{Report, headline, html, text};
 use crate::run::options::Options;
 use crate::search::result::{RunResult, limits};
 use crate::search::{Search, Shard};
+use crate::sweep::score::Score;
 use crate::sweep::{Entry, cells};
 use crate::verdict::DrillOutcome::{Fail, Pass};
 use ktcw_fault::model::view::ClusterView;
@@ -283,13 +284,13 @@ async fn the_users_check_does_not_get_the_values_that_are_lost() {
 async fn a_sweep_keeps_the_rpo_and_names_the_loss_that_it_has_accepted() {
     let file = with_rpo(CRASH, 5.0);
     let cells = cells(&file, &Servers::new(Proxy, &[]).all_pods(), &ClusterView::default(), None);
-    let cell = cells.iter().find(|cell| cell.fault == "kill-pod" && cell.role == "app=db").expect("a cell");
+    let cell = cells.iter().find(|cell| cell.fault == "kill-pod" && cell.role.starts_with("db")).expect("a cell");
     let mut outcomes = Vec::new();
     for forgets in [LAST_SECOND, EVERYTHING] {
         let mut search = Search::new(Vec::new(), 1, Shard::ALL);
         let report = run(forgets, &search.drill(&file, &cell.schedule).expect("a drill")).await;
         search.record(cell.schedule.clone(), RunResult::of(&report)).expect("it goes on");
-        outcomes.push(Entry { drill: &file, cell, search: &search }.outcome());
+        outcomes.extend(Score::of(Entry { drill: &file, cell, search: &search }).map(|score| score.to_string()));
         outcomes.extend(limits([RunResult::of(&report)].iter()));
     }
     insta::assert_snapshot!(outcomes.join("\n"));

@@ -1,6 +1,8 @@
 //! Which rows a fault gets in a sweep. Replicas with equal labels are not equal if one of them takes the writes, or has the only
 //! copy.
 
+use super::faults::{Risk, SweepFault};
+use super::{Depth, Stake, WRITE_POD};
 use crate::access::pods::{view_among, view_of_match};
 use crate::file::drill::Drill;
 use crate::roles::roles;
@@ -19,6 +21,9 @@ pub(super) struct Aim<'a> {
     pub target: FaultTarget,
     /// The targets that its runs take in turn. It is empty if they all have `target`.
     pub turns: Vec<FaultTarget>,
+    pub stake: Stake,
+    /// The only depth of a sweep that has this row. `None`: both have it.
+    pub only_at: Option<Depth>,
     /// The pods that match `target`.
     matching: Vec<&'a Pod>,
 }
@@ -27,7 +32,17 @@ pub(super) struct Aim<'a> {
 struct RunningPod<'a> {
     object: &'a Pod,
     pod: TargetPod,
+    /// The name of its owner, without the kind.
+    owner: String,
     keeps_data: bool,
+}
+
+/// The running pods with the same labels.
+struct Role<'a> {
+    /// A name that is short, and that no other role has.
+    name: String,
+    selector: String,
+    members: Vec<RunningPod<'a>>,
 }
 
 /// Chooses the rows of a sweep for the application as the snapshot has it.
@@ -35,20 +50,64 @@ pub(super) struct AimPlanner<'a> {
     drill: &'a Drill,
     pods: &'a [Pod],
     cluster: &'a ClusterView,
-    write_pod: Option<&'a str>,
+    roles: Vec<Role<'a>>,
+    write_pod: Option<RunningPod<'a>>,
     /// How many pods have a claim.
     data_pods: usize,
 }
 
 impl<'a> Aim<'a> {
-    fn new(row: &str, target: FaultTarget, matching: Vec<&'a Pod>) -> Aim<'a> {
-        Aim { row: row.to_owned(), target, turns: Vec::new(), matching }
+    fn new(row: impl Into<String>, target: FaultTarget, stake: Stake) -> Aim<'a> {
+        Aim { row: row.into(), target, turns: Vec::new(), stake, only_at: None, matching: Vec::new() }
+    }
+}
+
+impl<'a> Role<'a> {
+    fn keeps_data(&self) -> bool {
+        self.members.iter().any(|member| member.keeps_data)
+    }
+
+    /// Returns a row whose `target` selects pods by the labels of this role.
+    fn aim(&self, row: String, target: FaultTarget) -> Aim<'a> {
+        let stake = if self.keeps_data() { Stake::Data } else { Stake::NoClaim };
+        Aim { matching: self.members.iter().map(|member| member.object).collect(), ..Aim::new(row, target, stake) }
+    }
+
+    /// Names `count` of its pods, as in "2 of 3 pods of db".
+    fn describe(&self, count: usize) -> String {
+        let Role { name, members, .. } = self;
+        match members.len() {
+            1 => name.clone(),
+            all if all == count => format!("all {all} pods of {name}"),
+            _ if count == 1 => format!("one pod of {name}"),
+            all => format!("{count} of {all} pods of {name}"),
+        }
     }
 }
 
 fn running_pods<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<RunningPod<'a>> {
-    let running = pods.into_iter().filter_map(|object| Some((object, view_of_match(object)?)));
-    running.map(|(object, view)| RunningPod { object, keeps_data: view.keeps_data(), pod: view.pod }).collect()
+    let running = |object: &'a Pod| {
+        let view = view_of_match(object)?;
+        let owner = view.owner.as_deref().and_then(|owner| owner.rsplit('/').next()).unwrap_or(&view.pod.name).to_owned();
+        Some(RunningPod { object, owner, keeps_data: view.keeps_data(), pod: view.pod })
+    };
+    pods.into_iter().filter_map(running).collect()
+}
+
+/// Names each role after the owners of its pods. Roles that would get the same name, such as a primary and its replicas, are named
+/// after their pods instead.
+fn named_roles<'a>(drill: &Drill, pods: &'a [Pod]) -> Vec<Role<'a>> {
+    let mut named = Vec::new();
+    for (selector, pods) in roles(pods) {
+        let members = running_pods(pods);
+        let owners: BTreeSet<&str> = members.iter().map(|member| member.owner.as_str()).collect();
+        named.push(Role { name: Vec::from_iter(owners).join("+"), selector, members });
+    }
+    let names: Vec<String> = named.iter().map(|role| role.name.clone()).collect();
+    for role in named.iter_mut().filter(|role| names.iter().filter(|name| **name == role.name).count() > 1) {
+        role.name = role.members.iter().map(|member| drill.name_of(&member.pod)).collect::<Vec<_>>().join("+");
+    }
+    named
 }
 
 fn forms_groups(fault: &Fault) -> bool {
@@ -56,22 +115,25 @@ fn forms_groups(fault: &Fault) -> bool {
 }
 
 impl<'a> AimPlanner<'a> {
-    pub(super) fn new(drill: &'a Drill, pods: &'a [Pod], cluster: &'a ClusterView, write_pod: Option<&'a str>) -> AimPlanner<'a> {
-        let data_pods = running_pods(pods).iter().filter(|member| member.keeps_data).count();
-        AimPlanner { drill, pods, cluster, write_pod, data_pods }
+    pub(super) fn new(drill: &'a Drill, pods: &'a [Pod], cluster: &'a ClusterView, write_pod: Option<&str>) -> AimPlanner<'a> {
+        let running = running_pods(pods);
+        let data_pods = running.iter().filter(|member| member.keeps_data).count();
+        let write_pod = running.into_iter().find(|member| Some(drill.name_of(&member.pod).as_str()) == write_pod);
+        AimPlanner { drill, pods, cluster, roles: named_roles(drill, pods), write_pod, data_pods }
     }
 
     /// Returns the rows of one fault: one or more for each role, and for a power cut also one for all workers together.
-    pub(super) fn aims(&self, fault: &Fault) -> Vec<Aim<'a>> {
-        let mut roles = roles(self.pods);
-        let mut aims = Vec::from_iter(self.at_all_claims_in_one_run(fault));
-        if !aims.is_empty() {
-            roles.retain(|_, pods| !running_pods(pods.iter().copied()).iter().all(|member| member.keeps_data));
+    pub(super) fn aims(&self, kind: &SweepFault) -> Vec<Aim<'a>> {
+        let mut aims = Vec::from_iter(self.at_all_claims_in_one_run(kind));
+        let covers_all_claims = !aims.is_empty();
+        for role in &self.roles {
+            if !(covers_all_claims && role.members.iter().all(|member| member.keeps_data)) {
+                aims.extend(self.at_role(kind, role));
+            }
         }
-        aims.extend(roles.into_iter().flat_map(|(role, pods)| self.at_role(fault, &role, pods)));
         let nodes: BTreeSet<_> = running_pods(self.pods).into_iter().map(|member| member.pod.node).collect();
-        if fault.is_cut() && nodes.len() > 1 {
-            aims.push(Aim::new("all workers", FaultTarget::AllWorkers, Vec::new()));
+        if kind.hits_all_workers() && nodes.len() > 1 {
+            aims.push(Aim::new("all workers", FaultTarget::AllWorkers, Stake::Data));
         }
         aims
     }
@@ -95,65 +157,86 @@ impl<'a> AimPlanner<'a> {
 
     /// Returns a row whose single run hits each pod with a claim in turn. Each run creates the client's queue or stream again,
     /// maybe on another broker, so one run for each pod could miss it every time. Returns `None` if the place of the data is
-    /// known, or if the fault does not apply to all of these pods.
-    fn at_all_claims_in_one_run(&self, fault: &Fault) -> Option<Aim<'a>> {
+    /// known, if the fault cannot lose data, or if it does not apply to all of these pods.
+    fn at_all_claims_in_one_run(&self, kind: &SweepFault) -> Option<Aim<'a>> {
         // A run loses only one volume, because a replica may be ready long before it has copied the data again.
-        if fault.loses_volumes() {
+        if kind.fault.loses_volumes() || kind.risk == Risk::Outage || kind.hits_whole_role() {
             return None;
         }
-        let is_needed = self.drill.client.is_some() && self.write_pod.is_none() && self.data_pods > 1 && !forms_groups(fault);
-        let aim = Aim::new("each pod with a claim", FaultTarget::EachDataNode, Vec::new());
-        (is_needed && (0..self.data_pods as u64).all(|seed| self.obstacle(fault, &aim, seed).is_none())).then_some(aim)
+        let is_needed = self.drill.client.is_some() && self.write_pod.is_none() && self.data_pods > 1;
+        let aim = Aim::new("each pod with a claim", FaultTarget::EachDataNode, Stake::Data);
+        (is_needed && (0..self.data_pods as u64).all(|seed| self.obstacle(&kind.fault, &aim, seed).is_none())).then_some(aim)
     }
 
-    /// Returns the rows for the `pods` of one role, whose label selector is `role`. Replicas share a row, unless one of them is
-    /// known to take the writes, or they have claims and any of them might.
-    fn at_role(&self, fault: &Fault, role: &str, pods: Vec<&'a Pod>) -> Vec<Aim<'a>> {
-        if forms_groups(fault) {
-            let majority = FaultTarget::Replicas { of: role.to_owned(), numbers: (0..=pods.len() / 2).collect() };
-            return vec![Aim::new(role, majority, pods)];
+    /// Returns the rows for the pods of one role.
+    fn at_role(&self, kind: &SweepFault, role: &Role<'a>) -> Vec<Aim<'a>> {
+        let size = role.members.len();
+        let selector = role.selector.clone();
+        if kind.needs_several_pods() && size == 1 {
+            return Vec::new();
         }
-        let mut members = running_pods(pods.iter().copied());
-        let has_several = members.len() > 1;
-        let writing = members.iter().position(|member| Some(self.drill.name_of(&member.pod).as_str()) == self.write_pod);
-        if let Some(index) = writing
-            && (has_several || self.data_pods > 1)
-        {
-            let write_pod = members.remove(index);
-            return self.at_write_pod_and_others(fault, role, &write_pod, &members);
+        if kind.hits_whole_role() {
+            return vec![role.aim(role.describe(size), FaultTarget::Pods(selector))];
         }
-        if has_several && self.write_pod.is_none() && members.iter().any(|member| member.keeps_data) {
-            return self.at_each_claim(fault, &members);
+        if forms_groups(&kind.fault) {
+            let majority = FaultTarget::Replicas { of: selector, numbers: (0..=size / 2).collect() };
+            return vec![role.aim(role.describe(size / 2 + 1), majority)];
         }
-        // The seeds of its runs take the pods in turn.
-        let any = if fault.hits_nodes() { FaultTarget::NodeOf(role.to_owned()) } else { FaultTarget::OnePod(role.to_owned()) };
-        vec![Aim::new(role, any, pods)]
+        match &self.write_pod {
+            Some(write_pod) if role.keeps_data() && self.data_pods > 1 => self.at_write_pod_and_replicas(kind, role, write_pod),
+            Some(write_pod) if size > 1 && role.members.iter().any(|member| member.pod == write_pod.pod) => {
+                self.at_write_pod_and_replicas(kind, role, write_pod)
+            }
+            None if role.keeps_data() && size > 1 => self.at_possible_write_pods(kind, role),
+            _ => {
+                // The seeds of its runs take the pods in turn.
+                let any = if kind.fault.hits_nodes() { FaultTarget::NodeOf(selector) } else { FaultTarget::OnePod(selector) };
+                vec![role.aim(role.describe(1), any)]
+            }
+        }
     }
 
-    /// Returns a row for the pod that takes the writes, and one whose runs take the other pods of its role in turn.
-    fn at_write_pod_and_others(
-        &self,
-        fault: &Fault,
-        role: &str,
-        write_pod: &RunningPod<'a>,
-        others: &[RunningPod],
-    ) -> Vec<Aim<'a>> {
-        let mut aims = vec![Aim::new("the pod that takes the writes", FaultTarget::PodTakingWrites, vec![write_pod.object])];
-        let mut turns: Vec<FaultTarget> = others.iter().map(|other| self.target(fault, other)).collect();
-        turns.retain(|target| *target != self.target(fault, write_pod));
-        if let Some(first) = turns.first().cloned() {
-            aims.push(Aim { turns, ..Aim::new(&format!("another pod of {role}"), first, Vec::new()) });
+    /// Returns a row for the pod that takes the writes, if it is in this role, and the rows for the role's other pods. Those share
+    /// the faults after which they must catch up.
+    fn at_write_pod_and_replicas(&self, kind: &SweepFault, role: &Role<'a>, write_pod: &RunningPod<'a>) -> Vec<Aim<'a>> {
+        let mut aims = Vec::new();
+        let mut shared_row = role.describe(1);
+        if role.members.iter().any(|member| member.pod == write_pod.pod) {
+            let aim = Aim::new(WRITE_POD, FaultTarget::PodTakingWrites, Stake::Data);
+            aims.push(Aim { matching: vec![write_pod.object], ..aim });
+            shared_row = format!("another pod of {}", role.name);
         }
+        let mut replicas = self.at_each(&kind.fault, &role.members, Stake::Replica);
+        replicas.retain(|aim| aim.target != self.target(&kind.fault, write_pod));
+        if kind.risk == Risk::DataAndCatchUp {
+            aims.extend(shared(shared_row, &replicas, 0));
+        }
+        aims.extend(replicas.into_iter().map(|aim| Aim { only_at: Some(Depth::Full), ..aim }));
         aims
     }
 
-    /// Returns a row for each pod with a claim. A fault for nodes needs only one row for the pods that share a node.
-    fn at_each_claim(&self, fault: &Fault, members: &[RunningPod]) -> Vec<Aim<'a>> {
+    /// Returns the rows for a role in which any pod with a claim may take the writes. Each gets the faults that can lose data, and
+    /// they share the others.
+    fn at_possible_write_pods(&self, kind: &SweepFault, role: &Role<'a>) -> Vec<Aim<'a>> {
+        let each = self.at_each(&kind.fault, role.members.iter().filter(|member| member.keeps_data), Stake::Data);
+        if kind.risk != Risk::Outage {
+            return each;
+        }
+        let mut aims = Vec::from_iter(shared(role.describe(1), &each, kind.position));
+        aims.extend(each.into_iter().map(|aim| Aim { only_at: Some(Depth::Full), ..aim }));
+        aims
+    }
+
+    /// Returns a row for each of these pods. A fault for nodes needs only one row for the pods that share a node.
+    fn at_each<'m>(&self, fault: &Fault, members: impl IntoIterator<Item = &'m RunningPod<'a>>, stake: Stake) -> Vec<Aim<'a>>
+    where
+        'a: 'm,
+    {
         let mut aims: Vec<Aim> = Vec::new();
-        for member in members.iter().filter(|member| member.keeps_data) {
+        for member in members {
             let target = self.target(fault, member);
             if aims.iter().all(|aim| aim.target != target) {
-                aims.push(Aim::new(&self.drill.name_of(&member.pod), target, Vec::new()));
+                aims.push(Aim::new(self.drill.name_of(&member.pod), target, stake));
             }
         }
         aims
@@ -163,4 +246,11 @@ impl<'a> AimPlanner<'a> {
     fn target(&self, fault: &Fault, RunningPod { pod, .. }: &RunningPod) -> FaultTarget {
         if fault.hits_nodes() { FaultTarget::Node(pod.node.clone()) } else { self.drill.target_for_pod(pod) }
     }
+}
+
+/// Returns one row that replaces these `rows` in a usual sweep. Its runs take their targets in turn, after skipping `offset` turns.
+fn shared<'a>(name: String, rows: &[Aim], offset: usize) -> Option<Aim<'a>> {
+    let turns: Vec<FaultTarget> = rows.iter().cycle().skip(offset).take(rows.len()).map(|aim| aim.target.clone()).collect();
+    let first = Aim::new(name, turns.first()?.clone(), rows.first()?.stake);
+    Some(Aim { turns, only_at: Some(Depth::Usual), ..first })
 }

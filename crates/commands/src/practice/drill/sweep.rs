@@ -7,8 +7,12 @@ use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::{Search, Shard};
 use ktcw_drill::series::Budget;
+use ktcw_drill::series::files::write;
 use ktcw_drill::series::progress::{Progress, Saved, explain_interruption};
-use ktcw_drill::sweep::{Entry, cells, next};
+use ktcw_drill::sweep::faults::faults_of_shard;
+use ktcw_drill::sweep::score::Score;
+use ktcw_drill::sweep::scorecard::{DrillCells, Scorecard, timeline_path};
+use ktcw_drill::sweep::{Depth, Entry, cells, next};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
@@ -19,19 +23,23 @@ use std::time::Duration;
 
 /// Which faults a sweep tries, how often, and for how long.
 pub struct SweepRequest {
-    /// The faults to try, by their names in `PRESETS`. An empty list means all of them.
+    /// The faults to try, by their `fault_names`. An empty list means all of them.
     pub faults: Vec<String>,
-    /// The number of runs for each cell of the matrix.
+    /// The part of those faults that this call tries.
+    pub shard: Shard,
+    /// Whether each replica gets every fault.
+    pub depth: Depth,
+    /// The number of runs for each cell of the scorecard.
     pub runs: usize,
     /// The limit in real time. The sweep stops after the run during which it is spent.
     pub budget: Duration,
-    /// The directory that gets the progress of each drill, and a drill file for each failure.
+    /// The directory that gets the scorecard, the progress of each drill, and a drill file for each failure.
     pub directory: PathBuf,
     /// Whether to run the setups even if their snapshots look current.
     pub fresh_setup: bool,
 }
 
-/// A matrix of single faults and drills, with its results so far.
+/// Single faults on one or more drills, with their results so far.
 pub struct Sweep {
     request: SweepRequest,
     /// The progress of each drill.
@@ -39,13 +47,20 @@ pub struct Sweep {
 }
 
 impl SweepRequest {
+    /// Divides the cells of a drill into those that the user has asked for, and the others.
+    fn cells_of<'a>(&self, column: &'a Progress) -> DrillCells<'a> {
+        let Progress { drill, saved, .. } = column;
+        let faults = faults_of_shard(&self.faults, self.shard);
+        let all =
+            saved.iter().flat_map(|Saved { search, cells, .. }| cells.iter().map(move |cell| Entry { drill, cell, search }));
+        let (wanted, left_out) =
+            all.partition(|entry| faults.contains(&entry.cell.fault.as_str()) && entry.cell.is_at(self.depth));
+        DrillCells { wanted, left_out }
+    }
+
     /// The cells of a drill that the user has asked for.
     fn entries<'a>(&self, column: &'a Progress) -> Vec<Entry<'a>> {
-        let Progress { drill, saved: Some(Saved { search, cells, .. }), .. } = column else {
-            return Vec::new();
-        };
-        let wanted = cells.iter().filter(|cell| self.faults.is_empty() || self.faults.contains(&cell.fault));
-        wanted.map(|cell| Entry { drill, cell, search }).collect()
+        self.cells_of(column).wanted
     }
 
     /// Plans a drill's cells, unless its earlier results still apply, and does its control run.
@@ -97,12 +112,54 @@ impl Sweep {
         Ok(Sweep { request, columns })
     }
 
-    /// The matrix, column by column.
+    /// The results so far.
+    pub fn scorecard(&self) -> Scorecard {
+        let drills: Vec<DrillCells> = self.columns.iter().map(|column| self.request.cells_of(column)).collect();
+        Scorecard::of(&drills, &self.request.directory)
+    }
+
+    /// The file with the scorecard as a page. The Markdown is beside it, with the extension `md`.
+    pub fn page(&self) -> PathBuf {
+        self.request.directory.join("scorecard.html")
+    }
+
+    /// Whether a fault of the whole sweep can affect this drill. A single shard may have got none of them.
+    pub fn has_applicable_fault(&self, column: &Progress) -> bool {
+        let faults = faults_of_shard(&self.request.faults, Shard::ALL);
+        let DrillCells { wanted, left_out } = self.request.cells_of(column);
+        let mut of_all_shards = wanted.iter().chain(&left_out).filter(|entry| faults.contains(&entry.cell.fault.as_str()));
+        of_all_shards.any(|entry| entry.cell.is_at(self.request.depth) && entry.not_applicable().is_none())
+    }
+
+    fn write_scorecard(&self) -> Result<(), OpError> {
+        let scorecard = self.scorecard();
+        write(&self.page(), &scorecard.html().map_err(OpError::failed)?)?;
+        write(&self.page().with_extension("md"), &scorecard.markdown())
+    }
+
+    /// Shows the row of the drill with this `index` that has just run, and copies its timeline beside the scorecard, which then also
+    /// works when the cluster is gone.
+    fn publish_last_run(&self, runner: &Runner<'_>, index: usize, suffix: &str) -> Result<(), OpError> {
+        let entries = self.request.entries(&self.columns[index]);
+        let Some(&entry) = entries.iter().find(|entry| entry.cell.schedule.suffix == suffix) else { return Ok(()) };
+        if let Some(score) = Score::of(entry) {
+            runner.env.status(&format!("{} · {} · {score}", entry.cell.fault, entry.hits()));
+        }
+        // A run whose report could not be saved has no page, and has said so.
+        if let Some(last) = entry.results().last()
+            && let Ok(page) = std::fs::read_to_string(runner.cluster.session.dir.reports().join(format!("{}.html", last.run)))
+        {
+            write(&self.request.directory.join(timeline_path(&last.run)), &page)?;
+        }
+        self.write_scorecard()
+    }
+
+    /// The cells that the user has asked for, column by column.
     pub fn entries(&self) -> Vec<Entry<'_>> {
         self.columns.iter().flat_map(|column| self.request.entries(column)).collect()
     }
 
-    /// The matrix without the drills whose control run has not passed. Their earlier results stay in `entries`.
+    /// The cells without those of the drills whose control run has not passed. Their earlier results stay in `entries`.
     fn runnable_entries(&self) -> Vec<Entry<'_>> {
         self.columns
             .iter()
@@ -153,6 +210,7 @@ impl Sweep {
             Box::pin(self.request.prepare(runner, column, &start)).await?;
             starts.push(start);
         }
+        self.write_scorecard()?;
         if self.runs_left() == 0 && self.runnable_entries().iter().any(|entry| entry.worst_run().is_some()) {
             let directory = self.request.directory.display();
             runner.env.status(&format!(
@@ -163,7 +221,10 @@ impl Sweep {
             && let Some(index) = self.columns.iter().position(|column| column.drill.name == entry.drill.name)
         {
             let schedule = entry.next_schedule();
-            self.columns[index].run(runner, &starts[index], schedule).await?;
+            let suffix = schedule.suffix.clone();
+            let ran = self.columns[index].run(runner, &starts[index], schedule).await;
+            let published = self.publish_last_run(runner, index, &suffix);
+            ran.and(published)?;
             runner.env.status(&format!("{} to go · {} left", counted(self.runs_left(), "run"), human(budget.left())));
             if budget.is_spent() {
                 break;
