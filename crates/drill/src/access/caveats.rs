@@ -31,6 +31,12 @@ pub async fn find(api: &Api, plan: &Plan, drill: &Drill) -> Vec<Warning> {
     installed.pending.into_iter().map(|pod| pod.warning).chain(others.into_iter().flatten()).collect()
 }
 
+/// The warnings that may explain a failing probe. The others could be false while an operator has not yet created its pods.
+pub(crate) async fn obstacles(api: &Api, plan: &Plan, drill: &Drill) -> Vec<Warning> {
+    let installed = Installed::read(api, plan, drill, "").await;
+    installed.pending.into_iter().map(|pod| pod.warning).chain(policy_warning(plan, &installed.policies)).collect()
+}
+
 /// The warnings that limit what any verdict says, for a report. The report itself says what its target has missed.
 pub async fn limits_of_a_verdict(api: &Api, plan: &Plan, drill: &Drill) -> Vec<String> {
     let installed = Installed::read(api, plan, drill, "").await;

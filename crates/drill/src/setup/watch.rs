@@ -110,7 +110,7 @@ impl<'a> Watch<'a> {
 
     /// A NetworkPolicy may explain a probe that fails although all pods are ready.
     pub(super) async fn show_caveats(&self) {
-        for warning in caveats::find(self.api(), &self.connection.context.plan, self.connection.drill).await {
+        for warning in caveats::obstacles(self.api(), &self.connection.context.plan, self.connection.drill).await {
             self.show_warning("warning", &warning);
         }
     }
