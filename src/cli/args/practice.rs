@@ -199,7 +199,7 @@ pub(crate) struct DrillRun {
     /// Seed for random choices, to repeat an earlier run [default: random]
     #[arg(long, value_parser = number)]
     pub seed: Option<u64>,
-    /// Change an expected result; `drill list` shows the keys
+    /// Change an expected result, such as "rpo=5 s"; an unknown key lists the others
     #[arg(long = "gate", value_name = "KEY=VALUE")]
     pub gates: Vec<String>,
     /// Change the target: leader, follower, minority, majority, all-members, vip-holder, worker, host, node-of=app=db, …

@@ -1,6 +1,7 @@
 //! Calls Helm: to download a chart, and to install it.
 
 use super::chart_files::{Metadata, check_chart};
+use super::inputs::is_offline;
 use super::user_program::user_program;
 use crate::file::references::expand;
 use crate::file::steps::Chart;
@@ -114,7 +115,9 @@ pub(super) fn is_same_version(one: &str, other: &str) -> bool {
 }
 
 fn not_downloaded(chart: &Chart, why: &str) -> OpError {
-    let hint = if chart.reference.starts_with("oci://") {
+    let hint = if is_offline(why) {
+        "its server is out of reach; check the address, and your network or proxy"
+    } else if chart.reference.starts_with("oci://") {
         "check the name and the version; a private registry needs `helm registry login`, and one without TLS --plain-http"
     } else if chart.repo.is_some() || chart.reference.contains("://") {
         "check the address and the version; for a private repository, run `helm repo add`, and name the chart REPOSITORY/NAME"

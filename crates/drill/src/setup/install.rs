@@ -131,7 +131,7 @@ impl Installer<'_> {
         if let Some(reason) = retries.reason_to_stop(line, started, Instant::now()) {
             return Err(error.failure.during(reason));
         }
-        self.watch.show_waiting(line).await;
+        self.watch.show_waiting(&format!("this usually passes by itself, so the step will be repeated: {line}")).await;
         sleep(PAUSE).await;
         Ok(())
     }
