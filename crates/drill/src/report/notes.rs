@@ -226,6 +226,11 @@ fn backup_notes(record: &Record) -> Vec<String> {
     let history = record.application.as_ref().and_then(|application| application.backup.as_ref());
     let Some((history, backup)) = history.zip(record.drill.backup.as_ref()) else { return Vec::new() };
     let mut notes = Vec::new();
+    if history.restored().is_some() {
+        notes.push(
+            "the client paused from the loss until the end of the restore; its time to recover counts from there".to_owned(),
+        );
+    }
     if backup.continuous {
         notes.push(
             "with backup.continuous, the drill cannot tell restored data from data that has survived outside the claims"

@@ -245,7 +245,11 @@ pub fn headline(report: &Report) -> String {
             let caveat = judgement.caveat().map(|caveat| format!(", but {caveat}")).unwrap_or_default();
             let loss =
                 judgement.loss.map(|loss| format!(" with {}, {loss}", counted(loss.writes, "lost write"))).unwrap_or_default();
-            format!("PASS{loss}{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
+            let later_writes =
+                judgement.backup.as_ref().and_then(|backup| backup.later_writes_missing).filter(|count| *count > 0);
+            let restore = later_writes.map(|count| format!(" without {} from after the backup", counted(count, "write")));
+            let restore = restore.unwrap_or_default();
+            format!("PASS{loss}{restore}{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
         }
         (result, _) => result.as_str().to_owned(),
     }
