@@ -63,7 +63,7 @@ pub(crate) fn preset_is_proven_and_repaired(rig: &Rig, fault: &Fault) {
 
 pub(crate) fn a_rollout_replaces_all_pods_unless_its_workload_leaves_that_to_the_user(rig: &Rig) {
     let application = Application::with_claims(rig, "rollout", 1, CAREFUL_SERVER);
-    let drill = "fault.type = 'rollout-restart'\ntarget.pods = 'app=db'\nhold = '0 s'\nrecovery.observe = '4 s'
+    let drill = "fault.type = 'rollout-restart'\ntarget.pods = 'app=db'\nhold = '0 s'
         load.interval_ms = 500\nclient = { command = 'python3 client.py', settle = '4 s' }";
     let uid = || application.kubectl("get pod db-0 -o jsonpath={.metadata.uid}");
     let first = uid();
