@@ -55,7 +55,7 @@ impl Endings {
         of_pod.filter(|event| event.reason.as_deref().is_some_and(|reason| reasons.contains(&reason)))
     }
 
-    /// Why Kubernetes has evicted or preempted the pod by itself. A drain is somebody's request, and does not count.
+    /// Why Kubernetes has evicted or preempted the pod by itself. A drain does not count, because a user requests it.
     fn eviction<'a>(&'a self, pod: &'a Pod) -> Option<&'a str> {
         let status = pod.status.as_ref()?;
         let disruption = status.conditions.iter().flatten().find(|condition| {

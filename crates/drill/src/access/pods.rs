@@ -181,7 +181,7 @@ pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
         .collect()
 }
 
-/// Where a volume keeps its data. Returns `None` for a volume to which nobody can write, such as a ConfigMap.
+/// Where a volume keeps its data. Returns `None` for a read-only volume, such as a ConfigMap.
 fn storage_of(pod: &Pod, volume: &v1::Volume) -> Option<Storage> {
     let name = &volume.name;
     let on_a_disk = if let Some(claim) = &volume.persistent_volume_claim {

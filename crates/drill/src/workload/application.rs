@@ -103,7 +103,7 @@ impl ApplicationLoad {
         self.context.reload_secrets().await;
     }
 
-    /// Waits for the client's open writes, each of which has a timeout, and ends its processes. Fails if it has given up before.
+    /// Waits for the client's open writes, each of which has a timeout, and ends its processes. Fails if the client has already failed.
     pub(crate) async fn pause_client(&self) -> Result<(), Failure> {
         self.signals.pause.cancel();
         self.signals.is_idle.cancelled().await;
