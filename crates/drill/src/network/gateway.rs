@@ -9,14 +9,15 @@ use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::FuturesOrdered;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, Tunnel};
-use ktcw_model::cluster_time::{self, Instant};
+use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 /// kube-proxy's port for health checks. While it is closed, the node's rules for Services are missing or out of date.
@@ -24,9 +25,11 @@ const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After its start, kube-proxy waits 30 s for its Node, which a controller without a kubelet never gets (`pkg/proxy/node.go`).
 const PROXY_START: Duration = Duration::from_secs(45);
-/// kube-proxy opens its port before it reads the Services, and no endpoint reliably tells when it has replaced its old rules.
-/// Under emulation, that takes a little over 2 s.
-const FIRST_SYNC: Duration = Duration::from_secs(6);
+/// kube-proxy opens its ports before it reads the Services, and its health check passes with its old rules. Only its metrics show
+/// when it has replaced them.
+const METRICS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10249);
+/// This series appears when kube-proxy has written its rules for the first time (`pkg/proxy/nftables/proxier.go`).
+const SYNC_METRIC: &str = "kubeproxy_sync_proxy_rules_last_timestamp_seconds{ip_family=\"IPv4\"}";
 /// A fault waits for this lookup, so it must be short.
 const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(3);
 const PROXY_POLL: Duration = Duration::from_millis(500);
@@ -49,8 +52,8 @@ struct State {
     proven: Option<NodeName>,
     /// The nodes whose connections an active fault would disturb.
     avoided: BTreeSet<NodeName>,
-    /// When each node's kube-proxy was last seen with a closed port.
-    proxy_down: BTreeMap<NodeName, Instant>,
+    /// The nodes whose kube-proxy was seen with a closed port, and has not been seen to write its rules since.
+    unsynced: BTreeSet<NodeName>,
     /// It is cancelled and replaced whenever the gateway moves.
     moved: CancellationToken,
 }
@@ -73,7 +76,7 @@ impl Gateway {
             proven: Some(current.clone()),
             current,
             avoided: BTreeSet::new(),
-            proxy_down: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
             moved: CancellationToken::new(),
         };
         let workers = plan.workers().map(|node| node.name.clone()).collect();
@@ -194,16 +197,20 @@ impl Gateway {
         select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok()
     }
 
-    /// Checks that the node's kube-proxy runs, and has had time for its first sync.
+    /// Checks that the node's kube-proxy runs, and has written its rules since it was last seen down.
     async fn heartbeat(&self, node: &NodeName) -> NodeHealth {
         // With the longer inner timeout, a failed tunnel can only be the node's own answer.
         match cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await {
             Ok(Ok(_)) => {
-                let has_synced = lock(&self.state).proxy_down.get(node).is_none_or(|seen| seen.elapsed() >= FIRST_SYNC);
-                if has_synced { NodeHealth::Works } else { NodeHealth::ProxyNotReady }
+                let is_in_doubt = lock(&self.state).unsynced.contains(node);
+                if is_in_doubt && !self.has_synced(node).await {
+                    return NodeHealth::ProxyNotReady;
+                }
+                lock(&self.state).unsynced.remove(node);
+                NodeHealth::Works
             }
             Ok(Err(GuestError::TunnelFailed { .. })) => {
-                lock(&self.state).proxy_down.insert(node.clone(), Instant::now());
+                lock(&self.state).unsynced.insert(node.clone());
                 NodeHealth::ProxyNotReady
             }
             _ => {
@@ -212,6 +219,19 @@ impl Gateway {
                 NodeHealth::Silent
             }
         }
+    }
+
+    /// Whether the node's kube-proxy reports that it has written its rules since its start.
+    async fn has_synced(&self, node: &NodeName) -> bool {
+        let request = async {
+            let mut tunnel = self.guest.tunnel(node, METRICS.into(), HEARTBEAT_TIMEOUT).await.ok()?;
+            tunnel.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.ok()?;
+            let mut response = String::new();
+            tunnel.read_to_string(&mut response).await.ok()?;
+            Some(response)
+        };
+        let response = cluster_time::timeout(HEARTBEAT_TIMEOUT, request).await.ok().flatten();
+        response.is_some_and(|metrics| metrics.contains(SYNC_METRIC))
     }
 
     /// The pods that kube-proxy has chosen for the lasting connections to a Service. Returns `None` if the node has not answered.
@@ -235,7 +255,12 @@ impl Gateway {
 mod tests {
     use super::*;
     use crate::network::samples::{Nodes, plan};
+    use ktcw_model::cluster_time::Instant;
     use ktcw_model::plan::{Accel, samples};
+
+    fn report_sync(nodes: &Nodes) {
+        nodes.serve(&SocketAddr::from(METRICS).to_string(), |_| format!("HTTP/1.0 200 OK\r\n\r\n{SYNC_METRIC} 1.8e+09\n"));
+    }
 
     /// A gateway for one controller and two workers, with its nodes and the name of the controller.
     fn gateway() -> (Arc<Nodes>, Gateway, NodeName) {
@@ -251,6 +276,7 @@ mod tests {
         for rules_are_first in [false, true] {
             let nodes = Arc::new(Nodes::default());
             let gateway = Gateway::new(nodes.clone(), &plan());
+            report_sync(&nodes);
             let mut addresses = [HEARTBEAT.into(), gateway.services[0]];
             addresses.rotate_left(usize::from(rules_are_first));
             let start = async {
@@ -265,7 +291,7 @@ mod tests {
                 gateway.await_proxy(|_| lines += 1).await;
                 began.elapsed().as_secs()
             };
-            assert_eq!(tokio::join!(start, wait).1, if rules_are_first { 35 } else { 30 });
+            assert_eq!(tokio::join!(start, wait).1, 30);
             assert!(lines == 1 && gateway.is_settled().await);
         }
     }
@@ -316,8 +342,10 @@ mod tests {
         gateway.fail_over().await;
         assert!(gateway.node() == NodeName::worker(0) && gateway.is_settled().await);
         lock(&nodes.closed).clear();
+        nodes.serve(&SocketAddr::from(METRICS).to_string(), |_| "HTTP/1.0 200 OK\r\n\r\ngo_goroutines 40\n".to_owned());
+        cluster_time::sleep(PROXY_START).await;
         assert!(gateway.is_settled().await, "the controller still has its old rules");
-        cluster_time::sleep(FIRST_SYNC).await;
+        report_sync(&nodes);
         assert!(!gateway.is_settled().await);
         gateway.fail_over().await;
         assert_eq!(gateway.node(), controller);

@@ -139,6 +139,10 @@ impl Component {
             (KubeProxy, "healthz-bind-address") => {
                 (OneOf(&["127.0.0.1:10256", "0.0.0.0:10256", "127.0.0.1", "0.0.0.0"]), UNHEALTHY)
             }
+            (KubeProxy, "metrics-bind-address") => (
+                OneOf(&["127.0.0.1:10249", "0.0.0.0:10249", "127.0.0.1", "0.0.0.0"]),
+                "drills could not tell when it has written its rules",
+            ),
             (Etcd, "enable-grpc-gateway") => (OneOf(&["true"]), UNHEALTHY),
             (Apiserver, "anonymous-auth") => {
                 (OneOf(&["true"]), "the virtual IP follows a health check without credentials, which would fail")

@@ -358,6 +358,7 @@ mod tests {
             ("scheduler", "bind-address"),
             ("apiserver", "authorization-mode"),
             ("kube-proxy", "healthz-bind-address"),
+            ("kube-proxy", "metrics-bind-address"),
         ] {
             messages.push(problems(&format!("[{table}.args]\n{arg} = \"x\"")));
         }
