@@ -188,6 +188,10 @@ impl Installer<'_> {
                     return Err(mistake.clone());
                 }
             }
+            // A single pod has no peers to find, and only an operator would add any.
+            if missing.is_none() && wait.has_one_replica() && !self.may_have_operators().await {
+                return Ok(());
+            }
             match wait.next(missing, Instant::now()) {
                 Next::Done => return Ok(()),
                 Next::GiveUp(failure) => return Err(failure),

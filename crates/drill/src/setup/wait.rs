@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a state must last before a setup believes it, whether it is good or bad. An operator often creates one replica only
-/// when the one before is ready.
+/// when the one before is ready, and replicas often report that they are ready before they have found each other.
 pub(super) const QUIET: Duration = Duration::from_secs(10);
 
 /// What a setup remembers while it waits for its application.
@@ -81,6 +81,11 @@ impl SetupWait {
         let mistake = missing.filter(|failure| failure.blame == Blame::User);
         self.mistaken_since = mistake.map(|_| self.mistaken_since.unwrap_or(now));
         mistake.filter(|_| self.mistaken_since.is_some_and(|since| has_lasted(since, now)))
+    }
+
+    /// Whether the application has had only one replica so far.
+    pub(super) fn has_one_replica(&self) -> bool {
+        self.most_ready == 1
     }
 
     /// Ends a round. `missing` is `None` if all pods are ready and all probes pass.
