@@ -79,9 +79,10 @@ pub async fn run(
 
     // A preparation that could not be undone counts as a fault that is still active.
     let mut repaired = repaired.and(cleaned);
-    if repaired.is_ok() && !record.is_control {
+    if repaired.is_ok() && !record.is_control && options.may_have_leftovers {
         // A node that hangs for another reason must not be blamed on the application.
-        // So this undoes what any drill has left behind, on all nodes.
+        // So this undoes what any drill has left behind, on all nodes. After a restore, only this run can have left anything,
+        // and its repair has checked its own targets.
         repaired = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &[], &mut Vec::new()).await;
     }
     if let Err(error) = repaired {
