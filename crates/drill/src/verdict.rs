@@ -1,7 +1,7 @@
 //! The one rule that turns the checks of any run into its verdict. The first line that applies decides:
 //!
 //! 1. A guarantee is violated: FAIL. Missing evidence cannot undo a proof.
-//! 2. The run ended early, or a premise does not hold: INVALID.
+//! 2. The run ended early, the control run after it did not pass, or a premise does not hold: INVALID.
 //! 3. Something did not come back, or exceeded a limit: FAIL. In a control run that is INVALID, because no fault caused it.
 //! 4. A step could not be done, a check has no data, or the host or our connection can explain its failure: INVALID.
 //! 5. PASS.
@@ -245,6 +245,9 @@ fn decide(record: &Record, checks: &mut [Check]) -> (DrillOutcome, Vec<Reason>) 
     let mut unfounded = Vec::new();
     if let Some(why) = &record.aborted {
         unfounded.push(Reason { blame: Some(why.blame), text: format!("the run ended early: {why}") });
+    }
+    if let Some(why) = record.application.as_ref().and_then(|history| history.failed_control.as_ref()) {
+        unfounded.push(Reason { blame: Some(why.blame), text: format!("the control run did not pass: {why}") });
     }
     unfounded.extend(mark_deciding(record, checks, |check| check.weight == Weight::Premise));
     if !unfounded.is_empty() {

@@ -8,20 +8,16 @@ use serde_json::json;
 const ROUNDS: u16 = 20;
 const RUNS: u16 = 3;
 
-/// Each time counts from the end of its control run, so it has the restores between runs, and the final observations. Redis must pass every cut.
+/// Each time includes the restores and the final observations, but not the setup. Redis must pass every cut.
 pub(crate) fn rounds_of_crashes_give_six_times_as_many_cuts_as_power_off(rig: &Rig) {
     let place = tempfile::tempdir().expect("a directory");
     let power_off = example("redis/always");
     let crash = copy_with_crashes("redis/always", place.path(), ROUNDS);
     let seconds_for_each = |file: &str, runs: u16, cuts: u16| {
+        rig.run(&["drill", "try", file, "--yes"]).exits(0);
         let run = rig.run(&["drill", "run", file, "--yes", "--repeat", &runs.to_string()]);
         step(&run.out);
-        let mut reports: Vec<_> = std::fs::read_dir(rig.dir().join("reports")).expect("reports").flatten().collect();
-        reports.retain(|report| report.file_name().to_string_lossy().ends_with("-control.json"));
-        let control_end =
-            reports.iter().filter_map(|report| report.metadata().ok()?.modified().ok()).max().expect("a control run");
-        let since_control = control_end.elapsed().expect("in the past").min(run.exits(0).took);
-        since_control.as_secs_f64() / f64::from(cuts)
+        run.exits(0).took.as_secs_f64() / f64::from(cuts)
     };
     let crash_s = seconds_for_each(&crash, 1, ROUNDS);
     let power_off_s = seconds_for_each(&power_off, RUNS, RUNS);

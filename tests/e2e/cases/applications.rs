@@ -1,4 +1,4 @@
-//! Drills for applications: the table of the examples, and the reuse of a setup and its control run.
+//! Drills for applications: the table of the examples, and the reuse of a setup, and the control run.
 
 use crate::support::application::Application;
 use crate::support::examples::{copy_example, example, has_lost_writes, run_expecting};
@@ -102,31 +102,31 @@ pub(crate) fn postgresql_is_restored_only_from_a_dump_with_its_rows(rig: &Rig) {
     assert_eq!(without_rows.judgement.deciding_ids(), ["lost"]);
 }
 
-pub(crate) fn a_reused_control_run_is_repeated_before_a_failure(rig: &Rig) {
+pub(crate) fn a_control_run_follows_only_a_run_that_leaves_a_doubt(rig: &Rig) {
     const DRILL: &str = "name = 'web'\nsetup.manifests = ['web.yaml']\nrecovery.observe = '4 s'
         probe = [{ command = 'test ! -e broken', recover = '2 s' }]
-        then = [{ at = '0 s', command = 'test ! -e defect || touch broken' }]
+        then = [{ at = '0 s', command = 'kubectl create configmap left; test ! -e defect || touch broken' }]
         check.command = 'rm -f broken; test ! -e lasting'";
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
     let write = |name: &str, text: &str| std::fs::write(directory.join(name), text).expect("written");
     let file = directory.join("web.toml").display().to_string();
-    // Whether it has reused a control run, and whether it has done one.
-    let run = |flags: &[&str], code| {
-        let ran = rig.run(&[&["drill", "run", &file, "--yes"], flags].concat()).exits(code);
-        ["reusing the control run", "control run: "].map(|text| ran.err.contains(text))
-    };
+    let has_control_run = |code| rig.run(&["drill", "run", &file, "--yes"]).exits(code).err.contains("control run: ");
     write("web.yaml", WEB);
     write("web.toml", DRILL);
-    assert_eq!(run(&[], 0), [false, true]);
-    assert_eq!(run(&[], 0), [true, false]);
-    assert_eq!(run(&["--fresh-setup"], 0), [false, true]);
+    assert!(!has_control_run(0));
+
+    step("the command breaks it, and the cluster stays as that run has left it");
     write("defect", "");
-    assert_eq!(run(&[], 3), [true, true]);
+    assert!(has_control_run(3));
+    rig.kubectl("get configmap left");
+    assert!(rig.snapshots().iter().all(|snapshot| snapshot["name"] != "failed-run"));
+    rig.run(&["drill", "report"]).mentions("FAIL");
+
     step("it now fails without the command too");
     write("lasting", "");
-    assert_eq!(run(&[], 4), [true, true]);
-    assert_eq!(run(&[], 4), [false, true]);
+    assert!(has_control_run(4));
+    rig.run(&["drill", "report"]).mentions("the control run did not pass: without any fault");
 }
 
 /// Passes if the image `hello:2` runs.

@@ -29,7 +29,5 @@ pub(crate) fn redis_passes_with_an_rpo_only_if_it_keeps_a_log(rig: &Rig) {
 
     std::fs::write(&manifest, with_log.replace(r#"--appendonly, "yes""#, r#"--save, "", --appendonly, "no""#)).expect("written");
     assert!(loss(&run_expecting(Fail, rig, &file, &[])).reach() > Duration::from_secs(5));
-    // This run reuses the control run, so it has no earlier data, and only its length can reveal the loss.
-    assert_eq!(loss(&run_expecting(Fail, rig, &file, &[])).earlier_writes, 0);
     assert!(loss(&run_expecting(Fail, rig, &file, &["--gate", "rpo=60 s"])).reach() > Duration::from_secs(60));
 }

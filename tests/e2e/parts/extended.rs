@@ -51,7 +51,13 @@ pub(super) fn parts() -> Vec<Part> {
     let baseline = &[REDIS, r#"setup/baseline.sh "${KTCW_BASELINE:?run: make compare COMMIT=…}""#];
     let benchmarks = [
         ("bench", benchmarks()),
-        ("compare", vec![alone(25.0, bench::baseline::up_and_the_first_verdict_beside_another_commit).needs(baseline)]),
+        (
+            "compare",
+            vec![
+                alone(40.0, bench::baseline::up_and_the_first_verdict_beside_another_commit).needs(baseline),
+                alone(100.0, bench::baseline::the_overhead_of_a_sweep_beside_another_commit).needs(baseline),
+            ],
+        ),
         ("soak", vec![alone(120.0, bench::soak::an_hour_of_everything_loses_and_leaks_nothing)]),
     ];
     let extended = extended.map(|(name, tests)| Part { name, tier: Tier::Extended, tests });
@@ -188,7 +194,7 @@ fn setups() -> Vec<Test> {
         on(TRIO, 15.0, setups::a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_by_name),
         on(TRIO, 3.0, setups::commands_run_as_the_user_for_whom_we_became_root),
         on(TRIO, 30.0, applications::a_web_service_is_set_up_once_and_judged_without_code),
-        on(PAIR, 12.0, applications::a_reused_control_run_is_repeated_before_a_failure),
+        on(PAIR, 12.0, applications::a_control_run_follows_only_a_run_that_leaves_a_doubt),
         on(PAIR, 12.0, applications::an_image_that_the_base_snapshot_lacks_is_reloaded_only_once),
         on(PAIR, 20.0, applications::a_sweep_is_continued_and_writes_a_file_for_its_failure).needs(&[REDIS]),
         on(PAIR, 12.0, applications::a_tag_that_is_pushed_again_repeats_the_setup).spoils_snapshot(),

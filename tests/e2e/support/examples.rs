@@ -62,7 +62,7 @@ impl Generated {
     }
 }
 
-/// The report of a run that must have this verdict, after a control run that has passed.
+/// The report of a run that must have this verdict. It is never that of a control run.
 #[track_caller]
 pub(crate) fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());

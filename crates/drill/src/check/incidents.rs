@@ -103,6 +103,22 @@ pub(crate) fn has_lost_a_whole_pause(record: &Record, writes: &Writes, lost: &BT
     })
 }
 
+/// Whether each series of `lost` values begins after a kept write, reaches into a fault or its recovery, and ends before the run
+/// does. An application that drops writes by itself, or lets old ones expire, leaves another pattern.
+pub(crate) fn is_only_around_faults(record: &Record, writes: &Writes, lost: &BTreeSet<u64>) -> bool {
+    let writes = acknowledged(writes, lost);
+    let faults = FaultTimes::of_all(record, &writes);
+    if writes.first().into_iter().chain(writes.last()).any(|write| write.is_lost) {
+        return false;
+    }
+    let series: Vec<&[Write]> = writes.chunk_by(|a, b| a.is_lost == b.is_lost).collect();
+    series.windows(2).filter(|pair| pair[0][0].is_lost).all(|pair| {
+        let newest_lost = &pair[0][pair[0].len() - 1];
+        let next_kept = &pair[1][0];
+        faults.iter().any(|fault| fault.injection.from < next_kept.answered && newest_lost.sent < fault.recovered)
+    })
+}
+
 /// The steps that are faults, and have happened.
 fn faults(record: &Record) -> impl Iterator<Item = &StepRecord> {
     record.steps.iter().filter(|step| step.fault.is_some() && step.has_begun() && step.not_applicable().is_none())

@@ -7,7 +7,7 @@ use ktcw_fault::model::target::{FaultTarget, TargetPod};
 use std::path::{Path, PathBuf};
 
 impl Drill {
-    /// Whether a run watches the user's application, and therefore needs a control run.
+    /// Whether a run watches the user's application, and may therefore need a control run.
     pub fn watches_application(&self) -> bool {
         !self.probes.is_empty() || self.client.is_some()
     }

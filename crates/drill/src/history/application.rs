@@ -3,6 +3,7 @@
 use crate::history::attempts::{Attempt, Tally};
 use crate::history::backup::BackupHistory;
 use crate::history::contacts::Contacts;
+use crate::history::failure::Failure;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
 use crate::history::pods::{Frame, PodState};
@@ -20,10 +21,14 @@ use std::fmt;
 pub struct ApplicationHistory {
     /// The attempts of each probe of the drill, and then the writes of each client.
     pub(crate) attempts: Vec<Vec<Attempt>>,
-    /// The same series in the control run. Empty in the control run itself.
+    /// The same series in the control run. Empty in the control run itself, and in a run that has needed none.
     pub(crate) control: Vec<Tally>,
-    /// The control run was done again after this run, so the cluster no longer shows what happened.
-    pub(crate) control_was_repeated: bool,
+    /// Why the control run that followed this run has not passed. `None`: it has passed, or none has followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_control: Option<Failure>,
+    /// A control run has followed this run, so the cluster no longer shows what happened.
+    #[serde(default)]
+    pub(crate) state_was_replaced: bool,
     /// What the client has written and read. Empty if the drill has no client.
     pub writes: Writes,
     /// Whom the client had reached by the end of the run.

@@ -1,14 +1,11 @@
 //! The report as it is saved: the record of a run and its verdict.
 
-use crate::check::id::CheckId;
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
-use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::ops::Outcome;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement, judge};
-use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -107,27 +104,5 @@ impl Report {
     /// The values whose writes were acknowledged in this run, in ascending order.
     pub fn new_values(&self) -> Vec<u64> {
         self.record.application.iter().flat_map(|history| history.writes.added(Outcome::Ok)).collect()
-    }
-
-    /// Whether it has not passed for a reason that another control run could excuse. Wrong data is a FAIL even without a fault.
-    pub fn rests_on_control(&self) -> bool {
-        let checks = &self.judgement.checks;
-        let has_wrong_data = checks.iter().any(|check| check.violates_guarantee() && !check.waived);
-        let was_noisier = checks.iter().any(|check| check.id == CheckId::Baseline && check.verdict != Verdict::Pass);
-        (self.judgement.result == DrillOutcome::Fail || was_noisier) && !has_wrong_data
-    }
-
-    /// Judges the run again, with the tallies of a later control run.
-    pub fn with_repeated_control(mut self, tallies: Vec<Tally>) -> Report {
-        if let Some(history) = &mut self.record.application {
-            history.control = tallies;
-            history.control_was_repeated = true;
-        }
-        Report::new(self.record)
-    }
-
-    /// Judges the run again, because the control run that it needed has not passed.
-    pub fn without_control(self, why: Failure) -> Report {
-        Report::new(Record { aborted: Some(why.during("the repeated control run did not pass")), ..self.record })
     }
 }

@@ -36,8 +36,11 @@ fn larger_factor(Report { record, judgement, .. }: &Report) -> Option<String> {
 fn application_failed(record: &Record, history: &ApplicationHistory) -> String {
     if record.is_control {
         "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned()
-    } else if history.control_was_repeated {
-        "the control run has replaced the state of this run. To inspect a failure, repeat it with --fresh-setup".to_owned()
+    } else if history.state_was_replaced {
+        format!(
+            "the control run has replaced the state of this run. To inspect the failure, repeat it with --seed {}",
+            record.seed
+        )
     } else if record.drill.setup.is_some() {
         format!(
             "the cluster stays as the run left it: ktcw-vm -c {} kubectl get pods --all-namespaces",

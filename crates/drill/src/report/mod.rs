@@ -3,6 +3,7 @@
 mod causes;
 mod compare;
 mod data;
+mod doubts;
 mod figures;
 mod hint;
 mod html;

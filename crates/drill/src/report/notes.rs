@@ -29,6 +29,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         secret_note(record),
         eviction_note(record),
         write_pod_note(record),
+        failed_control_note(report),
         administrator_note(report),
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
@@ -46,6 +47,12 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
     let mut seen = BTreeSet::new();
     notes.retain(|note| seen.insert(note.clone()));
     notes
+}
+
+/// Wrong data is a FAIL even if the control run has not passed. But the fault may then not be its cause.
+fn failed_control_note(Report { record, judgement, .. }: &Report) -> Option<String> {
+    let why = record.application.as_ref()?.failed_control.as_ref().filter(|_| judgement.result == DrillOutcome::Fail)?;
+    Some(format!("the fault may not be the cause, because the control run did not pass: {why}"))
 }
 
 /// The lost writes of this run, without the values that existed before it.

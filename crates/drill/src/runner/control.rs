@@ -1,84 +1,94 @@
-//! Does the control run of a drill, or reuses an earlier one.
+//! Does control runs, which show how an application behaves without a fault.
 //!
-//! Reuse must not cause a wrong verdict. Only a control run without a failed attempt is kept for other commands, so it excuses nothing.
-//! And a FAIL that a control run could excuse is reported only after a new one.
+//! Most verdicts do not depend on one. So if the runs start from a snapshot, a control run follows only when a run has left a doubt.
+//! `report/doubts.rs` has those rules.
 
+use super::snapshots::snapshot_name;
 use super::{Purpose, Runner};
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::report::Report;
 use crate::runs::explain;
 use crate::search::result::{Control, RunResult};
-use crate::setup::inputs::{digest, variables_of};
 use crate::verdict::DrillOutcome;
-use ktcw_engine::cluster::tools;
-use ktcw_engine::error::OpError;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::model::target::NoTarget;
-use std::path::Path;
 
-/// A control run that has passed, with all that is needed to repeat it.
-pub struct ControlRun {
-    request: ControlRequest,
-    /// What the runs with faults are compared with.
-    pub seen: Control,
-    /// Whether an earlier command has done it.
-    pub is_reused: bool,
-    /// The result of its repetition, if that has not passed. No further run may follow then.
-    pub failed_repetition: Option<RunResult>,
+/// The snapshot that keeps what a failed run has left, while its control run uses the cluster.
+const FAILED_RUN: &str = "failed-run";
+
+/// What a command knows about its application without a fault. The default is that no control run has happened.
+#[derive(Default)]
+pub struct ControlState {
+    /// The latest control run that has passed.
+    pub seen: Option<Control>,
+    /// Whether an earlier command has done that run. The host may have been quieter then.
+    is_reused: bool,
+    /// Whether the user wants to inspect the cluster if the next run fails. A control run must then not discard that state.
+    pub keeps_failed_state: bool,
+    /// A control run that has followed a run with faults, and has not passed. No further run may follow then.
+    pub failure: Option<RunResult>,
+}
+
+impl ControlState {
+    /// The state after a control run of this command.
+    pub fn after(seen: Control) -> ControlState {
+        ControlState { seen: Some(seen), ..ControlState::default() }
+    }
+
+    /// The state after a control run of an earlier command.
+    pub(crate) fn reusing(seen: Control) -> ControlState {
+        ControlState { is_reused: true, ..ControlState::after(seen) }
+    }
+
+    /// Whether the verdict of this run stands without a further control run.
+    pub(crate) fn is_enough_for(&self, report: &Report) -> bool {
+        let is_long_enough = self.seen.as_ref().is_some_and(|seen| seen.covers(&report.record.drill));
+        if !is_long_enough {
+            return !report.needs_control();
+        }
+        !(self.is_reused && report.may_be_excused())
+    }
 }
 
 /// Which control run to do.
-#[derive(Clone)]
-pub struct ControlRequest {
+pub struct ControlRequest<'a> {
     /// The drill, whose faults the run leaves out.
-    pub drill: Drill,
+    pub drill: &'a Drill,
     /// The snapshot to start from. Without one, the run starts from the current state.
-    pub start: Option<Name>,
+    pub start: Option<&'a Name>,
     /// The seed that chooses the targets.
     pub seed: u64,
-    /// Whether the run serves all faults of a sweep or a search.
+    /// Whether the run must happen even if the drill's fault would have no effect, because it also serves other faults.
     pub is_shared: bool,
 }
 
 /// How a control run has ended.
 pub enum ControlOutcome {
     /// Runs with faults may follow.
-    Passed(Box<ControlRun>),
+    Passed(Control),
     /// The application does not work even without a fault.
     NotPassed(Box<Report>),
     /// The cluster lacks the targets, so nothing was done.
     NoTarget(NoTarget),
 }
 
-/// Why a control run is done.
-#[derive(PartialEq, Eq)]
-enum Occasion {
-    /// No earlier one can be reused.
-    First,
-    /// A run with faults has not passed against a reused one.
-    Repetition,
-}
-
-/// Reads the result that an earlier command has saved, unless the file is missing or has `null`.
-fn read_saved(path: &Path) -> Option<Control> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-}
-
 impl Runner<'_> {
-    /// Does a control run, unless an earlier command has saved a flawless one for the same drill and application.
-    pub async fn control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
-        let path = self.control_file(&request).await?.map(|file| self.cluster.session.dir.reports().join(file));
-        match path.as_deref().and_then(read_saved) {
-            Some(seen) => Ok(ControlOutcome::Passed(Box::new(self.reuse(request, seen)))),
-            None => self.run_control(request, Occasion::First).await,
+    /// Does a control run before any run with faults, and publishes its report.
+    pub async fn control(&mut self, request: ControlRequest<'_>) -> Result<ControlOutcome, OpError> {
+        let ControlRequest { drill, start, seed, is_shared } = request;
+        let report = match self.run(drill, start, seed, Purpose::Control { is_shared }).await? {
+            Ok(report) => report,
+            Err(why) => return Ok(ControlOutcome::NoTarget(why)),
+        };
+        self.publish(&report);
+        let Some(seen) = Control::of(&report) else { return Ok(ControlOutcome::NotPassed(Box::new(report))) };
+        if !drill.may_reset_data() {
+            self.control_writes = report.new_values();
         }
-    }
-
-    /// Accepts the result of an earlier control run, and tells the user so.
-    pub(crate) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
-        self.env.status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
-        ControlRun { request, seen, is_reused: true, failed_repetition: None }
+        Ok(ControlOutcome::Passed(seen))
     }
 
     /// Explains a missing target, for callers to which that is an error like any other.
@@ -86,75 +96,109 @@ impl Runner<'_> {
         explain(&self.cluster.session.plan, why.into())
     }
 
-    /// Does a run with faults, and publishes its report. If the run has not passed, and a new control run might excuse that, it
-    /// repeats a reused control run before publishing, and updates `control`. The run is INVALID if the repetition does not pass.
+    /// Does a run with faults, and publishes its report. If the verdict needs more than `control` knows, a control run from
+    /// `start` follows first, and updates `control`. If that does not pass, the run is INVALID unless its data is wrong.
     ///
     /// The inner error means that the cluster lacks the drill's targets, so nothing was done.
     pub async fn run_against(
         &mut self,
-        control: &mut ControlRun,
+        control: &mut ControlState,
         drill: &Drill,
         start: Option<&Name>,
         seed: u64,
     ) -> Result<Result<Report, NoTarget>, OpError> {
-        let mut report = match self.run(drill, start, seed, Purpose::Fault(&control.seen)).await? {
+        let report = match self.run(drill, start, seed, Purpose::Fault(control.seen.as_ref())).await? {
             Ok(report) => report,
             Err(why) => return Ok(Err(why)),
         };
-        if control.is_reused && report.rests_on_control() {
-            self.env.status("the run has not passed; repeating the control run, to see whether the fault is the cause");
-            match self.run_control(control.request.clone(), Occasion::Repetition).await {
-                Ok(ControlOutcome::Passed(new)) => {
-                    report = report.with_repeated_control(new.seen.tallies.clone());
-                    *control = *new;
-                }
-                Ok(ControlOutcome::NotPassed(failed)) => {
-                    control.failed_repetition = Some(RunResult::of(&failed));
-                    report = report.without_control(Failure::application(failed.judgement.reasons.join("; ")));
-                }
-                Ok(ControlOutcome::NoTarget(why)) => report = report.without_control(Failure::application(why)),
-                Err(error) => {
-                    // The evidence of a rare failure must not get lost.
-                    self.publish(&report.without_control(Failure::ours(&error.message)));
-                    return Err(error);
-                }
+        match start.filter(|_| !control.is_enough_for(&report)) {
+            Some(start) => Box::pin(self.publish_after_control(report, control, drill, start)).await.map(Ok),
+            None => {
+                self.publish(&report);
+                Ok(Ok(report))
             }
         }
-        self.publish(&report);
-        Ok(Ok(report))
     }
 
-    /// Does a control run, publishes its report, and saves its result for later commands if no attempt has failed.
-    async fn run_control(&mut self, request: ControlRequest, occasion: Occasion) -> Result<ControlOutcome, OpError> {
-        let file = self.control_file(&request).await?;
-        let ControlRequest { drill, start, seed, is_shared } = &request;
-        let report = match self.run(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
-            Ok(report) => report,
-            Err(why) => return Ok(ControlOutcome::NoTarget(why)),
+    /// Does the control run that `report` needs, judges the report again, and publishes it. An error does not prevent that,
+    /// because the evidence of a rare failure must not get lost.
+    async fn publish_after_control(
+        &mut self,
+        report: Report,
+        control: &mut ControlState,
+        drill: &Drill,
+        start: &Name,
+    ) -> Result<Report, OpError> {
+        self.env.status("a control run follows, to see whether the same happens without a fault");
+        let must_keep_state = control.keeps_failed_state && report.judgement.result == DrillOutcome::Fail;
+        let mut kept_state = None;
+        let work = async {
+            if must_keep_state {
+                kept_state = self.save_failed_state().await?;
+            }
+            self.control_afterwards(control, drill, start, report.record.seed).await
         };
-        // An INVALID repetition is left out, because the report of the run with the fault gives the same reasons.
-        if occasion == Occasion::First || report.judgement.result != DrillOutcome::Invalid {
+        let ended = work.await;
+
+        let mut report = match &ended {
+            Ok(Ok(seen)) => report.with_control(seen.tallies.clone()),
+            Ok(Err(why)) => report.with_failed_control(why.clone()),
+            Err(error) => report.with_failed_control(Failure::ours(&error.message)),
+        };
+        let returns_to_failure = kept_state.is_some() && ended.is_ok() && report.judgement.result == DrillOutcome::Fail;
+        if let Some(history) = &mut report.record.application {
+            history.state_was_replaced = !returns_to_failure;
+        }
+        self.publish(&report);
+
+        if let Err(error) = ended {
+            return Err(error);
+        }
+        if let Some(kept_state) = &kept_state {
+            if returns_to_failure {
+                self.restore(kept_state).await?;
+            }
+            self.delete(kept_state).await?;
+        }
+        Ok(report)
+    }
+
+    /// Does a control run after a run with faults, and updates `control`. The inner error says why it has not passed.
+    async fn control_afterwards(
+        &mut self,
+        control: &mut ControlState,
+        drill: &Drill,
+        start: &Name,
+        seed: u64,
+    ) -> Result<Result<Control, Failure>, OpError> {
+        let report = match self.run(drill, Some(start), seed, Purpose::Control { is_shared: true }).await? {
+            Ok(report) => report,
+            Err(why) => return Ok(Err(Failure::application(why))),
+        };
+        // An INVALID control run is left out, because the report of the run with the fault gives the same reasons.
+        if report.judgement.result != DrillOutcome::Invalid {
             self.publish(&report);
         }
-        let seen = Control::of(&report);
-        if let Some(file) = file {
-            // `null` replaces an earlier result.
-            let reusable = serde_json::to_vec(&seen.as_ref().filter(|seen| seen.is_flawless())).map_err(OpError::failed)?;
-            self.cluster.session.dir.save_report(&file, &reusable)?;
-        }
-        let Some(seen) = seen else { return Ok(ControlOutcome::NotPassed(Box::new(report))) };
-        if !drill.may_reset_data() {
-            self.control_writes = report.new_values();
-        }
-        Ok(ControlOutcome::Passed(Box::new(ControlRun { request, seen, is_reused: false, failed_repetition: None })))
+        let Some(seen) = Control::of(&report) else {
+            control.failure = Some(RunResult::of(&report));
+            return Ok(Err(report.as_failure()));
+        };
+        control.seen = Some(seen.clone());
+        control.is_reused = false;
+        Ok(Ok(seen))
     }
 
-    /// The name of the file, among the reports, that keeps the result of this control run. It is a digest of all that affects the
-    /// run; the snapshot implies the time dilation. A drill without a setup has no such file, because its application may have
-    /// changed.
-    async fn control_file(&mut self, ControlRequest { drill, start, .. }: &ControlRequest) -> Result<Option<String>, OpError> {
-        let Some(start) = start.as_ref().filter(|_| drill.setup.is_some()) else { return Ok(None) };
-        let files = self.digest_of(&Drill { seed: None, rounds: 1, ..drill.clone() }, start).await?;
-        Ok(Some(format!("{}.control", digest(&(files, variables_of(drill, tools::var), env!("CARGO_PKG_VERSION")))?)))
+    /// Saves the cluster as a failed run has left it. Returns `None` if that is impossible, which must not prevent the verdict.
+    async fn save_failed_state(&mut self) -> Result<Option<Name>, OpError> {
+        let name = snapshot_name(FAILED_RUN)?;
+        self.delete(&name).await?;
+        match self.save(&name, "the state after a failed run, until its control run has ended", Checks::Skip).await {
+            Ok(()) => Ok(Some(name)),
+            Err(error) if error.kind == Kind::Interrupted => Err(error),
+            Err(error) => {
+                self.env.status(&format!("warning: the control run will discard the state of this run: {}", error.message));
+                Ok(None)
+            }
+        }
     }
 }

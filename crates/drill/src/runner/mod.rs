@@ -1,6 +1,6 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 //!
-//! For each drill, a command calls [`Runner::set_up`] (`setup_snapshot`), then [`Runner::control`] (`control`), and then runs the faults.
+//! For each drill, a command calls [`Runner::set_up`] (`setup_snapshot`), and then [`Runner::run_against`] (`control`) for each run.
 
 pub mod control;
 mod setup_snapshot;
@@ -61,11 +61,11 @@ pub struct Runner<'a> {
 pub enum Purpose<'a> {
     /// The run has no fault, and shows how the application behaves by itself.
     Control {
-        /// Whether it serves all faults of a sweep or a search.
+        /// Whether it must happen even if the drill's fault would have no effect.
         is_shared: bool,
     },
-    /// The run has faults, and is compared with what the control run has seen. That is empty for a drill that needs no control run.
-    Fault(&'a Control),
+    /// The run has faults, and is compared with the control run, if there has been one.
+    Fault(Option<&'a Control>),
 }
 
 impl<'a> Runner<'a> {
@@ -149,15 +149,16 @@ impl<'a> Runner<'a> {
             options.application = Some(Arc::new(access));
         }
         options.warnings.extend(way_back);
-        // Each snapshot was checked before it was saved, and only a control run follows it without a restore.
-        options.may_have_leftovers = start.is_none() && drill.setup.is_none();
+        // Each snapshot was checked before it was saved.
+        options.may_have_leftovers = start.is_none();
         match purpose {
             Purpose::Control { is_shared } => {
                 options.run.push_str("-control");
                 options.is_control = true;
                 options.is_shared = is_shared;
             }
-            Purpose::Fault(control) => {
+            Purpose::Fault(None) => {}
+            Purpose::Fault(Some(control)) => {
                 options.control = control.tallies.clone();
                 options.healthy = control.healthy.clone();
                 options.earlier_writes = earlier_writes;

@@ -15,14 +15,11 @@ pub mod summary;
 use crate::file::drill::{Drill, Expect, MAX_NAME_LEN};
 use crate::search::draw::{Schedule, Space};
 use crate::search::result::{Control, InvalidStreak, RunResult, Stuck};
-use ktcw_fault::model::time_bounds::Timing;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// How many schedules in a row may be unusable before a search gives up.
 const MAX_DRAWS: u64 = 5000;
-/// The control run is as long as the longest of at most this many schedules.
-const SAMPLE: usize = 50;
 /// The name of a drill that repeats a failure ends with at most this many characters of the failed check.
 const CHECK_ID_IN_NAME: usize = 10;
 
@@ -82,7 +79,7 @@ pub struct Search {
     /// A sentence that says why it leaves out a fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
-    /// The control run, once it has passed.
+    /// The latest control run that has passed.
     pub control: Option<Control>,
     /// The runs so far, oldest first. A search continues after the schedule of the last one.
     pub runs: Vec<Run>,
@@ -101,28 +98,6 @@ impl Search {
         let Shard { number, count } = self.shard;
         let first = if after == 0 { number.into() } else { after + u64::from(count) };
         (0..MAX_DRAWS).filter_map(move |nth| space.draw(self.seed, first + nth * u64::from(count)))
-    }
-
-    /// Returns the schedules that decide the length of the control run. `limit` is the number of runs after which the search
-    /// stops, if that is known.
-    pub fn sample(&self, space: &Space, limit: Option<usize>) -> Vec<Schedule> {
-        if limit.is_some_and(|limit| self.runs.len() >= limit) {
-            return Vec::new();
-        }
-        let all: Vec<Schedule> = self.schedules(space, 0).take(SAMPLE).collect();
-        let wanted = &all[..limit.unwrap_or(SAMPLE).min(all.len())];
-        match (&self.control, self.control_drill(&space.drill, wanted)) {
-            // A limit that has been raised once may be raised again, which should not cost a control run each time.
-            (Some(control), Some(drill)) if !control.covers(&drill) => all,
-            _ => wanted.to_vec(),
-        }
-    }
-
-    /// Returns the drill for the control run, which is as long as the longest of these schedules, or `None` if there are none.
-    pub fn control_drill(&self, file: &Drill, schedules: &[Schedule]) -> Option<Drill> {
-        let drills = schedules.iter().filter_map(|schedule| self.drill(file, schedule));
-        let longest = drills.max_by_key(|drill| drill.length(&Timing::native()))?;
-        Some(Drill { name: file.name.clone(), ..longest })
     }
 
     /// This shard's first usable schedule after the last recorded one.

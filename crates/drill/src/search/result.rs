@@ -102,11 +102,6 @@ impl Control {
     pub fn covers(&self, drill: &Drill) -> bool {
         self.length >= drill.length(&Timing::native())
     }
-
-    /// Whether no attempt has failed, so that it cannot excuse any failure of a later run.
-    pub fn is_flawless(&self) -> bool {
-        self.tallies.iter().all(|tally| tally.failures == 0)
-    }
 }
 
 impl RunResult {

@@ -7,7 +7,7 @@ pub mod progress;
 use crate::access::scope::Scope;
 use crate::file::drill::Drill;
 use crate::runner::Runner;
-use crate::runner::control::ControlRun;
+use crate::runner::control::ControlState;
 use crate::search::result::RunResult;
 use crate::setup::inputs::{digest, script_digests};
 use crate::verdict::DrillOutcome;
@@ -113,7 +113,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// The user has pressed Ctrl-C, or the cluster cannot be brought back to `start`.
-    pub async fn run_schedule(&mut self, drill: &Drill, start: &Name, control: &mut ControlRun) -> Result<RunResult, OpError> {
+    pub async fn run_schedule(&mut self, drill: &Drill, start: &Name, control: &mut ControlState) -> Result<RunResult, OpError> {
         self.context()?.repair_active_fault().await?;
         self.restore(start).await?;
         let ended = self.run_against(control, drill, Some(start), drill.seed.unwrap_or_default()).await;

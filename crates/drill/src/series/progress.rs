@@ -4,7 +4,7 @@ use super::check_watches_application;
 use super::files::{read_progress, write, write_drill};
 use crate::file::drill::Drill;
 use crate::runner::Runner;
-use crate::runner::control::{ControlOutcome, ControlRequest, ControlRun};
+use crate::runner::control::{ControlOutcome, ControlRequest, ControlState};
 use crate::search::Search;
 use crate::search::draw::Schedule;
 use crate::search::result::{RunResult, Stuck};
@@ -34,7 +34,7 @@ pub struct Progress {
     file: PathBuf,
     /// What the file has. It is `None` while nothing is planned.
     pub saved: Option<Saved>,
-    control: Option<ControlRun>,
+    control: ControlState,
     /// The control run of this call, if it has not passed.
     pub failed_control: Option<RunResult>,
 }
@@ -56,7 +56,7 @@ impl Progress {
     /// Reads `file` if it exists. It needs no cluster. `verb` is the name of the command.
     pub fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
-        Ok(Progress { drill, saved: read_progress(&file)?, file, control: None, failed_control: None })
+        Ok(Progress { drill, saved: read_progress(&file)?, file, control: ControlState::default(), failed_control: None })
     }
 
     /// The saved progress, if any schedule has run. Otherwise there is nothing to lose.
@@ -74,25 +74,33 @@ impl Progress {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
 
-    /// Does a control run as long as the longest of these schedules, unless such a run has passed before or there is no schedule.
-    pub async fn ensure_control(&mut self, runner: &mut Runner<'_>, start: &Name, schedules: &[Schedule]) -> Result<(), OpError> {
+    /// Does a control run as long as the schedule that is `next`, unless one has passed before. It shows which pod takes the
+    /// writes. A longer schedule gets a control run of its own only if its verdict needs one.
+    pub async fn ensure_control(
+        &mut self,
+        runner: &mut Runner<'_>,
+        start: &Name,
+        next: Option<&Schedule>,
+    ) -> Result<(), OpError> {
         // A directory that cannot be written should show before the run.
         self.save()?;
-        if let Some(Saved { search, .. }) = &mut self.saved
-            && let Some(drill) = search.control_drill(&self.drill, schedules)
-        {
-            let request = ControlRequest { drill, start: Some(start.clone()), seed: search.seed, is_shared: true };
-            match search.control.as_ref().filter(|seen| seen.covers(&request.drill)) {
-                Some(seen) => self.control = Some(runner.reuse(request, seen.clone())),
-                None => match runner.control(request).await? {
-                    ControlOutcome::Passed(control) => {
-                        search.control = Some(control.seen.clone());
-                        self.control = Some(*control);
-                    }
-                    ControlOutcome::NotPassed(report) => self.failed_control = Some(RunResult::of(&report)),
-                    ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
-                },
+        let Some(Saved { search, .. }) = &mut self.saved else { return Ok(()) };
+        let Some(drill) = next.and_then(|schedule| search.drill(&self.drill, schedule)) else { return Ok(()) };
+        if let Some(seen) = &search.control {
+            runner
+                .env
+                .status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
+            self.control = ControlState::reusing(seen.clone());
+            return Ok(());
+        }
+        let drill = Drill { name: self.drill.name.clone(), ..drill };
+        match runner.control(ControlRequest { drill: &drill, start: Some(start), seed: search.seed, is_shared: true }).await? {
+            ControlOutcome::Passed(seen) => {
+                search.control = Some(seen.clone());
+                self.control = ControlState::after(seen);
             }
+            ControlOutcome::NotPassed(report) => self.failed_control = Some(RunResult::of(&report)),
+            ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
         }
         self.save()
     }
@@ -102,17 +110,16 @@ impl Progress {
         let unplanned = || stuck(Stuck::NoSchedule);
         let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
         let drill = search.drill(&self.drill, &schedule).ok_or_else(unplanned)?;
-        let control = self.control.as_mut().ok_or_else(unplanned)?;
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{}: {}{steps}", drill.name, schedule.origin));
-        let result = runner.run_schedule(&drill, start, control).await?;
-        if control.failed_repetition.is_some() {
+        let result = runner.run_schedule(&drill, start, &mut self.control).await?;
+        if let Some(failure) = self.control.failure.take() {
             // The next call begins with a new control run, and then tries this schedule again.
             search.control = None;
-            self.failed_control = control.failed_repetition.take();
+            self.failed_control = Some(failure);
             return self.save();
         }
-        search.control = Some(control.seen.clone());
+        search.control.clone_from(&self.control.seen);
         let recorded = search.record(schedule, result);
         if let Some(repetition) = search.runs.last().and_then(|run| search.repetition(&self.drill, run)) {
             let file = failure_file(&self.file.with_file_name(""), &repetition);

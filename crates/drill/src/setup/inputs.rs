@@ -16,7 +16,6 @@ use ktcw_image::archive::full_name;
 use ktcw_model::input_file;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -109,12 +108,6 @@ pub(crate) fn steps_digest(
     let variables = variables_in(texts.join(" "), inputs.chain(scripts.clone()), variable);
     let place = (!commands.is_empty()).then_some(directory);
     digest(&(setup.steps(), place, digests(&scripts)?, variables))
-}
-
-/// The variables that the drill's probes, commands and scripts may read, with their values.
-pub(crate) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
-    let text = format!("{} {} {}", json!(drill.probes), drill.commands().join(" "), drill.client_url().unwrap_or_default());
-    variables_in(text, scripts_of(drill), variable)
 }
 
 /// The variables that `text` or the files may read, with their values. Each language has its own syntax for variables, so any

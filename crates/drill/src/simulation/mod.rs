@@ -24,6 +24,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::Blame;
 use crate::report::{Report, full_text, html, text};
 use crate::run::options::{Options, RunError};
+use crate::runner::control::ControlState;
 use crate::search::result::Control;
 use crate::verdict::DrillOutcome;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
@@ -189,39 +190,97 @@ async fn run_dilated(world: &dyn Injector, drill: &Drill, options: &Options, dil
     }
 }
 
-/// Runs the control run and, if that passes, the run with the fault. Returns the last report.
-fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report {
-    let fault = faults[seed as usize % faults.len()];
-    let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery.pods = '20 s'\n{fault}\n{rest}");
-    let drill = parse(&text).expect("a valid drill");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-    let dilation = if traits.contains(&IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
-    runtime.block_on(async {
-        let world = World::new(traits, seed);
-        let options = || Options { seed, contention: world.contention(), ..options_for(&world) };
-        let mut report = run_dilated(&world, &drill, &Options { is_control: true, ..options() }, dilation).await;
-        world.restore();
-        if let Some(Control { tallies: control, healthy, .. }) = Control::of(&report) {
-            let options = Options { control, healthy, earlier_writes: report.new_values(), ..options() };
-            report = run_dilated(&world, &drill, &options, dilation).await;
+/// When a simulated drill does its control run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// As a drill without a setup does. The run with the fault continues with the data of the control run.
+    ControlFirst,
+    /// As a drill with a setup does. Both runs begin with a new application.
+    ControlIfNeeded,
+}
+
+/// One scenario with one seed.
+struct Simulation {
+    traits: &'static [Trait],
+    drill: Drill,
+    seed: u64,
+}
+
+impl Simulation {
+    fn new(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Simulation {
+        let fault = faults[seed as usize % faults.len()];
+        let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery.pods = '20 s'\n{fault}\n{rest}");
+        Simulation { traits, drill: parse(&text).expect("a valid drill"), seed }
+    }
+
+    /// Returns the report that decides the exit code.
+    fn run(&self, order: Order) -> Report {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+        match order {
+            Order::ControlFirst => runtime.block_on(self.control_first()),
+            Order::ControlIfNeeded => runtime.block_on(self.control_if_needed()),
         }
+    }
+
+    async fn control_first(&self) -> Report {
+        let world = World::new(self.traits, self.seed);
+        let report = self.run_once(&world, Options { is_control: true, ..self.options(&world) }).await;
+        world.restore();
+        let Some(Control { tallies: control, healthy, .. }) = Control::of(&report) else { return report };
+        self.run_once(&world, Options { control, healthy, earlier_writes: report.new_values(), ..self.options(&world) }).await
+    }
+
+    async fn control_if_needed(&self) -> Report {
+        let world = World::new(self.traits, self.seed);
+        let report = self.run_once(&world, self.options(&world)).await;
+        if ControlState::default().is_enough_for(&report) {
+            return report;
+        }
+        let world = World::new(self.traits, self.seed);
+        let control = self.run_once(&world, Options { is_control: true, is_shared: true, ..self.options(&world) }).await;
+        match control.judgement.result {
+            Pass => report.with_control(control.tallies()),
+            Invalid => report.with_failed_control(control.as_failure()),
+            Fail => control,
+        }
+    }
+
+    fn options(&self, world: &World) -> Options {
+        Options { seed: self.seed, contention: world.contention(), ..options_for(world) }
+    }
+
+    async fn run_once(&self, world: &World, options: Options) -> Report {
+        let dilation = if self.traits.contains(&IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
+        let report = run_dilated(world, &self.drill, &options, dilation).await;
         assert!(!world.has_settings_of_a_run(), "the settings must end with the run");
         report
-    })
+    }
+}
+
+/// Runs the control run and, if that passes, the run with the fault. Returns the last report.
+fn simulate(scenario: &Scenario, seed: u64) -> Report {
+    Simulation::new(scenario, seed).run(Order::ControlFirst)
 }
 
 const SEEDS: u64 = 35;
 const _: () = assert!((HEALTHY.len() + DEFECTIVE.len() + WITHOUT_EVIDENCE.len()) as u64 * SEEDS >= 2000);
 
-/// `KTCW_SIMULATION_SEEDS` tries more seeds.
+/// The verdict must not depend on when the control run happens.
 fn assert_right_verdicts(scenarios: &[Scenario], seeds: u64) {
+    assert_right_verdicts_in(Order::ControlFirst, scenarios, seeds);
+    assert_right_verdicts_in(Order::ControlIfNeeded, scenarios, seeds);
+}
+
+/// `KTCW_SIMULATION_SEEDS` tries more seeds.
+fn assert_right_verdicts_in(order: Order, scenarios: &[Scenario], seeds: u64) {
     let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(seeds, |seeds| seeds.parse().expect("a number"));
     let first_wrong_run = |scenario: &Scenario| {
         let Scenario(traits, _, _, verdict, reason) = scenario;
         let is_right =
             |report: &Report| report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
-        let (seed, report) = (0..seeds).map(|seed| (seed, simulate(scenario, seed))).find(|(_, report)| !is_right(report))?;
-        Some(format!("{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", full_text(&report)))
+        let mut reports = (0..seeds).map(|seed| (seed, Simulation::new(scenario, seed).run(order)));
+        let (seed, report) = reports.find(|(_, report)| !is_right(report))?;
+        Some(format!("{traits:?}, seed {seed}, {order:?}: expected {verdict:?} and {reason:?}\n{}", full_text(&report)))
     };
     let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -10,7 +10,7 @@ use crate::report::{Report, full_text};
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
-use crate::search::result::{Control, RunResult, Stuck};
+use crate::search::result::{RunResult, Stuck};
 use crate::search::shrink::Shrinker;
 use crate::search::summary::{Summary, describe};
 use crate::search::{Search, Shard};
@@ -286,25 +286,6 @@ fn the_first_pattern_cuts_all_replicas_and_a_search_draws_cuts_with_and_without_
             assert!(all.contains(&format!("{fault} on")) && all.contains(&format!("{fault} after a disk stall")), "{origin}");
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_short_search_has_a_short_control_run_that_a_longer_one_cannot_reuse() {
-    let space = space(&drill("", ""), &["power-off"]);
-    let world = Quorum::new(&[]);
-    let mut search = Search::new(space.vocabulary(), 1, Shard::ALL);
-    let [short, long] =
-        [Some(1), None].map(|limit| search.control_drill(&space.drill, &search.sample(&space, limit)).expect("a drill"));
-    let first = search.drill(&space.drill, &search.next(&space).expect("a schedule")).expect("a drill");
-    let report = run_on(&world, &short, &Options { is_control: true, ..options_for(&world) }).await;
-    let control = Control::of(&report).expect("it passes");
-    assert_eq!([&first, &long].map(|drill| control.covers(drill)), [true, false]);
-
-    search.control = Some(control);
-    assert_eq!(search.sample(&space, Some(1)).len(), 1);
-    assert_eq!(search.sample(&space, Some(30)), search.sample(&space, None), "the second control run is the last");
-    search_on(&mut search, &space, &[], 1, false).await.expect("it goes on");
-    assert!(search.sample(&space, Some(1)).is_empty(), "a finished search needs none");
 }
 
 #[test]

@@ -1,11 +1,14 @@
-//! What saves time must not change a verdict: a small time dilation, no restore after the control run, and a reused control run.
+//! What saves time must not change a verdict: a small time dilation, no restore after the control run, and no control run at all.
 
 use super::recovery::REBOOT;
-use super::world::Trait::*;
-use super::{ANY, CLIENT, KILL, POWER, REPLICA, SERVICE, Scenario, assert_right_verdicts, simulate};
+use super::world::Trait::{self, *};
+use super::{ANY, CLIENT, KILL, POWER, REPLICA, SERVICE, WITHIN_4_S};
+use super::{Order, Scenario, Simulation, assert_right_verdicts, assert_right_verdicts_in, simulate};
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
-use crate::report::hint;
+use crate::report::{Report, hint, text};
+use crate::runner::control::ControlState;
+use crate::search::result::Control;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
 const PATIENT: &str = "hold = '1 s'\nprobe = [{ http = 'http://db-1/' }]";
@@ -38,17 +41,57 @@ fn the_writes_of_the_control_run_belong_to_the_next_history() {
         Scenario(&[ForgetsBetweenRuns], ANY, CLIENT, Fail, "acknowledged writes lost"),
         Scenario(&[ClientClearsItsData], ANY, CLIENT, Invalid, "after_restore"),
     ];
-    assert_right_verdicts(&scenarios, 2);
+    assert_right_verdicts_in(Order::ControlFirst, &scenarios, 2);
 }
 
 #[test]
-fn a_repeated_control_run_can_excuse_errors_but_no_loss() {
-    assert!(!simulate(&Scenario(&[LosesWrites], &[KILL], CLIENT, Fail, ""), 0).rests_on_control());
+fn a_later_control_run_can_excuse_errors_but_no_loss() {
+    let lossy = simulate(&Scenario(&[LosesWrites], &[KILL], CLIENT, Fail, ""), 0);
+    assert!(!lossy.may_be_excused());
+    let lossy = lossy.with_failed_control(Failure::application("db-1 has restarted"));
+    assert!(lossy.judgement.result == Fail && text(&lossy).contains("the fault may not be the cause"));
+
     let report = simulate(&Scenario(&[FailsOneInFive], &[KILL], PATIENT, Fail, ""), 0);
-    assert!(report.rests_on_control());
-    let verdict = |failures| {
-        report.clone().with_repeated_control(vec![Tally { attempts: 1000, failures, episodes: failures }]).judgement.result
-    };
+    assert!(report.may_be_excused());
+    let verdict =
+        |failures| report.clone().with_control(vec![Tally { attempts: 1000, failures, episodes: failures }]).judgement.result;
     assert_eq!([verdict(0), verdict(200)], [Fail, Pass]);
-    assert_eq!(report.without_control(Failure::user("interrupted")).judgement.result, Invalid);
+    assert_eq!(report.with_failed_control(Failure::user("interrupted")).judgement.result, Invalid);
+}
+
+fn run_with_a_setup(traits: &'static [Trait], fault: &'static [&'static str], rest: &'static str) -> Report {
+    Simulation::new(&Scenario(traits, fault, rest, Pass, ""), 0).run(Order::ControlIfNeeded)
+}
+
+fn had_control_run(report: &Report) -> bool {
+    let history = report.record.application.as_ref().expect("an application");
+    report.record.is_control || !history.control.is_empty() || history.failed_control.is_some()
+}
+
+#[test]
+fn a_flawless_pass_and_a_loss_just_before_the_fault_need_no_control_run() {
+    assert!(!had_control_run(&run_with_a_setup(&[], &[POWER], CLIENT)));
+    assert!(!had_control_run(&run_with_a_setup(&[LosesWrites], &[POWER], CLIENT)));
+    assert!(!had_control_run(&run_with_a_setup(&[FaultHasNoEffect], &[KILL], CLIENT)));
+}
+
+#[test]
+fn errors_outside_the_fault_and_all_other_failures_get_a_control_run() {
+    assert!(had_control_run(&run_with_a_setup(&[Noisy], &[KILL], CLIENT)));
+    assert!(had_control_run(&run_with_a_setup(&[SlowStart], &[KILL], WITHIN_4_S)));
+    assert!(had_control_run(&run_with_a_setup(&[CrashesUnseen], &[KILL], SERVICE)));
+    assert!(had_control_run(&run_with_a_setup(&[ForgetsByItself], &[KILL], CLIENT)));
+    // Old values that expire would look the same.
+    assert!(had_control_run(&run_with_a_setup(&[ReturnsEmpty], &[KILL], CLIENT)));
+}
+
+#[test]
+fn a_failure_rests_only_on_a_control_run_that_is_long_enough_and_new() {
+    let failed = run_with_a_setup(&[SlowStart], &[KILL], WITHIN_4_S);
+    let passed = run_with_a_setup(&[], &[KILL], WITHIN_4_S);
+    let lasting = |seconds| Control { length: std::time::Duration::from_secs(seconds), ..Control::default() };
+    assert!(ControlState::after(lasting(14)).is_enough_for(&failed));
+    for control in [ControlState::after(lasting(13)), ControlState::reusing(lasting(14))] {
+        assert!(control.is_enough_for(&passed) && !control.is_enough_for(&failed));
+    }
 }

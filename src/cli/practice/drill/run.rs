@@ -119,7 +119,7 @@ impl RunObserver for Printer {
         }
     }
     fn json(&mut self, json: &str) {
-        // A repeated control run that finds wrong data comes first, and decides the exit code. Only one document may be printed.
+        // A control run that finds wrong data is published first, and decides the exit code. Only one document may be printed.
         if self.alone && !self.is_passing_control && self.format == Format::Json {
             self.alone = false;
             render::print_line(json);

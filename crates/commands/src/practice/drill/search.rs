@@ -148,9 +148,10 @@ impl Searcher {
         }
         let roles: Vec<String> = space.layout.roles.iter().map(|role| format!("{} × {}", role.replicas, role.selector)).collect();
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));
-        let sample = search.sample(&space, self.request.schedules);
+        let is_done = self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted);
+        let next = search.next(&space).ok().filter(|_| !is_done);
         self.progress.saved = Some(Saved { digest, search, cells: Vec::new() });
-        self.progress.ensure_control(runner, start, &sample).await?;
+        self.progress.ensure_control(runner, start, next.as_ref()).await?;
         space.write_pod = self.progress.write_pod();
         Ok(space)
     }

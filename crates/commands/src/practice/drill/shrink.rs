@@ -1,7 +1,7 @@
 //! Runs the attempts of a shrinker, each from the snapshot, and writes the smallest drill so far after each.
 
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::runner::control::{ControlOutcome, ControlRequest};
+use ktcw_drill::runner::control::{ControlOutcome, ControlRequest, ControlState};
 use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::shrink::Shrinker;
@@ -68,9 +68,9 @@ async fn shrink_from(
     budget: Budget,
 ) -> Result<bool, OpError> {
     // No attempt is longer than the original.
-    let request = ControlRequest { drill: shrinker.best.drill.clone(), start: Some(start.clone()), seed: 0, is_shared: false };
+    let request = ControlRequest { drill: &shrinker.best.drill, start: Some(start), seed: 0, is_shared: false };
     let mut control = match runner.control(request).await? {
-        ControlOutcome::Passed(control) => control,
+        ControlOutcome::Passed(seen) => ControlState::after(seen),
         ControlOutcome::NotPassed(report) => return Err(control_failed(&report.judgement.reasons)),
         ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
     };
@@ -83,7 +83,7 @@ async fn shrink_from(
         if let Some(smallest) = shrinker.result() {
             write_drill(file, &smallest)?;
         }
-        if let Some(failed) = &control.failed_repetition {
+        if let Some(failed) = &control.failure {
             return Err(control_failed(&failed.reasons));
         }
         if budget.is_spent() {

@@ -77,7 +77,7 @@ impl SweepRequest {
         let (pods, cluster) = runner.observe(drill).await?;
         let new_search = || Search::new(Vec::new(), drill.seed.unwrap_or_else(random_seed), Shard::ALL);
         let search = column.saved.take().map_or_else(new_search, |saved| saved.search);
-        // The cells decide how long the control run is, and the control run shows which pod takes the writes. So they are planned twice.
+        // The first cell decides how long the control run is, and the control run shows which pod takes the writes. So they are planned twice.
         column.saved = Some(Saved { digest, search, cells: cells(drill, &pods, &cluster, None) });
         self.ensure_control(runner, column, start).await?;
         let aimed = cells(&column.drill, &pods, &cluster, column.write_pod().as_deref());
@@ -87,11 +87,10 @@ impl SweepRequest {
         Ok(())
     }
 
-    /// Makes sure that a control run covers the drill's cells that still need runs.
+    /// Makes sure that the drill has had a control run, if any of its cells still needs a run.
     async fn ensure_control(&self, runner: &mut Runner<'_>, column: &mut Progress, start: &Name) -> Result<(), OpError> {
-        let open = self.entries(column).into_iter().filter(|entry| entry.runs_left(self.runs) > 0);
-        let schedules: Vec<_> = open.map(Entry::next_schedule).collect();
-        column.ensure_control(runner, start, &schedules).await
+        let schedule = next(&self.entries(column), self.runs).map(Entry::next_schedule);
+        column.ensure_control(runner, start, schedule.as_ref()).await
     }
 }
 

@@ -5,10 +5,9 @@ mod for_real;
 
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
-use ktcw_drill::runner::control::{ControlOutcome, ControlRequest};
-use ktcw_drill::runner::{Purpose, Runner, random_seed};
+use ktcw_drill::runner::control::{ControlOutcome, ControlRequest, ControlState};
+use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
-use ktcw_drill::search::result::Control;
 use ktcw_drill::series::check_has_steps;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::env::Env;
@@ -57,7 +56,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     Ok(Series { runs: runner.runs, ended })
 }
 
-/// Runs all drills in order. An error ends the series. The runs with a fault follow only if their control run passes.
+/// Runs all drills in order. An error ends the series.
 async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), OpError> {
     let mut seed = request.seed.or(request.drills.first().and_then(|drill| drill.seed)).unwrap_or_else(random_seed);
     for drill in &request.drills {
@@ -74,46 +73,32 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
     }
 }
 
-/// Does the setup and the control run of one drill, and then its runs with faults. Each of those advances `seed`. Returns what
-/// the cluster lacks for the drill, if anything. A control run that does not pass ends the drill early, also with `None`.
+/// Does the setup of one drill, and then its runs with faults. Each of those advances `seed`. Returns what the cluster lacks for
+/// the drill, if anything. A control run that does not pass ends the drill early, also with `None`.
 async fn run_repeatedly(
     runner: &mut Runner<'_>,
     drill: &Drill,
     request: &RunRequest,
     seed: &mut u64,
 ) -> Result<Option<NoTarget>, OpError> {
-    let snapshot = runner.set_up(drill).await?;
-    let mut control = None;
-    let mut start = snapshot.as_ref();
-    if drill.watches_application() {
-        let wanted = ControlRequest { drill: drill.clone(), start: snapshot.clone(), seed: *seed, is_shared: false };
-        let passed = match runner.control(wanted).await? {
-            ControlOutcome::Passed(passed) => control.insert(passed),
+    let start = runner.set_up(drill).await?;
+    let mut control = ControlState::default();
+    // Without a snapshot, nothing could undo the damage of a fault, so the control run cannot wait until it is needed.
+    if drill.watches_application() && start.is_none() {
+        match runner.control(ControlRequest { drill, start: None, seed: *seed, is_shared: false }).await? {
+            ControlOutcome::Passed(seen) => control = ControlState::after(seen),
             ControlOutcome::NotPassed(_) => return Ok(None),
             ControlOutcome::NoTarget(why) => return Ok(Some(why)),
-        };
-        // A control run does no damage, so the first run can follow it without a restore. But a seed asks for the repetition of a run,
-        // and most runs start from the snapshot.
-        let needs_restore = passed.is_reused || drill.may_reset_data() || request.seed.or(drill.seed).is_some();
-        if !needs_restore {
-            start = None;
         }
     }
-    for _ in 0..request.repeat {
-        let ended = match &mut control {
-            Some(control) => runner.run_against(control, drill, start, *seed).await?,
-            None => runner
-                .run(drill, start, *seed, Purpose::Fault(&Control::default()))
-                .await?
-                .inspect(|report| runner.publish(report)),
-        };
-        if let Err(no_target) = ended {
+    for number in 1..=request.repeat {
+        control.keeps_failed_state = number == request.repeat;
+        if let Err(no_target) = runner.run_against(&mut control, drill, start.as_ref(), *seed).await? {
             return Ok(Some(no_target));
         }
-        if control.as_ref().is_some_and(|control| control.failed_repetition.is_some()) {
-            return Ok(None);
+        if control.failure.is_some() {
+            break;
         }
-        start = snapshot.as_ref();
         *seed = seed.wrapping_add(1);
     }
     Ok(None)
