@@ -1,4 +1,4 @@
-//! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/drill-files.md describes the protocol.
+//! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/writing-a-client.md describes the protocol.
 
 mod protocol;
 mod reads;
