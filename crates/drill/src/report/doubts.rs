@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 impl Report {
     /// Whether a run without a control run of its length must get one. It needs none if the application has worked perfectly
-    /// apart from the faults, and has either not failed, or lost writes in a way that only a fault explains.
+    /// apart from the faults, and nothing has failed except for a loss that only a fault explains.
     pub(crate) fn needs_control(&self) -> bool {
         let Some(history) = self.record.application.as_ref().filter(|_| self.record.marks.inject.is_some()) else {
             return self.judgement.result == DrillOutcome::Fail && self.record.application.is_some();
@@ -22,7 +22,13 @@ impl Report {
         if !self.had_all_pods(history) || self.has_failed_attempt_outside_faults(history) {
             return true;
         }
-        self.judgement.result == DrillOutcome::Fail && !self.is_loss_around_faults(history)
+        // An RPO may have accepted the loss, which it must not do for writes that the application drops by itself.
+        let has_loss = self.judgement.loss.is_some();
+        if has_loss && !self.is_loss_around_faults(history) {
+            return true;
+        }
+        let is_loss = |check: &Check| has_loss && check.id == CheckId::Lost;
+        self.judgement.result == DrillOutcome::Fail && !self.judgement.deciding_checks().all(is_loss)
     }
 
     /// Whether it has not passed for a reason that another control run could excuse. Wrong data is a FAIL even without a fault.
@@ -74,11 +80,10 @@ impl Report {
         (0..history.attempts.len()).any(has_failed) || self.judgement.availability.iter().any(|series| series.after.failures > 0)
     }
 
-    /// Whether lost writes are the only reason for the verdict, and all of them are next to a fault.
+    /// Whether all lost writes are next to a fault.
     fn is_loss_around_faults(&self, history: &ApplicationHistory) -> bool {
         let Some(findings) = &self.judgement.data else { return false };
         let lost: BTreeSet<u64> = findings.missing().collect();
-        let is_loss = |check: &Check| check.id == CheckId::Lost;
-        self.judgement.deciding_checks().all(is_loss) && is_only_around_faults(&self.record, &history.writes, &lost)
+        is_only_around_faults(&self.record, &history.writes, &lost)
     }
 }

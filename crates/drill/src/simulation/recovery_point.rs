@@ -224,6 +224,15 @@ async fn a_loss_without_a_fault_fails() {
     assert_refused(&control, NO_FAULT);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_accepted_loss_needs_a_control_run_unless_it_is_next_to_the_fault() {
+    let drill = with_rpo(CRASH, 60.0);
+    let long_before_the_fault = run(|write| write.value == 30, &drill).await;
+    assert_accepted(&long_before_the_fault);
+    assert!(long_before_the_fault.needs_control());
+    assert!(!run(LAST_SECOND, &drill).await.needs_control());
+}
+
 /// Does a control run and then the run with the fault, without a restore in between.
 async fn run_after_control(forgets: Forgets) -> Report {
     let servers = Servers::new(Proxy, &[]).forgetting(forgets);
