@@ -1,6 +1,6 @@
 //! Runs one drill: the checks before it, a baseline, the schedule, the repair, the recovery, an observation, and the final reads.
 //!
-//! The runner only collects evidence, and never asks for a verdict. Once a fault is in the journal, every outcome (error, panic,
+//! The runner only collects evidence, and no verdict changes what it measures. Once a fault is in the journal, every outcome (error, panic,
 //! Ctrl-C) ends with a repair.
 //!
 //! The phases are, in this order: `precheck`, `prepare` (with `baseline` and `retarget`), `timeline`, `settle` (with `recovery`),
@@ -36,6 +36,7 @@ use crate::run::options::{Options, RunError, Stage};
 use crate::run::settle::Patience;
 use crate::run::state::RunState;
 use crate::run::timeline::{Stop, Timeline};
+use crate::verdict::{DrillOutcome, judge};
 use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::undo_leftovers;
@@ -79,10 +80,7 @@ pub async fn run(
 
     // A preparation that could not be undone counts as a fault that is still active.
     let mut repaired = repaired.and(cleaned);
-    if repaired.is_ok() && !record.is_control && options.may_have_leftovers {
-        // A node that hangs for another reason must not be blamed on the application.
-        // So this undoes what any drill has left behind, on all nodes. After a restore, only this run can have left anything,
-        // and its repair has checked its own targets.
+    if repaired.is_ok() && must_check_all_nodes(&record, options) {
         repaired = undo_leftovers(etcd_cluster, injector, &RepairScope::AllNodes, &[], &mut Vec::new()).await;
     }
     if let Err(error) = repaired {
@@ -97,6 +95,12 @@ pub async fn run(
         return Err(if record.is_control { RunError::NotStarted } else { RunError::Interrupted });
     }
     Ok(record)
+}
+
+/// Whether the run must end with a search for leftovers on all nodes, and not only on its targets. An earlier drill may have left
+/// some, unless the run has started from a snapshot. And a node that hangs for another reason must not be blamed on the application.
+fn must_check_all_nodes(record: &Record, options: &Options) -> bool {
+    !record.is_control && (options.may_have_leftovers || judge(record).result != DrillOutcome::Pass)
 }
 
 /// Names the targets of the first fault, and writes its repair to the journal. This must come before anything is changed.
