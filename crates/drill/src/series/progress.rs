@@ -10,6 +10,7 @@ use crate::search::draw::Schedule;
 use crate::search::result::{RunResult, Stuck};
 use crate::search::summary::{describe, failure_file};
 use crate::sweep::Cell;
+use crate::verdict::DrillOutcome;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use serde::{Deserialize, Serialize};
@@ -113,13 +114,13 @@ impl Progress {
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{}: {}{steps}", drill.name, schedule.origin));
         let result = runner.run_schedule(&drill, start, &mut self.control).await?;
-        if let Some(failure) = self.control.failure.take() {
-            // The next call begins with a new control run, and then tries this schedule again.
-            search.control = None;
-            self.failed_control = Some(failure);
+        // After a control run that has not passed, the next call begins with a new one.
+        self.failed_control = self.control.failure.take();
+        search.control = self.control.seen.clone().filter(|_| self.failed_control.is_none());
+        // It then tries this schedule again, unless the data was wrong, which is a finding in any case.
+        if self.failed_control.is_some() && result.verdict != DrillOutcome::Fail {
             return self.save();
         }
-        search.control.clone_from(&self.control.seen);
         let recorded = search.record(schedule, result);
         if let Some(repetition) = search.runs.last().and_then(|run| search.repetition(&self.drill, run)) {
             let file = failure_file(&self.file.with_file_name(""), &repetition);

@@ -186,7 +186,7 @@ async fn sweep(topology: Topology, runs: usize) -> (String, Search) {
     loop {
         let wanted: Vec<Entry> = cells.iter().map(|cell| Entry { drill: &file, cell, search: &search }).collect();
         let Some(schedule) = next(&wanted, runs).map(Entry::next_schedule) else {
-            let scorecard = Scorecard::of(&[DrillCells { wanted, left_out: Vec::new() }], "sweep".as_ref());
+            let scorecard = Scorecard::of(&[DrillCells { wanted, left_out: Vec::new(), failed_control: None }], "sweep".as_ref());
             return (scorecard.text(""), search);
         };
         let report = run(topology, &[FlushesLate], &search.drill(&file, &schedule).expect("a drill")).await;

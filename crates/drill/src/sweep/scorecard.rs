@@ -7,7 +7,7 @@ use super::{Entry, WRITE_POD};
 use crate::check::restarts;
 use crate::report::ReportError;
 use crate::report::table_layout::table;
-use crate::search::result::limits;
+use crate::search::result::{RunResult, limits};
 use crate::search::summary::failure_file;
 use crate::verdict::DrillOutcome;
 use askama::Template;
@@ -68,6 +68,8 @@ pub struct DrillCells<'a> {
     pub wanted: Vec<Entry<'a>>,
     /// All others.
     pub left_out: Vec<Entry<'a>>,
+    /// The control run that has ended the drill's sweep, because it has not passed.
+    pub failed_control: Option<&'a RunResult>,
 }
 
 /// The path of a run's timeline, relative to the page of its sweep.
@@ -77,7 +79,7 @@ pub fn timeline_path(run: &str) -> PathBuf {
 
 impl Column {
     /// Returns `None` if the user has asked for none of the drill's cells.
-    fn of(DrillCells { wanted, left_out }: &DrillCells) -> Option<Column> {
+    fn of(DrillCells { wanted, left_out, failed_control }: &DrillCells) -> Option<Column> {
         let mut faults_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for entry in wanted {
             if let Some(why) = entry.not_applicable() {
@@ -88,7 +90,7 @@ impl Column {
         let runs: Vec<_> = wanted.iter().flat_map(|entry| entry.results()).collect();
         Some(Column {
             drill: wanted.first()?.drill.name.clone(),
-            summary: summary(wanted, left_out),
+            summary: summary(wanted, left_out, *failed_control),
             limits: limits(runs.into_iter()),
             not_applicable: faults_by_reason.iter().map(|(why, faults)| format!("{}: {why}", faults.join(", "))).collect(),
         })

@@ -3,14 +3,17 @@
 use super::score::Score;
 use super::{Depth, Entry};
 use crate::search::damage::{Damage, LostWrites};
+use crate::search::result::RunResult;
 use crate::verdict::DrillOutcome;
 use ktcw_model::plural::counted;
 
 /// Sums up the `entries` of one drill. The rest of its cells are `left_out`, because the user has not asked for them.
-pub(super) fn summary(entries: &[Entry], left_out: &[Entry]) -> String {
+pub(super) fn summary(entries: &[Entry], left_out: &[Entry], failed_control: Option<&RunResult>) -> String {
     let scored: Vec<(&str, Score)> =
         entries.iter().filter_map(|entry| Some((entry.cell.fault.as_str(), Score::of(*entry)?))).collect();
-    let mut clauses = vec![verdicts(&scored)];
+    let stopped = |control: &RunResult| format!("stopped, because a control run did not pass ({})", control.reasons.join("; "));
+    let mut clauses = Vec::from_iter(failed_control.map(stopped));
+    clauses.push(verdicts(&scored));
     clauses.extend(worst_figures(&scored));
     clauses.push(format!("not tried: {}", not_tried(entries, left_out).join(", ")));
     clauses.join("; ") + "."

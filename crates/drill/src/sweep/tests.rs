@@ -63,7 +63,7 @@ fn entries<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> Vec<E
 fn column<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> DrillCells<'a> {
     let all = cells.iter().map(|cell| Entry { drill, cell, search });
     let (wanted, left_out) = all.partition(|entry| entry.cell.is_at(Depth::Usual));
-    DrillCells { wanted, left_out }
+    DrillCells { wanted, left_out, failed_control: None }
 }
 
 fn run_with(result: DrillOutcome, outage_s: u64, lost: LostWrites) -> RunResult {

@@ -52,8 +52,9 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
     if let Some(control) = &searcher.progress.failed_control {
         cases.push(Case::of_run("control run", control.verdict, control.reasons.join("; ")));
         results.push(control.verdict);
-        render::status("no schedule was tried, because the control run did not pass");
-        if global.format == Format::Json {
+        render::status("the search has stopped, because a control run did not pass");
+        // Only one document may be printed.
+        if global.format == Format::Json && summary.is_none() {
             render::print_line(&json!({ "control": control }).to_string());
         }
     }

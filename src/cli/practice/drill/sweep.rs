@@ -1,6 +1,6 @@
 //! `ktcw-vm drill sweep`: prints each run, then the scorecard.
 
-use super::run::{Printer, exit_code_of, report_if_outranked};
+use super::run::{Printer, exit_code_of, report_error, report_if_outranked};
 use crate::cli::args::{DrillSweep, Format, Global};
 use crate::cli::junit::{Case, Problem};
 use crate::cli::{exit, junit, render};
@@ -66,25 +66,26 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
     cases.extend(entries.iter().copied().map(case_of));
     cases.extend(scorecard.columns.iter().map(case_of_column));
     let mut results: Vec<DrillOutcome> = entries.iter().flat_map(|entry| entry.results()).map(|run| run.verdict).collect();
-    if let Err(error) = ended {
-        let code = exit_code_of(&results, printer.has_unsaved);
-        return if report_if_outranked(&error, code, cases) { Ok(exit::CHECK_FAILED) } else { Err(error) };
-    }
-
     let left = sweep.runs_left();
-    let untested = untested_drills(&sweep);
+    // After an error, a drill may not even be planned.
+    let untested = if ended.is_ok() { untested_drills(&sweep) } else { Vec::new() };
     for &Untested { drill, result, why } in &untested {
         render::status(&format!("cannot test {drill}: {why}"));
         cases.push(Case::of_run(drill, result, why.to_owned()));
         results.push(result);
     }
-    if global.format == Format::Json {
+    let prints_json = global.format == Format::Json && (ended.is_ok() || !results.is_empty());
+    if prints_json {
         let cells: Vec<Value> = entries.iter().map(|entry| json_cell(*entry, &args.out)).collect();
         let untested: Vec<&str> = untested.iter().map(|untested| untested.drill).collect();
         let limits: BTreeMap<_, _> = scorecard.columns.iter().map(|column| (&column.drill, &column.limits)).collect();
         let summaries: BTreeMap<_, _> = scorecard.columns.iter().map(|column| (&column.drill, &column.summary)).collect();
         let result = json!({ "cells": cells, "runs_left": left, "untested": untested, "limits": limits, "summaries": summaries });
         render::print_line(&result.to_string());
+    }
+    if let Err(error) = ended {
+        let is_outranked = report_if_outranked(&error, exit_code_of(&results, printer.has_unsaved), cases);
+        return if is_outranked { Ok(exit::CHECK_FAILED) } else { report_error(error, prints_json, cases) };
     }
     if left > 0 {
         render::status(&format!("the budget is spent, with {} left; the same command continues", counted(left, "run")));

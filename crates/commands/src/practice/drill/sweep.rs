@@ -55,7 +55,7 @@ impl SweepRequest {
             saved.iter().flat_map(|Saved { search, cells, .. }| cells.iter().map(move |cell| Entry { drill, cell, search }));
         let (wanted, left_out) =
             all.partition(|entry| faults.contains(&entry.cell.fault.as_str()) && entry.cell.is_at(self.depth));
-        DrillCells { wanted, left_out }
+        DrillCells { wanted, left_out, failed_control: column.failed_control.as_ref() }
     }
 
     /// The cells of a drill that the user has asked for.
@@ -125,7 +125,7 @@ impl Sweep {
     /// Whether a fault of the whole sweep can affect this drill. A single shard may have got none of them.
     pub fn has_applicable_fault(&self, column: &Progress) -> bool {
         let faults = faults_of_shard(&self.request.faults, Shard::ALL);
-        let DrillCells { wanted, left_out } = self.request.cells_of(column);
+        let DrillCells { wanted, left_out, .. } = self.request.cells_of(column);
         let mut of_all_shards = wanted.iter().chain(&left_out).filter(|entry| faults.contains(&entry.cell.fault.as_str()));
         of_all_shards.any(|entry| entry.cell.is_at(self.request.depth) && entry.not_applicable().is_none())
     }
