@@ -29,6 +29,16 @@ pub trait RunObserver {
     fn save_failed(&mut self, why: &OpError);
 }
 
+/// An observer that shows nothing.
+pub struct Unobserved;
+
+impl RunObserver for Unobserved {
+    fn judged(&mut self, _: &Report) {}
+    fn json(&mut self, _: &str) {}
+    fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<PathBuf>, _: Option<String>) {}
+    fn save_failed(&mut self, _: &OpError) {}
+}
+
 /// The options of a run that begins now, named `DRILL-YYYYMMDD-HHMMSS` in UTC. The caller adds the application, if there is one.
 pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &CancellationToken) -> Options {
     let started = Timestamp::now();

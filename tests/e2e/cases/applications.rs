@@ -120,7 +120,7 @@ pub(crate) fn a_control_run_follows_only_a_run_that_leaves_a_doubt(rig: &Rig) {
     write("defect", "");
     assert!(has_control_run(3));
     rig.kubectl("get configmap left");
-    assert!(rig.snapshots().iter().all(|snapshot| snapshot["name"] != "failed-run"));
+    assert!(rig.snapshots().iter().all(|snapshot| snapshot["snapshot"]["name"].as_str().expect("a name") != "failed-run"));
     rig.run(&["drill", "report"]).mentions("FAIL");
 
     step("it now fails without the command too");

@@ -8,7 +8,7 @@ use super::{Purpose, Runner};
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::report::Report;
-use crate::runs::explain;
+use crate::runs::{Unobserved, explain, judged};
 use crate::search::result::{Control, RunResult};
 use crate::verdict::DrillOutcome;
 use ktcw_engine::error::{Kind, OpError};
@@ -75,6 +75,14 @@ pub enum ControlOutcome {
     NoTarget(NoTarget),
 }
 
+/// Words Ctrl-C for a control run that follows a fault. Its own error would say that no fault was injected.
+fn explain_interruption(error: OpError) -> OpError {
+    if error.kind != Kind::Interrupted {
+        return error;
+    }
+    OpError { message: "interrupted during the control run; no fault is active".to_owned(), ..error }
+}
+
 impl Runner<'_> {
     /// Does a control run before any run with faults, and publishes its report.
     pub async fn control(&mut self, request: ControlRequest<'_>) -> Result<ControlOutcome, OpError> {
@@ -138,7 +146,7 @@ impl Runner<'_> {
             }
             self.control_afterwards(control, drill, start, report.record.seed).await
         };
-        let ended = work.await;
+        let ended = work.await.map_err(explain_interruption);
 
         let mut report = match &ended {
             Ok(Ok(seen)) => report.with_control(seen.tallies.clone()),
@@ -152,6 +160,10 @@ impl Runner<'_> {
         self.publish(&report);
 
         if let Err(error) = ended {
+            if let Some(kept_state) = &kept_state {
+                let command = format!("ktcw-vm snapshot restore {kept_state} -c {}", self.env.cluster);
+                self.env.status(&format!("a snapshot has the state after the failed run; to inspect it: {command}"));
+            }
             return Err(error);
         }
         if let Some(kept_state) = &kept_state {
@@ -175,8 +187,12 @@ impl Runner<'_> {
             Ok(report) => report,
             Err(why) => return Ok(Err(Failure::application(why))),
         };
-        // An INVALID control run is left out, because the report of the run with the fault gives the same reasons.
-        if report.judgement.result != DrillOutcome::Invalid {
+        if report.judgement.result == DrillOutcome::Invalid {
+            // It is no result of its own, because the report of the run with the fault gives the same reasons.
+            judged(self.env, &mut Unobserved, &self.cluster.session.dir, &report);
+            let command = format!("ktcw-vm drill report {} -c {}", report.record.run, self.env.cluster);
+            self.env.status(&format!("the control run did not pass; to see it with its logs: {command}"));
+        } else {
             self.publish(&report);
         }
         let Some(seen) = Control::of(&report) else {

@@ -3,9 +3,8 @@
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
-use ktcw_drill::report::Report;
 use ktcw_drill::runner::Runner;
-use ktcw_drill::runs::RunObserver;
+use ktcw_drill::runs::Unobserved;
 use ktcw_drill::series::check_watches_application;
 use ktcw_drill::setup::connection::Connection;
 use ktcw_drill::workload::rehearsal::{self, OnAnswer};
@@ -13,18 +12,7 @@ use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_model::sanitize::one_line;
-use std::path::PathBuf;
 use std::sync::Arc;
-
-/// No run happens, so there is nothing to observe.
-struct NoRuns;
-
-impl RunObserver for NoRuns {
-    fn judged(&mut self, _: &Report) {}
-    fn json(&mut self, _: &str) {}
-    fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<PathBuf>, _: Option<String>) {}
-    fn save_failed(&mut self, _: &OpError) {}
-}
 
 /// Runs the setup unless it is installed, or in any case with `fresh_setup`. Then calls `on_answer` for each attempt, also after one has
 /// failed.
@@ -35,7 +23,7 @@ impl RunObserver for NoRuns {
 pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     check_watches_application("try", drill)?;
     // The runner has the lock: a drill that ran meanwhile would find a value that it has never written.
-    let mut observer = NoRuns;
+    let mut observer = Unobserved;
     let mut runner = Runner::open(env, "drill try", [drill], &mut observer).await?;
     runner.snapshots.accepts_used_setup = true;
     runner.snapshots.wants_fresh_setup = fresh_setup;
