@@ -40,6 +40,13 @@ pub struct Snapshots {
     before_loss: Option<Name>,
 }
 
+impl Snapshots {
+    /// Whether this runner has saved the snapshot, as it does after a setup.
+    pub fn is_new(&self, name: &Name) -> bool {
+        self.saved.contains(name)
+    }
+}
+
 pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
 }

@@ -188,8 +188,7 @@ impl Installer<'_> {
                     return Err(mistake.clone());
                 }
             }
-            // A single pod has no peers to find, and only an operator would add any.
-            if missing.is_none() && wait.has_one_replica() && !self.may_have_operators().await {
+            if missing.is_none() && self.needs_no_quiet_time(&wait).await {
                 return Ok(());
             }
             match wait.next(missing, Instant::now()) {
@@ -199,6 +198,12 @@ impl Installer<'_> {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Whether an application that works now is complete. A single pod has no peers to find, and only an operator would add any.
+    /// Without a probe, nothing has shown that its server has started.
+    async fn needs_no_quiet_time(&self, wait: &SetupWait) -> bool {
+        wait.has_one_replica() && !self.connection.drill.probes.is_empty() && !self.may_have_operators().await
     }
 
     /// Warns about a Service or a Secret of the drill that is in another namespace, and returns that mistake. It does not end the

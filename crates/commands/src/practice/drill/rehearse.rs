@@ -7,7 +7,7 @@ use ktcw_drill::runner::Runner;
 use ktcw_drill::runs::Unobserved;
 use ktcw_drill::series::check_watches_application;
 use ktcw_drill::setup::connection::Connection;
-use ktcw_drill::workload::rehearsal::{self, OnAnswer};
+use ktcw_drill::workload::rehearsal::{self, Installed, OnAnswer};
 use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
@@ -27,14 +27,15 @@ pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: On
     let mut runner = Runner::open(env, "drill try", [drill], &mut observer).await?;
     runner.snapshots.accepts_used_setup = true;
     runner.snapshots.wants_fresh_setup = fresh_setup;
-    runner.set_up(drill).await?;
+    let is_new = runner.set_up(drill).await?.is_some_and(|snapshot| runner.snapshots.is_new(&snapshot));
+    let installed = if is_new { Installed::JustNow } else { Installed::Earlier };
     let context = runner.context()?;
     let connection = Connection::open(&runner.cluster.session, &context, drill)?;
-    runner.interruptible(try_each(&connection, on_answer)).await
+    runner.interruptible(try_each(&connection, installed, on_answer)).await
 }
 
 /// Tries each probe, then the client with one value, and then the check. All answers are masked before `on_answer` gets them.
-async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
+async fn try_each(connection: &Connection<'_>, installed: Installed, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     let Connection { context, drill, .. } = connection;
     let env = &context.env;
     let timing = &context.etcd_cluster.environment.timing;
@@ -59,7 +60,8 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
     // No run counts this far.
     let unused_value = Timestamp::now().as_second().unsigned_abs();
     // `unused_value` is only a fallback, for when the client cannot read the application's values.
-    let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, &|text| env.status(text), on_answer).await;
+    let values =
+        rehearsal::rehearse(access.clone(), drill, timing, installed, unused_value, &|text| env.status(text), on_answer).await;
     if let Some(check) = &drill.check {
         let input = values.iter().map(|value| format!("{value}\n")).collect();
         on_answer("check", masked(access.shell.check(&check.command, input, check.timeout.of(timing)).await));

@@ -19,6 +19,19 @@ use std::time::Duration;
 /// Receives what was tried, and its answer. Both are for the terminal only.
 pub type OnAnswer<'a> = &'a mut dyn FnMut(&str, Result<String, Failure>);
 
+/// How long a server that has just opened its port may still refuse requests.
+const START_OF_SERVER: Duration = Duration::from_secs(10);
+const FIRST_READ_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long ago the application was installed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Installed {
+    /// Its server may still be starting, so a first read that it refuses is repeated for a while.
+    JustNow,
+    /// Each request is tried once.
+    Earlier,
+}
+
 /// Starts the client, and asks it to read, to write one value, and to read again. Reports each answer to `on_answer`, and returns
 /// the values that the application should have now.
 ///
@@ -28,6 +41,7 @@ pub async fn rehearse(
     application: Arc<dyn Application>,
     drill: &Drill,
     timing: &Timing,
+    installed: Installed,
     fallback_value: u64,
     on_wait: &dyn Fn(&str),
     on_answer: OnAnswer<'_>,
@@ -45,7 +59,7 @@ pub async fn rehearse(
     };
 
     let mut values = Vec::new();
-    let read = copy.read_once(client.start_timeout(timing)).await;
+    let read = copy.first_read(installed).await;
     on_answer("client: read", read.as_ref().map(describe).map_err(Failure::clone));
     // Until the cluster has a `db`, that name may lead to the user's real database.
     let has_found_a_server = read.is_ok() || !context.application.client_contacts().outside.is_empty();
@@ -91,6 +105,19 @@ impl Conversation<'_> {
         };
         failure.output += &last_lines(&self.last_words().await);
         Err(failure)
+    }
+
+    /// Reads the values that the application has before the rehearsal.
+    async fn first_read(&mut self, installed: Installed) -> Result<ReplicaValues, Failure> {
+        let clock = &self.context.clock;
+        let patience = if installed == Installed::JustNow { START_OF_SERVER } else { Duration::ZERO };
+        let deadline = clock.now().plus(patience);
+        loop {
+            match self.read_once(self.client.start_timeout(&self.context.timing)).await {
+                Err(failure) if failure.blame == Blame::Application && clock.now() < deadline => sleep(FIRST_READ_PAUSE).await,
+                read => return read,
+            }
+        }
     }
 
     /// Writes the only value of the rehearsal, and describes its acknowledgement.
