@@ -104,6 +104,7 @@ pub(crate) fn a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary(
     for fault in ["kill-pod", "power-off"] {
         let run = run_on_the_writable_pod(cells, fault);
         assert_eq!(run["coverage"]["hit"], json!([{ "name": PRIMARY, "takes_writes": true }]), "{fault}");
+        assert_eq!(run["coverage"]["never_hit"], json!(["redis-0", "redis-2"]), "{fault}");
         let saved = rig.run_json(&["drill", "report", run["run"].as_str().expect("a run")]).exits(0);
         let report: Report = serde_json::from_str(&saved.out).expect("a report");
         assert_writes_were_down(&report);
@@ -155,16 +156,4 @@ pub(crate) fn two_shards_have_the_rows_of_a_whole_sweep(rig: &Rig) {
     let whole = rows_of("1/1");
     assert_eq!(whole.len(), 3);
     assert_eq!([rows_of("1/2"), rows_of("2/2")].concat(), whole);
-}
-
-pub(crate) fn the_target_pod_taking_writes_is_the_primary_behind_its_service(rig: &Rig) {
-    let drill = primary_and_replicas(rig, "redis://primary");
-    drill.remove_keys(&["fault", "target"]);
-    drill.edit(|old| format!("fault = {{ type = 'kill-pod' }}\ntarget = 'pod-taking-writes'\n{old}"));
-    let report = run_expecting(Pass, rig, &drill.file, &[]);
-    let coverage = report.judgement.coverage.as_ref().expect("the coverage");
-    let hit: Vec<_> = coverage.hit.iter().map(|pod| (pod.name.as_str(), pod.takes_writes)).collect();
-    assert_eq!(hit, [(PRIMARY, Some(true))]);
-    assert_eq!(coverage.never_hit, ["redis-0", "redis-2"]);
-    assert_writes_were_down(&report);
 }

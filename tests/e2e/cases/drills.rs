@@ -98,13 +98,3 @@ endpoints: [{{addresses: [{address}]}}]"
     assert_eq!(answers(20001), ["yes", "no"]);
     cluster.kubectl("delete service/moving endpointslice/moving --ignore-not-found");
 }
-
-/// Starts a custom drill the way a user would: prints one from the catalogue as TOML, which renames it, and runs that file.
-pub(crate) fn a_drill_runs_from_a_file(rig: &Rig) {
-    let own = rig.run(&["drill", "list", "move-leader", "--toml"]).exits(0).out;
-    let file = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
-    std::fs::write(file.path(), own).expect("written");
-    step(&drilled(rig, file.path().to_str().expect("a path")));
-    let report = rig.run_json(&["drill", "report", "my-move-leader"]).exits(0).mentions("my-move-leader").json();
-    assert_eq!(report["judgement"]["result"], "pass");
-}

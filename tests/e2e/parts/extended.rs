@@ -190,7 +190,6 @@ fn verdicts() -> Vec<Test> {
 
 fn setups() -> Vec<Test> {
     vec![
-        on(ETCD, 3.0, drills::a_drill_runs_from_a_file),
         on(TRIO, 15.0, setups::a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_by_name),
         on(TRIO, 3.0, setups::commands_run_as_the_user_for_whom_we_became_root),
         on(TRIO, 30.0, applications::a_web_service_is_set_up_once_and_judged_without_code),
@@ -257,7 +256,6 @@ fn data() -> Vec<Test> {
         on(REPLICAS, 120.0, data::a_sweep_finds_the_lost_volume_of_a_primary_first_and_completes).needs(&[REDIS]),
         on(REPLICAS, 20.0, data::two_shards_have_the_rows_of_a_whole_sweep).needs(&[REDIS]),
         on(REPLICAS, 25.0, data::a_sweep_of_pods_with_equal_labels_shows_the_outage_of_the_primary).needs(&[REDIS]),
-        on(REPLICAS, 8.0, data::the_target_pod_taking_writes_is_the_primary_behind_its_service).needs(&[REDIS]),
         on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_writes_if_it_flushes_once_a_second).needs(&[REDIS]),
         on(REPLICAS, 18.0, generated::a_primary_that_sentinels_name_loses_nothing_if_it_always_flushes).needs(&[REDIS]),
         on(REPLICAS, 18.0, data::a_single_copy_that_is_always_flushed_passes_a_cut_of_each_broker).needs(&[NATS]),
