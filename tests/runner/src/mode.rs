@@ -37,6 +37,11 @@ impl Mode {
         }
     }
 
+    /// Whether the VMs boot the kernel that users run.
+    pub(crate) fn has_image_kernel(self) -> bool {
+        self != Mode::KvmTestKernel
+    }
+
     /// In words for a reader.
     pub(crate) fn describe(self) -> &'static str {
         match self {

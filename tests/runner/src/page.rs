@@ -10,14 +10,15 @@ A pass with KVM does not replace a failure under emulation, nor the reverse.
 
 The estimates are for two cores without KVM. The hours taken are those of the tests that have passed, with or without KVM.
 The *test kernel* is a small guest kernel for hosts whose KVM cannot boot the image's own. Emulated tests use the image's kernel, as users do.
+A pass with that kernel may be older than the newest result, so it has a column of its own.
 ";
 const PARTS_HEADER: &str = "\
-| Part | Passed | Of these, with uncommitted changes | Failed | No record | Estimated hours | Hours taken |
-|---|--:|--:|--:|--:|--:|--:|
+| Part | Passed | Of these, with uncommitted changes | Ever passed with the image's kernel | Failed | No record | Estimated hours | Hours taken |
+|---|--:|--:|--:|--:|--:|--:|--:|
 ";
 const TESTS_HEADER: &str = "\
-| Test | Result | Date | Commit | Virtualization | Minutes |
-|---|---|---|---|---|--:|
+| Test | Result | Date | Commit | Virtualization | Minutes | Last pass with the image's kernel |
+|---|---|---|---|---|--:|---|
 ";
 
 pub(crate) fn render(suite: &Suite, record: &Record) -> String {
@@ -28,7 +29,8 @@ pub(crate) fn render(suite: &Suite, record: &Record) -> String {
         let total = summary_row("Total", &suite.tests_of(tier).collect::<Vec<_>>(), record);
         page += &format!("\n## {title}\n\n{PARTS_HEADER}{rows}{total}");
     }
-    let rows: String = suite.entries().filter_map(|entry| record.standing_of(&entry.test.name)).map(test_row).collect();
+    let results = suite.entries().filter_map(|entry| record.standing_of(&entry.test.name));
+    let rows: String = results.map(|run| test_row(run, record)).collect();
     page + &format!("\n## Tests with a record\n\n{TESTS_HEADER}{rows}")
 }
 
@@ -48,20 +50,26 @@ fn headline(suite: &Suite, record: &Record) -> String {
 fn summary_row(name: &str, tests: &[&Test], record: &Record) -> String {
     let passes: Vec<&Run> = tests.iter().filter_map(|test| pass_of(test, record)).collect();
     let changed = passes.iter().filter(|run| run.is_changed).count();
+    let with_image_kernel = tests.iter().filter_map(|test| record.pass_with_image_kernel(&test.name)).count();
     let unknown = tests.iter().filter(|test| record.standing_of(&test.name).is_none()).count();
     let failed = tests.len() - passes.len() - unknown;
     let estimated = hours(tests.iter().map(|test| test.estimate));
     let taken = hours(passes.iter().map(|run| run.duration));
-    format!("| {name} | {} | {changed} | {failed} | {unknown} | {estimated:.1} | {taken:.1} |\n", passes.len())
+    format!(
+        "| {name} | {} | {changed} | {with_image_kernel} | {failed} | {unknown} | {estimated:.1} | {taken:.1} |\n",
+        passes.len()
+    )
 }
 
-fn test_row(run: &Run) -> String {
+fn test_row(run: &Run, record: &Record) -> String {
     let attempt = if run.is_repeated { ", at the second attempt" } else { "" };
     let changes = if run.is_changed { " with changes" } else { "" };
     let mode = run.mode.describe();
     let outcome = run.outcome.name();
     let minutes = run.duration.as_secs_f64() / 60.0;
-    format!("| `{}` | {outcome}{attempt} | {} | `{}`{changes} | {mode} | {minutes:.1} |\n", run.test, date(run), run.commit)
+    let result = format!("{outcome}{attempt} | {} | `{}`{changes}", date(run), run.commit);
+    let with_image_kernel = record.pass_with_image_kernel(&run.test).map_or("none".to_owned(), date);
+    format!("| `{}` | {result} | {mode} | {minutes:.1} | {with_image_kernel} |\n", run.test)
 }
 
 fn date(run: &Run) -> String {
@@ -99,9 +107,17 @@ mod tests {
     }
 
     #[test]
+    fn a_pass_with_the_test_kernel_neither_hides_nor_replaces_one_with_the_images_kernel() {
+        let page = page(&["01 tcg passed status", "03 kvm-test-kernel passed status", "03 kvm-test-kernel passed upgrade"]);
+        let row_of = |test: &str| page.lines().find(|line| line.starts_with(&format!("| `{test}` |"))).expect("a row");
+        assert!(row_of("status").ends_with("| 2027-01-01 |") && row_of("upgrade").ends_with("| none |"), "{page}");
+        assert!(row_of("commands").starts_with("| `commands` | 2 | 0 | 1 |"), "{page}");
+    }
+
+    #[test]
     fn the_tables_show_failures_second_attempts_and_changes() {
         let page = page(&[&ALL_PASS[5..], &["07 tcg failed lab::quorum"]].concat());
-        assert!(page.contains("| `labs` | 1 | 1 | 1 | 1 | 0.3 | 0.1 |"), "{page}");
+        assert!(page.contains("| `labs` | 1 | 1 | 1 | 1 | 1 | 0.3 | 0.1 |"), "{page}");
         assert!(
             page.contains("| `lab::disk` | passed, at the second attempt | 2027-01-06 | `abc` with changes | emulated | 6.0 |")
         );

@@ -123,6 +123,12 @@ impl Record {
         self.results_of(test).into_values().max_by_key(|run| (run.outcome != Outcome::Passed, run.started))
     }
 
+    /// The newest result with the image's kernel, if it is a pass. A failure in one of those modes outweighs a pass in another.
+    pub(crate) fn pass_with_image_kernel(&self, test: &str) -> Option<&Run> {
+        let results = self.results_of(test).into_values().filter(|run| run.mode.has_image_kernel());
+        results.max_by_key(|run| (run.outcome != Outcome::Passed, run.started)).filter(|run| run.outcome == Outcome::Passed)
+    }
+
     /// How long its last pass took in this mode.
     pub(crate) fn duration_of(&self, test: &str, mode: Mode) -> Option<Duration> {
         self.runs_of(test).rfind(|run| run.mode == mode && run.outcome == Outcome::Passed).map(|run| run.duration)

@@ -26,6 +26,9 @@ pub(crate) struct Selection {
     /// Ignore passes from a tree with uncommitted changes
     #[arg(long)]
     pub unchanged: bool,
+    /// Ignore passes with the test kernel. Where KVM boots no other, set KTCW_E2E_MODE=tcg too
+    #[arg(long)]
+    pub image_kernel: bool,
 }
 
 fn parse_date(text: &str) -> Result<Timestamp, String> {
@@ -74,16 +77,20 @@ impl Selection {
         has_failed(test, record, mode) || !record.runs_of(test).any(|run| self.is_valid_pass(run, record))
     }
 
-    /// A pass counts if the test has not failed in the same mode since, and if `--since` and `--unchanged` accept it.
+    /// A pass counts if the test has not failed in the same mode since, and if `--since`, `--unchanged` and `--image-kernel` accept it.
     fn is_valid_pass(&self, run: &Run, record: &Record) -> bool {
         run.outcome == Outcome::Passed
             && !has_failed(&run.test, record, run.mode)
             && self.since.is_none_or(|since| run.started >= since)
             && !(self.unchanged && run.is_changed)
+            && (!self.image_kernel || run.mode.has_image_kernel())
     }
 
     /// The tests to run, grouped by cluster. An interrupted test comes first, then those that have failed.
     pub(crate) fn queue<'a>(&self, suite: &'a Suite, record: &Record, mode: Mode) -> Result<Vec<Entry<'a>>, String> {
+        if self.image_kernel && !mode.has_image_kernel() {
+            return Err("KVM boots only the test kernel here, so --image-kernel needs KTCW_E2E_MODE=tcg".into());
+        }
         let mut groups: Vec<Vec<Entry<'a>>> = Vec::new();
         for entry in self.matching(suite)?.into_iter().filter(|entry| self.is_due(&entry.test.name, record, mode)) {
             let shape = entry.test.place.shape();
