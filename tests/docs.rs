@@ -106,6 +106,27 @@ fn links_lead_to_files() {
     }
 }
 
+/// The anchors of a document's headings, as GitHub and mdBook derive them.
+fn anchors(document: &Path) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+        kept.collect::<String>().trim().to_lowercase().replace(' ', "-")
+    };
+    read(document).lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+#[test]
+fn links_lead_to_headings() {
+    for document in documents() {
+        let text = read(&document);
+        let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for (file, anchor) in targets.filter(|target| !target.contains("://")).filter_map(|target| target.split_once('#')) {
+            let page = if file.is_empty() { document.clone() } else { document.with_file_name("").join(file) };
+            assert!(anchors(&page).iter().any(|known| known == anchor), "{} links to {file}#{anchor}", document.display());
+        }
+    }
+}
+
 #[test]
 fn the_first_command_of_the_readme_writes_the_file_that_the_tutorial_shows() {
     let readme = include_str!("../README.md");
