@@ -97,6 +97,17 @@ fn the_pod_that_takes_the_writes_gets_every_fault_and_those_that_destroy_data_ru
 }
 
 #[test]
+fn the_summary_begins_with_a_control_run_that_has_stopped_the_sweep() {
+    let drill = with_client("db");
+    let cells = cells(&drill, &replicas(), &cluster(), Some("db-1"));
+    let search = Search::new(Vec::new(), 0, Shard::ALL);
+    let control = RunResult::invalid("without any fault: db-1 has restarted");
+    let stopped = DrillCells { failed_control: Some(&control), ..column(&drill, &cells, &search) };
+    let summary = &Scorecard::of(&[stopped], "sweep".as_ref()).columns[0].summary;
+    assert!(summary.starts_with("stopped") && summary.contains("db-1 has restarted"), "{summary}");
+}
+
+#[test]
 fn an_option_gives_every_fault_to_every_replica() {
     for write_pod in [Some("db-1"), None] {
         let rows = order_of_runs(&with_client("db"), &replicas(), write_pod, Depth::Full);
