@@ -104,7 +104,7 @@ test: ## run the quick tests, which need no VM image
 
 .PHONY: test-clients
 test-clients: ## test the ready-made clients against their real servers (only one: ARGS="-k kafka")
-	@tests/clients/run.sh $(ARGS)
+	@$(if $(ARGS),tests/clients/run.sh $(ARGS),setup/e2e.sh run --part clients --since now)
 
 .PHONY: e2e
 e2e: ## test an emulated cluster, KVM, and drills on etcd processes

@@ -50,13 +50,16 @@ jobs:
           - more-hosts
           - lost-hosts
           - docs
+          - clients
           - rebuild
           - soak
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
-      - if: matrix.part == 'searches' || matrix.part == 'databases' || matrix.part == 'data'
+      - if: matrix.part == 'searches' || matrix.part == 'databases' || matrix.part == 'data' || matrix.part == 'clients'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.part == 'clients'
+        run: sudo apt-get update && sudo apt-get install --yes mariadb-server-core mariadb-client-core pgbouncer nutcracker
       # The budget ends before the job is cancelled, which would lose the logs.
       - run: sudo --preserve-env env "PATH=$PATH" make e2e-full PARTS=${{ matrix.part }} SINCE=now BUDGET=220m
       - if: failure()

@@ -221,7 +221,7 @@ pub(crate) struct DrillRun {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DrillSweep {
-    /// Drill files with probes; each becomes a column
+    /// Drill files with a probe or a client; each becomes a column
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<String>,
     /// After this much real time, finish one run and stop; the same command continues the sweep

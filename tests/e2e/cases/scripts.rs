@@ -30,6 +30,10 @@ pub(crate) fn drills_work_on_etcd_processes() {
     succeeds(script("tests/drills_native/run.sh").arg("test"));
 }
 
+pub(crate) fn the_clients_work_with_their_real_servers() {
+    succeeds(&mut script("tests/clients/run.sh"));
+}
+
 pub(crate) fn the_package_works_without_a_checkout() {
     succeeds(&mut script("tests/e2e/installed.sh"));
 }

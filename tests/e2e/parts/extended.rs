@@ -24,6 +24,8 @@ const MONGODB: &str = "setup/container-images.sh examples/mongodb";
 const HAPROXY: &str = "setup/container-images.sh examples/haproxy";
 const KAFKA: &str = "setup/container-images.sh examples/kafka";
 const MINIO: &str = "setup/container-images.sh examples/minio";
+/// This installs the servers and the drivers, and runs no test.
+const CLIENT_SERVERS: &str = "tests/clients/run.sh --version";
 const POSTGRESQL: &str = "setup/container-images.sh examples/postgresql";
 
 pub(super) fn parts() -> Vec<Part> {
@@ -46,6 +48,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("more-hosts", more_hosts()),
         ("lost-hosts", lost_hosts()),
         ("docs", docs()),
+        ("clients", vec![on_host(30.0, scripts::the_clients_work_with_their_real_servers).needs(&[CLIENT_SERVERS])]),
         ("rebuild", vec![on_host(40.0, scripts::builds_are_reproducible)]),
     ];
     let baseline = &[REDIS, r#"setup/baseline.sh "${KTCW_BASELINE:?run: make compare COMMIT=…}""#];
