@@ -1,6 +1,7 @@
 //! What `up` does if the memory image for new VMs cannot be used.
 
-use crate::support::rig::{JSON, Rig, image_programs};
+use crate::support::rig::{JSON, Rig, image_programs, mode};
+use ktcw_runner::Mode;
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ fn memory_images() -> BTreeSet<PathBuf> {
 /// Creates and deletes a cluster. Returns whether its VM started from memory.
 fn starts_from_memory(rig: &Rig) -> bool {
     // No other test uses this disk size, so the VM has a memory image of its own. The image also depends on the factor.
-    let flags = ["--etcd", "1", "--workers", "0", "--root-disk", "11", "--time-dilation", "4", "--timings"];
+    let factor = if mode() == Mode::Tcg { "4" } else { "1" };
+    let flags = ["--etcd", "1", "--workers", "0", "--root-disk", "11", "--time-dilation", factor, "--timings"];
     let summary = rig.up(&[&flags[..], &JSON].concat()).exits(0).last_event();
     rig.run(&["down", "--yes"]).exits(0);
     let has_step = |name: &str| summary["timings"].as_array().expect("timings").iter().any(|timing| timing["step"] == name);
