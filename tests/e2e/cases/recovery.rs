@@ -57,8 +57,8 @@ pub(crate) fn a_snapshot_of_etcd_is_restored_into_members_without_data(cluster: 
     healthy(cluster);
 }
 
-/// Killing the program while it saves the VMs leaves them paused. The incomplete snapshot is not listed, and is gone after
-/// `resume`.
+/// Killing the program while it saves the VMs leaves them paused. The snapshot is listed as incomplete until the next save
+/// deletes it.
 pub(crate) fn a_killed_save_leaves_the_vms_paused_and_no_snapshot(cluster: &Rig) {
     healthy(cluster);
     let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
@@ -71,9 +71,13 @@ pub(crate) fn a_killed_save_leaves_the_vms_paused_and_no_snapshot(cluster: &Rig)
     assert_eq!(cluster.status()["vms"], "paused");
     cluster.run(&["status"]).exits(0).mentions("ktcw-vm resume");
     cluster.refuses(&["snapshot", "save", "more"], Reason::NotRunning).exits(1).mentions("ktcw-vm resume");
-    assert_eq!(list(), before);
+    let half = cluster.snapshots().into_iter().find(|row| row["snapshot"]["name"] == "half");
+    assert_eq!(half.expect("a refused save changes nothing")["snapshot"]["state"], "making");
     cluster.run(&["resume", "--no-verify"]).exits(0);
     assert_eq!(cluster.status()["vms"], "running");
+    cluster.run(&["snapshot", "save", "more"]).exits(0);
+    cluster.run(&["snapshot", "delete", "more", "--yes"]).exits(0);
+    assert_eq!(list(), before);
     for node in cluster.nodes() {
         let kept = virsh(&["snapshot-list", "--name", &cluster.domain(node)]).exits(0).out;
         assert_eq!(kept.split_whitespace().collect::<Vec<_>>(), ["ktcw.golden"], "{node}");

@@ -75,9 +75,9 @@ pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Resul
     let (journal, _) = opened.journal("snapshot")?;
     let on_progress = |text: &str| env.status(text);
     let context = context(opened, &journal, &on_progress);
+    opened.check_vms(Command::SaveSnapshot, &opened.vms.power().await?)?;
     remove_incomplete(&context).await?;
     ensure_name_is_free(dir, name, cluster)?;
-    opened.check_vms(Command::SaveSnapshot, &opened.vms.power().await?)?;
     let fits = Compatibility::of(plan, &ensure_disk_space(&opened.vms, &opened.host).await?);
 
     let guests = opened.session.guests()?;
