@@ -61,12 +61,12 @@ impl Report {
         Failure { blame, ..Failure::application(self.judgement.reasons.join("; ")) }
     }
 
-    /// Whether all pods were ready before the first fault, and no container has restarted by itself at any time.
+    /// Whether all pods were ready until the first fault, and no container has restarted before it.
     fn had_all_pods(&self, history: &ApplicationHistory) -> bool {
         let pods = self.record.pod_history(&history.frames).without_dead();
         let before_faults = Gap { from: At::ZERO, to: self.record.first_fault() };
         let was_complete = pods.ignored().is_empty() && pods.incomplete_before().next().is_none();
-        was_complete && pods.problems(before_faults).is_empty() && self.judgement.restarts.is_empty()
+        was_complete && pods.problems(before_faults).is_empty() && pods.restarted(before_faults).is_empty()
     }
 
     /// Whether a probe or a write has failed before the first fault, or after the recovery from the last one.
