@@ -227,7 +227,7 @@ async fn a_loss_without_a_fault_fails() {
 #[tokio::test(start_paused = true)]
 async fn an_accepted_loss_needs_a_control_run_unless_it_is_next_to_the_fault() {
     let drill = with_rpo(CRASH, 60.0);
-    let long_before_the_fault = run(|write| write.value == 30, &drill).await;
+    let long_before_the_fault = run(|write| write.value == 300, &drill).await;
     assert_accepted(&long_before_the_fault);
     assert!(long_before_the_fault.needs_control());
     assert!(!run(LAST_SECOND, &drill).await.needs_control());
