@@ -7,7 +7,7 @@ use crate::check::result::{Check, Question};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::STEADY;
 use crate::history::log::shape;
-use crate::history::pods::{Exit, NewExit, PodHistory, new_exits};
+use crate::history::pods::{Exit, Frame, NewExit, PodHistory, new_exits};
 use crate::history::record::Record;
 use crate::history::step::{StepRecord, injected_acts};
 use ktcw_fault::model::act::Act;
@@ -73,8 +73,9 @@ pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
     let pods = record.pod_history(&application.frames);
     // A server may exit while it has no data, and a restore may restart it. The API shows that a moment later.
     let awaits_restore = |at: At| application.without_data().is_some_and(|it| it.from <= at && at.minus(STEADY) <= it.to);
-    let unexplained =
-        new_exits(&application.frames).into_iter().filter(|new| !is_explained(record, &pods, new) && !awaits_restore(new.at));
+    let unexplained = new_exits(&application.frames)
+        .into_iter()
+        .filter(|new| !is_explained(record, &application.frames, &pods, new) && !awaits_restore(new.at));
     unexplained
         .map(|NewExit { at, pod, exit }| Restart {
             at,
@@ -86,10 +87,10 @@ pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
 }
 
 /// Whether a fault has ended the container or allowed it to exit, or nothing is expected of its owner.
-fn is_explained(record: &Record, pods: &PodHistory, new: &NewExit) -> bool {
+fn is_explained(record: &Record, frames: &[Frame], pods: &PodHistory, new: &NewExit) -> bool {
     pods.has_ended(std::slice::from_ref(&new.exit.id))
         || injected_acts(&record.steps).iter().any(|(_, act)| has_caused(act, new))
-        || record.steps.iter().any(|step| has_allowed(step, new))
+        || record.steps.iter().any(|step| has_allowed(step, frames, new))
         || new.pod.owner.as_deref().is_some_and(|owner| pods.ignored().contains(&owner))
 }
 
@@ -103,9 +104,15 @@ fn has_caused(act: &Act, NewExit { pod, exit, .. }: &NewExit) -> bool {
 }
 
 /// Whether the container has exited on a target of this step, while the fault allowed a correct program to do that.
-fn has_allowed(step: &StepRecord, NewExit { at, pod, .. }: &NewExit) -> bool {
-    let was_active = step.span().is_some_and(|span| (span.from..=span.to).contains(at));
-    step.may_stop_programs() && pod.is_on_any(&step.chosen.nodes) && was_active
+///
+/// The repair of such a fault is a power cut, so the API may show that exit only after the boot. A container that ran before the
+/// repair cannot have outlived it.
+fn has_allowed(step: &StepRecord, frames: &[Frame], NewExit { at, pod, exit }: &NewExit) -> bool {
+    let Some(span) = step.span() else { return false };
+    let mut earlier_pods = frames.iter().take_while(|frame| frame.at <= span.to).flat_map(|frame| &frame.pods);
+    let ran_before_repair = earlier_pods.any(|earlier| earlier.containers.contains(&exit.id));
+    let has_exited_meanwhile = span.from <= *at && (*at <= span.to || ran_before_repair);
+    step.may_stop_programs() && pod.is_on_any(&step.chosen.nodes) && has_exited_meanwhile
 }
 
 /// Checks `recovery.max_restarts` in each round, and returns the worst result. Returns `None` if the drill sets no limit.
@@ -132,6 +139,25 @@ fn check_round(record: &Record, all: &[Restart], round: Gap, max_restarts: usize
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::pods::PodState;
+    use ktcw_fault::model::disk::DataDisk;
+    use ktcw_fault::model::fault::Fault;
+    use ktcw_model::spec::NodeName;
+
+    #[test]
+    fn an_exit_on_a_failing_disk_is_allowed_even_if_the_api_shows_it_after_the_boot() {
+        let fault = Some(Fault::FailDisk { disk: Some(DataDisk::Volumes) });
+        let mut step = StepRecord { fault, inject: Some(At(10)), repaired: Some(At(20)), ..StepRecord::default() };
+        step.chosen.nodes.push(NodeName::worker(0));
+        let pod = |id: &str| PodState { node: "worker-0".to_owned(), containers: vec![id.to_owned()], ..PodState::default() };
+        let frames = [(0, "before"), (40, "after")].map(|(at, id)| Frame { at: At(at), pods: vec![pod(id)], ..Frame::default() });
+        let is_allowed = |id: &str, at| {
+            let exit = Exit { id: id.to_owned(), code: 1, ..Exit::default() };
+            has_allowed(&step, &frames, &NewExit { at: At(at), pod: &pod(id), exit: &exit })
+        };
+        assert!(is_allowed("before", 15) && is_allowed("before", 50));
+        assert!(!is_allowed("before", 5) && !is_allowed("after", 50));
+    }
 
     #[test]
     fn six_equal_restarts_show_their_log_once() {
