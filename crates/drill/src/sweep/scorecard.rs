@@ -254,7 +254,9 @@ fn write_markdown_list(out: &mut String, heading: &str, items: &[String]) {
         let _ = writeln!(out, "\n**{}**\n", escaped(heading));
     }
     for item in items {
-        let _ = writeln!(out, "- {}", escaped(item));
+        // The further lines of an item quote a log, so each becomes an item below it.
+        let lines: Vec<String> = item.lines().map(|line| escaped(line.trim())).collect();
+        let _ = writeln!(out, "- {}", lines.join("\n  - "));
     }
 }
 
