@@ -94,6 +94,11 @@ impl Run {
     }
 }
 
+/// The newest of these results that is not a pass, or else the newest pass.
+fn decisive<'a>(results: impl Iterator<Item = &'a Run>) -> Option<&'a Run> {
+    results.max_by_key(|run| (run.outcome != Outcome::Passed, run.started))
+}
+
 /// All runs, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Record(Vec<Run>);
@@ -120,13 +125,13 @@ impl Record {
 
     /// The run that stands for the test: its newest result, unless it fails in another mode. KVM can hide a defect, and so can emulation.
     pub(crate) fn standing_of(&self, test: &str) -> Option<&Run> {
-        self.results_of(test).into_values().max_by_key(|run| (run.outcome != Outcome::Passed, run.started))
+        decisive(self.results_of(test).into_values())
     }
 
     /// The newest result with the image's kernel, if it is a pass. A failure in one of those modes outweighs a pass in another.
     pub(crate) fn pass_with_image_kernel(&self, test: &str) -> Option<&Run> {
         let results = self.results_of(test).into_values().filter(|run| run.mode.has_image_kernel());
-        results.max_by_key(|run| (run.outcome != Outcome::Passed, run.started)).filter(|run| run.outcome == Outcome::Passed)
+        decisive(results).filter(|run| run.outcome == Outcome::Passed)
     }
 
     /// How long its last pass took in this mode.
