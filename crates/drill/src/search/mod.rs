@@ -126,7 +126,7 @@ impl Search {
         let check = result.failed.first()?;
         Some(Drill {
             name: format!("{}-{:.CHECK_ID_IN_NAME$}", drill.name, check.id.as_str().to_lowercase()),
-            story: format!("A search found this in run {}: {}", result.run, result.reasons.join("; ")),
+            story: format!("This schedule failed in run {}: {}", result.run, result.reasons.join("; ")),
             target: result.target.clone().or(drill.target.clone()),
             ..drill
         })
