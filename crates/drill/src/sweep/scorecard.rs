@@ -214,8 +214,10 @@ impl Scorecard {
         for row in &self.rows {
             let _ = writeln!(out, "{}", markdown_row(&row.texts()).replace("| FAIL", "| **FAIL**"));
         }
-        for Remark { title, lines, .. } in &self.remarks {
-            write_markdown_list(&mut out, title, lines);
+        for Remark { title, lines, file } in &self.remarks {
+            let repetition = file.iter().map(|file| format!("to repeat it: ktcw-vm drill run {file}"));
+            let items: Vec<String> = lines.iter().cloned().chain(repetition).collect();
+            write_markdown_list(&mut out, title, &items);
         }
         for Column { drill, limits, not_applicable, .. } in &self.columns {
             write_markdown_list(&mut out, &format!("{drill}, not applicable"), not_applicable);
