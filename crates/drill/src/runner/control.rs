@@ -28,7 +28,7 @@ pub struct ControlState {
     is_reused: bool,
     /// Whether the user wants to inspect the cluster if the next run fails. A control run must then not discard that state.
     pub keeps_failed_state: bool,
-    /// A control run that has followed a run with faults, and has not passed. No further run may follow then.
+    /// A control run that has not passed. No further run may follow then.
     pub failure: Option<RunResult>,
 }
 
@@ -76,7 +76,7 @@ pub enum ControlOutcome {
 }
 
 /// Words Ctrl-C for a control run that follows a fault. Its own error would say that no fault was injected.
-fn explain_interruption(error: OpError) -> OpError {
+fn explain_interrupted_control(error: OpError) -> OpError {
     if error.kind != Kind::Interrupted {
         return error;
     }
@@ -146,7 +146,7 @@ impl Runner<'_> {
             }
             self.control_afterwards(control, drill, start, report.record.seed).await
         };
-        let ended = work.await.map_err(explain_interruption);
+        let ended = work.await.map_err(explain_interrupted_control);
 
         let mut report = match &ended {
             Ok(Ok(seen)) => report.with_control(seen.tallies.clone()),

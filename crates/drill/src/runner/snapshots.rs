@@ -136,7 +136,7 @@ impl Runner<'_> {
 
     /// Asks the user once whether a restore may discard their work. A snapshot that this runner has saved is newer than all of it.
     fn confirm_discard(&mut self, name: &Name, taken: Timestamp) -> Result<(), OpError> {
-        if self.snapshots.may_discard || self.snapshots.saved.contains(name) {
+        if self.snapshots.may_discard || self.snapshots.is_new(name) {
             return Ok(());
         }
         let cluster = &self.env.cluster;

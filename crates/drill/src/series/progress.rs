@@ -36,8 +36,6 @@ pub struct Progress {
     /// What the file has. It is `None` while nothing is planned.
     pub saved: Option<Saved>,
     control: ControlState,
-    /// The control run of this call, if it has not passed.
-    pub failed_control: Option<RunResult>,
 }
 
 /// Explains that a series cannot go on.
@@ -57,7 +55,7 @@ impl Progress {
     /// Reads `file` if it exists. It needs no cluster. `verb` is the name of the command.
     pub fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
-        Ok(Progress { drill, saved: read_progress(&file)?, file, control: ControlState::default(), failed_control: None })
+        Ok(Progress { drill, saved: read_progress(&file)?, file, control: ControlState::default() })
     }
 
     /// The saved progress, if any schedule has run. Otherwise there is nothing to lose.
@@ -68,6 +66,11 @@ impl Progress {
     /// The pod that took the writes in the control run, if one has passed and has found it.
     pub fn write_pod(&self) -> Option<String> {
         self.saved.as_ref()?.search.control.as_ref()?.write_pod.clone()
+    }
+
+    /// The control run of this call, if it has not passed. No further schedule may run then.
+    pub fn failed_control(&self) -> Option<&RunResult> {
+        self.control.failure.as_ref()
     }
 
     /// Whether any run so far has failed a check.
@@ -100,7 +103,7 @@ impl Progress {
                 search.control = Some(seen.clone());
                 self.control = ControlState::after(seen);
             }
-            ControlOutcome::NotPassed(report) => self.failed_control = Some(RunResult::of(&report)),
+            ControlOutcome::NotPassed(report) => self.control.failure = Some(RunResult::of(&report)),
             ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
         }
         self.save()
@@ -115,10 +118,10 @@ impl Progress {
         runner.env.status(&format!("\n{}: {}{steps}", drill.name, schedule.origin));
         let result = runner.run_schedule(&drill, start, &mut self.control).await?;
         // After a control run that has not passed, the next call begins with a new one.
-        self.failed_control = self.control.failure.take();
-        search.control = self.control.seen.clone().filter(|_| self.failed_control.is_none());
+        let has_failed_control = self.control.failure.is_some();
+        search.control = self.control.seen.clone().filter(|_| !has_failed_control);
         // It then tries this schedule again, unless the data was wrong, which is a finding in any case.
-        if self.failed_control.is_some() && result.verdict != DrillOutcome::Fail {
+        if has_failed_control && result.verdict != DrillOutcome::Fail {
             return self.save();
         }
         let recorded = search.record(schedule, result);

@@ -49,7 +49,7 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
     let summary = searcher.summary();
     let mut results = Vec::new();
-    if let Some(control) = &searcher.progress.failed_control {
+    if let Some(control) = searcher.progress.failed_control() {
         cases.push(Case::of_run("control run", control.verdict, control.reasons.join("; ")));
         results.push(control.verdict);
         render::status("the search has stopped, because a control run did not pass");

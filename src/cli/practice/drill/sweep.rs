@@ -107,7 +107,7 @@ fn untested_drills(sweep: &Sweep) -> Vec<Untested<'_>> {
     let mut untested = Vec::new();
     for column in &sweep.columns {
         let drill = column.drill.name.as_str();
-        if let Some(control) = &column.failed_control {
+        if let Some(control) = column.failed_control() {
             untested.push(Untested { drill, result: control.verdict, why: "its control run did not pass" });
         } else if !sweep.has_applicable_fault(column) {
             untested.push(Untested { drill, result: DrillOutcome::Invalid, why: "no fault applies to a pod with labels" });

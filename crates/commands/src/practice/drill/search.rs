@@ -97,7 +97,7 @@ impl Searcher {
     async fn search_from(&mut self, runner: &mut Runner<'_>, start: &Name, budget: Budget) -> Result<(), OpError> {
         let space = Box::pin(self.prepare(runner, start)).await?;
         let mut is_first = true;
-        while self.progress.failed_control.is_none()
+        while self.progress.failed_control().is_none()
             && let Some(Saved { search, .. }) = &self.progress.saved
         {
             if self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted) {
@@ -121,7 +121,7 @@ impl Searcher {
     }
 
     /// Finds the roles in the snapshot, checks that the earlier runs were about the same application, and does the control run. A
-    /// control run that does not pass is no error: it sets `progress.failed_control`.
+    /// control run that does not pass is no error: see [`Progress::failed_control`].
     async fn prepare(&mut self, runner: &mut Runner<'_>, start: &Name) -> Result<Space, OpError> {
         let SearchRequest { seed, shard, faults, .. } = &self.request;
         let drill = &self.progress.drill;

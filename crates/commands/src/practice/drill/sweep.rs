@@ -55,7 +55,7 @@ impl SweepRequest {
             saved.iter().flat_map(|Saved { search, cells, .. }| cells.iter().map(move |cell| Entry { drill, cell, search }));
         let (wanted, left_out) =
             all.partition(|entry| faults.contains(&entry.cell.fault.as_str()) && entry.cell.is_at(self.depth));
-        DrillCells { wanted, left_out, failed_control: column.failed_control.as_ref() }
+        DrillCells { wanted, left_out, failed_control: column.failed_control() }
     }
 
     /// The cells of a drill that the user has asked for.
@@ -162,7 +162,7 @@ impl Sweep {
     fn runnable_entries(&self) -> Vec<Entry<'_>> {
         self.columns
             .iter()
-            .filter(|column| column.failed_control.is_none())
+            .filter(|column| column.failed_control().is_none())
             .flat_map(|column| self.request.entries(column))
             .collect()
     }
