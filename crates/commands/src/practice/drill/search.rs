@@ -39,6 +39,13 @@ pub struct SearchRequest {
     pub fresh_setup: bool,
 }
 
+impl SearchRequest {
+    /// Whether the search has run as many schedules as the user wants.
+    fn is_fulfilled_by(&self, search: &Search) -> bool {
+        self.schedules.is_some_and(|wanted| search.runs.len() >= wanted)
+    }
+}
+
 /// A search for schedules of faults that make one drill fail.
 pub struct Searcher {
     request: SearchRequest,
@@ -100,7 +107,7 @@ impl Searcher {
         while self.progress.failed_control().is_none()
             && let Some(Saved { search, .. }) = &self.progress.saved
         {
-            if self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted) {
+            if self.request.is_fulfilled_by(search) {
                 runner.env.status("the schedules are done; the same command with a higher --schedules continues the search");
                 break;
             }
@@ -148,8 +155,7 @@ impl Searcher {
         }
         let roles: Vec<String> = space.layout.roles.iter().map(|role| format!("{} × {}", role.replicas, role.selector)).collect();
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));
-        let is_done = self.request.schedules.is_some_and(|wanted| search.runs.len() >= wanted);
-        let next = search.next(&space).ok().filter(|_| !is_done);
+        let next = search.next(&space).ok().filter(|_| !self.request.is_fulfilled_by(&search));
         self.progress.saved = Some(Saved { digest, search, cells: Vec::new() });
         self.progress.ensure_control(runner, start, next.as_ref()).await?;
         space.write_pod = self.progress.write_pod();
