@@ -27,12 +27,23 @@ fn documents() -> Vec<PathBuf> {
     documents
 }
 
-/// The local files that a document links to.
-fn linked_files(document: &Path) -> Vec<PathBuf> {
+/// The target of a link within the repository.
+struct Link {
+    file: PathBuf,
+    /// The heading in that file, without its `#`.
+    anchor: Option<String>,
+}
+
+/// The links of a document, without those to other sites.
+fn links(document: &Path) -> Vec<Link> {
+    let link = |target: &str| {
+        let (file, anchor) = target.split_once('#').map_or((target, None), |(file, anchor)| (file, Some(anchor.to_owned())));
+        let file = if file.is_empty() { document.to_owned() } else { document.with_file_name(file) };
+        Link { file, anchor }
+    };
     let text = read(document);
-    let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    let files = targets.filter(|target| !target.is_empty() && !target.contains("://"));
-    files.map(|target| document.with_file_name("").join(target)).collect()
+    let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    targets.filter(|target| !target.contains("://")).map(link).collect()
 }
 
 /// The paragraphs of a command's short help.
@@ -97,15 +108,6 @@ fn the_command_reference_is_what_the_help_says() {
     );
 }
 
-#[test]
-fn links_lead_to_files() {
-    for document in documents() {
-        for file in linked_files(&document) {
-            assert!(file.exists(), "{} links to {}", document.display(), file.display());
-        }
-    }
-}
-
 /// The anchors of a document's headings, as GitHub and mdBook derive them.
 fn anchors(document: &Path) -> Vec<String> {
     let anchor = |heading: &str| {
@@ -116,13 +118,13 @@ fn anchors(document: &Path) -> Vec<String> {
 }
 
 #[test]
-fn links_lead_to_headings() {
+fn links_lead_to_files_and_headings() {
     for document in documents() {
-        let text = read(&document);
-        let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        for (file, anchor) in targets.filter(|target| !target.contains("://")).filter_map(|target| target.split_once('#')) {
-            let page = if file.is_empty() { document.clone() } else { document.with_file_name("").join(file) };
-            assert!(anchors(&page).iter().any(|known| known == anchor), "{} links to {file}#{anchor}", document.display());
+        for Link { file, anchor } in links(&document) {
+            assert!(file.exists(), "{} links to {}", document.display(), file.display());
+            if let Some(anchor) = anchor {
+                assert!(anchors(&file).contains(&anchor), "{} links to {}#{anchor}", document.display(), file.display());
+            }
         }
     }
 }
@@ -154,7 +156,7 @@ fn the_first_command_of_the_readme_writes_the_file_that_the_tutorial_shows() {
 fn the_book_has_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = docs.join("SUMMARY.md");
-    let pages = linked_files(&summary);
+    let pages: Vec<PathBuf> = links(&summary).into_iter().map(|link| link.file).collect();
     let written: Vec<_> = documents().into_iter().filter(|page| page.starts_with(&docs) && *page != summary).collect();
     assert!(!written.is_empty());
     for page in written {
