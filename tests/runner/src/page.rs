@@ -13,7 +13,7 @@ The *test kernel* is a small guest kernel for hosts whose KVM cannot boot the im
 A pass with that kernel may be older than the newest result, so it has a column of its own.
 ";
 const PARTS_HEADER: &str = "\
-| Part | Passed | Of these, with uncommitted changes | Ever passed with the image's kernel | Failed | No record | Estimated hours | Hours taken |
+| Part | Passed | Of these, with uncommitted changes | Passed with the image's kernel | Failed | No record | Estimated hours | Hours taken |
 |---|--:|--:|--:|--:|--:|--:|--:|
 ";
 const TESTS_HEADER: &str = "\
