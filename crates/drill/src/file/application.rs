@@ -198,7 +198,7 @@ pub struct FinalCheck {
 pub struct Recovery {
     /// How long the remaining replicas may take, once the probes pass.
     pub pods: DurationExpr,
-    /// For how long no pod may restart, and probes must fail no more often than in the control run. At least 1 s.
+    /// For how long no pod may restart, and probes must fail no more often than without a fault. At least 1 s.
     pub observe: DurationExpr,
     /// How many restarts of containers a run may have that no fault has caused, down to 0. Default: they are only listed.
     pub max_restarts: Option<usize>,
