@@ -8,7 +8,7 @@ use jiff::Timestamp;
 /// The tests that the caller asks for. Without any of the first four options, that is the core.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Selection {
-    /// The name of a test, or a part of several names. These tests run even if they have passed, unless you add --since
+    /// The name of a test, a group such as lab::, or a part of several names. These tests run even if they have passed, unless you add --since
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     /// Only the tests of these parts
@@ -110,9 +110,16 @@ impl Selection {
     }
 }
 
-/// The full name of a test selects only that test. Any other name selects all tests whose names contain it.
+/// The full name of a test selects only that test. A group, such as `fault::`, selects the names that begin with it, and so leaves out
+/// `default::`. Any other name selects all tests whose names contain it.
 fn is_named(suite: &Suite, entry: &Entry<'_>, name: &str) -> bool {
-    if suite.find(name).is_some() { entry.test.name == name } else { entry.test.name.contains(name) }
+    if suite.find(name).is_some() {
+        entry.test.name == name
+    } else if name.ends_with("::") {
+        entry.test.name.starts_with(name)
+    } else {
+        entry.test.name.contains(name)
+    }
 }
 
 fn has_failed(test: &str, record: &Record, mode: Mode) -> bool {
@@ -195,6 +202,12 @@ mod tests {
         assert_eq!(queue("lab:: --since 2027-01-01", &passed), "lab::quorum");
         assert_eq!(queue("--part labs", &passed), "up::large lab::quorum");
         assert_eq!(queue("--tier extended", &passed), "kvm");
+    }
+
+    #[test]
+    fn a_group_must_begin_the_name() {
+        assert_eq!(queue("ab::d", &[]), "lab::disk");
+        assert!(try_queue("ab::", &[]).is_err());
     }
 
     #[test]
