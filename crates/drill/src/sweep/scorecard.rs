@@ -131,6 +131,12 @@ impl Remark {
         let file = entry.repetition().map(|drill| failure_file(directory, &drill).display().to_string());
         (!lines.is_empty()).then(|| Remark { title: entry.title(), lines, file })
     }
+
+    /// Its lines, and then the command that repeats the failure, with `options` at its end.
+    fn lines_with_command(&self, options: &str) -> Vec<String> {
+        let command = self.file.as_ref().map(|file| format!("to repeat it: ktcw-vm drill run {file}{options}"));
+        self.lines.iter().cloned().chain(command).collect()
+    }
 }
 
 /// Groups the cells with a run into rows. Failures come first, then invalid rows, and otherwise they keep the order of their runs.
@@ -180,11 +186,8 @@ impl Scorecard {
     /// that it suggests.
     pub fn text(&self, options: &str) -> String {
         let mut out = String::new();
-        for Remark { title, lines, file } in &self.remarks {
-            let _ = writeln!(out, "\n{title}\n  {}", lines.join("\n  "));
-            if let Some(file) = file {
-                let _ = writeln!(out, "  to repeat it: ktcw-vm drill run {file}{options}");
-            }
+        for remark in &self.remarks {
+            let _ = writeln!(out, "\n{}\n  {}", remark.title, remark.lines_with_command(options).join("\n  "));
         }
         for Column { drill, limits, not_applicable, .. } in &self.columns {
             for (heading, lines) in [("not applicable", not_applicable), ("what the sweep leaves open", limits)] {
@@ -214,10 +217,8 @@ impl Scorecard {
         for row in &self.rows {
             let _ = writeln!(out, "{}", markdown_row(&row.texts()).replace("| FAIL", "| **FAIL**"));
         }
-        for Remark { title, lines, file } in &self.remarks {
-            let repetition = file.iter().map(|file| format!("to repeat it: ktcw-vm drill run {file}"));
-            let items: Vec<String> = lines.iter().cloned().chain(repetition).collect();
-            write_markdown_list(&mut out, title, &items);
+        for remark in &self.remarks {
+            write_markdown_list(&mut out, &remark.title, &remark.lines_with_command(""));
         }
         for Column { drill, limits, not_applicable, .. } in &self.columns {
             write_markdown_list(&mut out, &format!("{drill}, not applicable"), not_applicable);
