@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The factor that a control plane node needs if it has a reference core to itself. `up` would succeed with less; drills need the rest.
 const FACTOR_PER_NODE: f64 = 3.8;
-/// The factor that a control plane node needs if it is the only controller. It has no elections to lose, and drills of
+/// The factor that a control plane node needs if it is the only controller. Its etcd has no elections to lose, and drills of
 /// applications put little load on it.
 const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 /// The CPU time that such a node needs until the cluster is verified.
@@ -44,8 +44,7 @@ struct LoadedHost {
 impl LoadedHost {
     fn new(spec: &ClusterSpec, host: Option<&HostName>, cpus: Cpus) -> LoadedHost {
         let nodes = nodes_on(spec, host);
-        let control_planes = spec.control_plane_nodes();
-        let of_nodes: f64 = nodes.iter().map(|node| if control_planes.contains(node) { 1.0 } else { SMALL_NODE }).sum();
+        let of_nodes: f64 = nodes.iter().map(|node| load_of(spec, node)).sum();
         let kubelets = spec.kubelet_nodes().iter().filter(|node| nodes.contains(node)).count();
         let installed = addons::optional().filter(|addon| spec.settings.has_addon(addon.name));
         let pods: usize = installed.map(|addon| addon.extra_pods(kubelets)).sum();
@@ -69,6 +68,15 @@ impl LoadedHost {
 
 fn factor_per_node(spec: &ClusterSpec) -> f64 {
     if spec.etcd == 1 { FACTOR_OF_LONE_CONTROLLER } else { FACTOR_PER_NODE }
+}
+
+/// The load of a node, in units of one control plane node.
+///
+/// Beside a lone controller, a worker counts in full. After a start or a restore all VMs are busy at once, and a worker then takes at
+/// least as much CPU time as the controller. The small factor has no room for that: the controller manager and the scheduler would lose
+/// their leases and exit.
+fn load_of(spec: &ClusterSpec, node: &NodeName) -> f64 {
+    if spec.etcd == 1 || spec.control_plane_nodes().contains(node) { 1.0 } else { SMALL_NODE }
 }
 
 /// The nodes that run on `host`. With `None`, one computer runs all nodes.
@@ -220,8 +228,11 @@ mod tests {
             (3, 2, 64, 1.0, 4),
             (3, 2, 64, 2.0, 2),
             (1, 0, 2, 1.0, 2),
-            (1, 2, 2, 0.6, 3),
-            (1, 3, 2, 0.6, 4),
+            (1, 1, 2, 1.0, 2),
+            (1, 2, 2, 0.6, 5),
+            (1, 3, 2, 1.15, 4),
+            (1, 3, 2, 0.6, 6),
+            (1, 3, 4, 1.0, 2),
             (7, 50, 2, 1.0, 32),
         ] {
             let spec = spec(etcd, workers);
@@ -233,12 +244,12 @@ mod tests {
     #[test]
     fn add_ons_raise_the_factor_if_a_node_can_run_them() {
         let factor = |workers, addons: &[&str]| {
-            let mut spec = spec(1, workers);
+            let mut spec = spec(3, workers);
             spec.settings.addons = addons.iter().map(ToString::to_string).collect();
             assume(&spec, &Accel::Tcg).factor()
         };
         let many = ["storage", "metrics", "network-policies", "load-balancer"];
-        assert_eq!([factor(2, &[]), factor(2, &["storage"]), factor(2, &many), factor(0, &many)], [2, 2, 3, 2]);
+        assert_eq!([factor(2, &[]), factor(2, &["storage"]), factor(2, &many), factor(0, &many)], [8, 8, 10, 6]);
     }
 
     #[test]
@@ -267,7 +278,8 @@ mod tests {
     fn a_cluster_that_outgrows_its_factor_gets_a_warning() {
         let host = |etcd, workers| LoadedHost::new(&spec(etcd, workers), None, Cpus::REFERENCE);
         let dilation = decide(&spec(1, 0), host(1, 0));
-        assert_eq!(growth_warning(host(1, 3), dilation, ""), None);
+        assert_eq!(growth_warning(host(1, 2), dilation, ""), None);
+        assert!(growth_warning(host(1, 3), dilation, "").is_some_and(|text| text.ends_with("--time-dilation 4")));
         assert!(growth_warning(host(3, 2), dilation, "").is_some_and(|text| text.ends_with("--time-dilation 8")));
     }
 
