@@ -237,13 +237,18 @@ fn likely_mode() -> Mode {
     if File::options().read(true).write(true).open("/dev/kvm").is_ok() { Mode::Kvm } else { Mode::Tcg }
 }
 
-/// Whether `doctor` can boot its test VM in this mode.
+/// Whether `doctor` can boot its test VM in this mode. If not, prints why, because the cause may be as simple as a full disk.
 fn can_boot(sandbox: &Sandbox, mode: Mode, test_kernel: &Path) -> Result<bool> {
     const UNMET_REQUIREMENTS: i32 = 69;
     let output = sandbox.ktcw("doctor", &["doctor"], Duration::from_mins(10)).args(mode.up_options(test_kernel)).output()?;
     match output.status.code() {
         Some(0) => Ok(true),
-        Some(UNMET_REQUIREMENTS) => Ok(false),
+        Some(UNMET_REQUIREMENTS) => {
+            let findings = String::from_utf8_lossy(&output.stdout);
+            let unmet: Vec<&str> = findings.lines().filter(|line| line.starts_with("missing")).collect();
+            eprintln!("not using {}:\n  {}", mode.describe(), unmet.join("\n  "));
+            Ok(false)
+        }
         _ => Err(format!("ktcw-vm doctor ended with {}:\n{}", output.status, String::from_utf8_lossy(&output.stderr)).into()),
     }
 }
