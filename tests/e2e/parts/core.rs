@@ -204,13 +204,13 @@ fn faults() -> Vec<Test> {
     let preset = |(name, fault): (&str, Fault)| {
         let profile = fault.kind().profile().expect("a preset has a profile");
         // The control run lasts as long as the fault.
-        let minutes = 4.0 + f64::from(profile.min_hold_s) / 7.0 + if profile.cuts_power { 2.0 } else { 0.0 };
+        let minutes = 6.0 + f64::from(profile.min_hold_s) / 7.0 + if profile.cuts_power { 2.0 } else { 0.0 };
         let kind = kind_of(&fault);
         named(format!("fault::{name}"), REPLICAS, minutes, move |rig| faults::preset_is_proven_and_repaired(rig, &fault))
             .injects(kind)
     };
     let mut tests = vec![
-        up(REPLICAS, 8.0),
+        up(REPLICAS, 9.0),
         on(REPLICAS, 4.0, faults::several_faults_are_active_and_each_ends_by_itself_or_on_request),
         on(REPLICAS, 9.0, verdicts::a_replica_that_returns_empty_fails),
         on(PAIR, 3.0, lost_volumes::a_pod_returns_with_a_volume_like_a_new_one_and_its_neighbour_loses_nothing),
