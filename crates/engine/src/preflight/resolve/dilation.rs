@@ -20,7 +20,7 @@ const FACTOR_PER_NODE: f64 = 3.8;
 const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 /// The CPU time that such a node needs until the cluster is verified.
 const START_PER_NODE: Duration = Duration::from_secs(130);
-/// The load of a worker, or of a controller with only etcd, relative to that of a control plane node.
+/// The load of a worker, or of a controller with only etcd, relative to that of a control plane node. [`load_of`] has an exception.
 const SMALL_NODE: f64 = 0.5;
 /// The relative load of a pod of an add-on that is not a default one. With KVM, each takes less than a twentieth of its worker's
 /// CPU time.
@@ -66,8 +66,12 @@ impl LoadedHost {
     }
 }
 
+fn has_lone_controller(spec: &ClusterSpec) -> bool {
+    spec.etcd == 1
+}
+
 fn factor_per_node(spec: &ClusterSpec) -> f64 {
-    if spec.etcd == 1 { FACTOR_OF_LONE_CONTROLLER } else { FACTOR_PER_NODE }
+    if has_lone_controller(spec) { FACTOR_OF_LONE_CONTROLLER } else { FACTOR_PER_NODE }
 }
 
 /// The load of a node, in units of one control plane node.
@@ -76,7 +80,7 @@ fn factor_per_node(spec: &ClusterSpec) -> f64 {
 /// least as much CPU time as the controller. The small factor has no room for that: the controller manager and the scheduler would lose
 /// their leases and exit.
 fn load_of(spec: &ClusterSpec, node: &NodeName) -> f64 {
-    if spec.etcd == 1 || spec.control_plane_nodes().contains(node) { 1.0 } else { SMALL_NODE }
+    if has_lone_controller(spec) || spec.control_plane_nodes().contains(node) { 1.0 } else { SMALL_NODE }
 }
 
 /// The nodes that run on `host`. With `None`, one computer runs all nodes.
