@@ -42,7 +42,8 @@ new_key() {
 }
 
 # Runs in a new UTS namespace. A real host has processors of its own, and answers in time however busy the others are. So the SSH server
-# gets a high priority, and a key exchange that costs little.
+# gets a high priority, and a key exchange that costs little. Logins get a home directory of their own: the startup files of the real
+# root may be slow, and a power cut must not interrupt what they run.
 boot() {
   hostname "$name"
   private start
@@ -50,7 +51,7 @@ boot() {
   private exec mount -t tmpfs tmpfs /run/wireguard
   private exec nice -n -10 "$(command -v sshd)" -f /dev/null -h "$home/host_key" -E "$home/sshd.log" -o PidFile=none \
     -o "AuthorizedKeysFile=$dir/key.pub" -o StrictModes=no -o UsePAM=no -o PasswordAuthentication=no -o MaxStartups=100 \
-    -o KexAlgorithms=curve25519-sha256
+    -o KexAlgorithms=curve25519-sha256 -o "SetEnv=HOME=$home" -o PermitUserRC=no
 }
 
 power_on() {
