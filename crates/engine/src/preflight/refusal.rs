@@ -83,7 +83,7 @@ pub struct Finding {
     pub optional: bool,
     /// What the check found, whether it passed or not.
     pub message: String,
-    /// What to do if it is not ok.
+    /// What to do if it is not ok, if that is known.
     pub solution: Option<String>,
 }
 
@@ -94,7 +94,11 @@ impl Finding {
     }
     /// A requirement of `up` that is not met.
     pub fn missing(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {
-        Finding { what, ok: false, optional: false, message: message.into(), solution: Some(solution.into()) }
+        Finding::failed(what, message, Some(solution.into()))
+    }
+    /// A check that ended in an error. Not every error has a hint.
+    pub fn failed(what: &'static str, message: impl Into<String>, hint: Option<String>) -> Finding {
+        Finding { what, ok: false, optional: false, message: message.into(), solution: hint }
     }
     /// A shortcoming that does not prevent `up`.
     pub fn note(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {

@@ -41,11 +41,11 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
     };
     findings.extend(interrupted_snapshot(env, &spec.name)?);
     findings.push(match &image_lookup {
-        Err(error) => Finding::missing("image", error.to_string(), error.hint().unwrap_or_default()),
+        Err(error) => Finding::failed("image", error.to_string(), error.hint()),
         Ok(Some(image)) => Finding::ok("image", format!("{}, {} MiB", ktcw_image::short(&image.key), image.size_bytes >> 20)),
         Ok(None) => match ktcw_image::preflight(None) {
             Ok(()) => Finding::ok("image", "not built yet; this host can build it"),
-            Err(error) => Finding::missing("image", format!("not built yet; {error}"), error.hint().unwrap_or_default()),
+            Err(error) => Finding::failed("image", format!("not built yet; {error}"), error.hint()),
         },
     });
     Ok(findings)
@@ -65,11 +65,8 @@ impl Doctor<'_> {
     /// If a host is unreachable, only that is reported.
     fn examine_fleet(&self, fleet: &Fleet) -> Result<Vec<Finding>, OpError> {
         let errors = in_parallel(fleet.members(), |member| member.libvirt().err());
-        let unreachable: Vec<Finding> = errors
-            .iter()
-            .flatten()
-            .map(|error| Finding::missing("host", error.to_string(), error.hint().unwrap_or_default()))
-            .collect();
+        let unreachable: Vec<Finding> =
+            errors.iter().flatten().map(|error| Finding::failed("host", error.to_string(), error.hint())).collect();
         if unreachable.is_empty() { self.examine_libvirt(fleet) } else { Ok(unreachable) }
     }
 
@@ -78,8 +75,8 @@ impl Doctor<'_> {
             Ok(host) => return self.examine_libvirt(&*host),
             Err(error) => error,
         };
-        let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
-        let mut findings = vec![Finding::missing("libvirt", error.message, solution)];
+        let solution = error.hint.map(|hint| hint.replace("; `ktcw-vm doctor` checks the setup", ""));
+        let mut findings = vec![Finding::failed("libvirt", error.message, solution)];
         // Perhaps libvirt is not installed.
         if self.env.libvirt.as_deref().is_none_or(is_local) {
             findings.extend(self.local_requirements());
@@ -173,7 +170,7 @@ impl Doctor<'_> {
                     ASSUMED_KVM
                 }
                 Err(error) => {
-                    findings.push(Finding::missing("kvm", error.message, error.hint.unwrap_or_default()));
+                    findings.push(Finding::failed("kvm", error.message, error.hint));
                     return ASSUMED_KVM;
                 }
             }
