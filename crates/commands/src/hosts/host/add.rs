@@ -156,7 +156,7 @@ fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>,
 
     let system = match hosts::inspect(&member.shell, &system_pool_root()) {
         Ok(system) => system,
-        Err(error) => return Ok(vec![Finding::missing("root", error.to_string(), error.hint().unwrap_or_default())]),
+        Err(error) => return Ok(vec![failed_inspection(&error, &entry.uri)]),
     };
     let mut findings = vec![Finding::ok("ssh", format!("{} at {}, with root privileges", entry.uri.login(), entry.address))];
     let refusals = preflight::hosts::system_refusals(&system, ENCRYPT);
@@ -177,6 +177,17 @@ fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>,
     findings.extend(libvirt_findings(&facts));
     findings.extend(network_findings(&facts)?);
     Ok(findings)
+}
+
+/// Explains why the first script did not run on a host. The script needs little, so an error of unknown cause points to the login shell.
+fn failed_inspection(error: &HostError, uri: &SshUri) -> Finding {
+    if let Some(hint) = error.hint() {
+        return Finding::missing("root", error.to_string(), hint);
+    }
+    let login = uri.login();
+    let solution =
+        format!("`ssh {login} true` must succeed at once; if it does not, check the startup files there, such as ~/.bashrc");
+    Finding::missing("ssh", error.to_string(), solution)
 }
 
 fn missing(refusal: Refusal) -> Finding {
@@ -337,6 +348,20 @@ mod tests {
         reactivate(&samples::env(state.path(), &active.cluster), &entry("b", 2)).expect("cancelled");
         let dir = ClusterDir::open(state.path(), &active.cluster).expect("readable");
         assert_eq!((dir.spec(), dir.load_plan().expect("readable")), (&active.spec, Some(active.clone())));
+    }
+
+    #[test]
+    fn a_failed_inspection_names_the_next_step() {
+        let explain = |reason: &str| {
+            let error = HostError::Script { place: "a".to_owned(), action: "inspect the system", reason: reason.to_owned() };
+            failed_inspection(&error, &entry("a", 1).uri)
+        };
+        let no_root = explain("sudo: a password is required");
+        assert_eq!(no_root.what, "root");
+        assert!(no_root.solution.is_some_and(|solution| solution.contains("may run sudo")));
+        let hanging = explain("no result after 120 s");
+        assert_eq!(hanging.what, "ssh");
+        assert!(hanging.solution.is_some_and(|solution| solution.contains("~/.bashrc")));
     }
 
     #[test]
