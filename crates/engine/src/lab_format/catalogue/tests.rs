@@ -292,6 +292,16 @@ fn scripts_that_use_the_local_api_server_target_a_node_that_has_one() {
     }
 }
 
+/// `restart --no-block` returns while the old process still works, so `lab check` would award points although nothing was repaired.
+#[test]
+fn a_fault_waits_until_the_process_that_it_restarts_has_stopped() {
+    for lab in built_in() {
+        for script in lab.faults.iter().filter_map(|step| step.run.as_ref()) {
+            assert!(!script.contains("restart --no-block"), "{}: {script}", lab.name);
+        }
+    }
+}
+
 /// A lab may stay open overnight while its VMs are powered off.
 #[test]
 fn a_member_configured_to_join_still_joins_after_a_reboot() {
