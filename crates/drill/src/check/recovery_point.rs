@@ -51,7 +51,7 @@ impl Loss {
     }
 }
 
-/// Says how far back it reaches, as in `reaching back 0.55 s without our stall of 2.01 s`.
+/// Says how far back it reaches, as in `reaching back 0.55 s, not counting our stall of 2.01 s`.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.reach().as_secs_f64();
@@ -61,7 +61,7 @@ impl fmt::Display for Loss {
             write!(f, "reaching back {seconds:.2} s")?;
         }
         if self.stall_us > 0 {
-            write!(f, " without our stall of {:.2} s", Duration::from_micros(self.stall_us).as_secs_f64())?;
+            write!(f, ", not counting our stall of {:.2} s", Duration::from_micros(self.stall_us).as_secs_f64())?;
         }
         Ok(())
     }
