@@ -174,7 +174,7 @@ pub(crate) struct DrillWatch {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DrillList {
-    /// Show only this drill
+    /// Show only this drill. If it is a file, check it without a cluster
     pub drill: Option<String>,
     /// Print the JSON schema of drill files
     #[arg(long, conflicts_with = "drill")]
