@@ -31,7 +31,22 @@ pub(crate) fn render(suite: &Suite, record: &Record) -> String {
     }
     let results = suite.entries().filter_map(|entry| record.standing_of(&entry.test.name));
     let rows: String = results.map(|run| test_row(run, record)).collect();
-    page + &format!("\n## Tests with a record\n\n{TESTS_HEADER}{rows}")
+    page += &format!("\n## Tests with a record\n\n{TESTS_HEADER}{rows}");
+    page + &tests_without_a_record(suite, record)
+}
+
+/// The section that names each test that has never run. It is empty if there is no such test.
+fn tests_without_a_record(suite: &Suite, record: &Record) -> String {
+    let mut rows = String::new();
+    for part in &suite.parts {
+        for test in part.tests.iter().filter(|test| record.standing_of(&test.name).is_none()) {
+            rows += &format!("| `{}` | `{}` |\n", test.name, part.name);
+        }
+    }
+    if rows.is_empty() {
+        return rows;
+    }
+    format!("\n## Tests without a record\n\n| Test | Part |\n|---|---|\n{rows}")
 }
 
 fn pass_of<'a>(test: &Test, record: &'a Record) -> Option<&'a Run> {
@@ -112,6 +127,14 @@ mod tests {
         let row_of = |test: &str| page.lines().find(|line| line.starts_with(&format!("| `{test}` |"))).expect("a row");
         assert!(row_of("status").ends_with("| 2027-01-01 |") && row_of("upgrade").ends_with("| none |"), "{page}");
         assert!(row_of("commands").starts_with("| `commands` | 2 | 0 | 1 |"), "{page}");
+    }
+
+    #[test]
+    fn the_last_section_names_the_tests_that_have_no_record() {
+        let one_is_missing = page(&ALL_PASS);
+        assert!(one_is_missing.ends_with("| Test | Part |\n|---|---|\n| `kvm` | `long` |\n"), "{one_is_missing}");
+        let all_have_run = page(&[&ALL_PASS[..], &["07 kvm failed kvm"]].concat());
+        assert!(!all_have_run.contains("without a record"), "{all_have_run}");
     }
 
     #[test]
