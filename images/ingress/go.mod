@@ -1,7 +1,7 @@
 // Pins Traefik, and the definitions of the Gateway API that it supports.
 module ingress
 
-go 1.26.6
+go 1.27.0
 
 tool github.com/traefik/traefik/v3/cmd/traefik
 

@@ -1,7 +1,7 @@
 // Pins MetalLB, which is built from unmodified upstream sources. It needs newer Kubernetes libraries than the other add-ons.
 module metallb
 
-go 1.26.6
+go 1.27.0
 
 tool (
 	go.universe.tf/metallb/controller

@@ -1,7 +1,7 @@
 // Pins metrics-server. With newer Kubernetes libraries, it compiles but does not start.
 module metrics
 
-go 1.26.6
+go 1.27.0
 
 tool sigs.k8s.io/metrics-server/cmd/metrics-server
 

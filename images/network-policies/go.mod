@@ -1,7 +1,7 @@
 // Pins kube-network-policies.
 module network-policies
 
-go 1.26.6
+go 1.27.0
 
 tool sigs.k8s.io/kube-network-policies/cmd
 

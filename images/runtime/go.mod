@@ -1,7 +1,7 @@
 // Pins the container runtime of the workers: containerd, its shim, ctr and crictl. They are built from unmodified upstream sources.
 module runtime
 
-go 1.26.6
+go 1.27.0
 
 tool (
 	github.com/containerd/containerd/v2/cmd/containerd

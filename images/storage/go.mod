@@ -1,7 +1,7 @@
 // Pins local-path-provisioner.
 module storage
 
-go 1.26.6
+go 1.27.0
 
 tool github.com/rancher/local-path-provisioner
 

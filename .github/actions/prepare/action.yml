@@ -8,8 +8,8 @@ runs:
     - uses: actions/setup-go@v6
       with:
         # A go.mod names the oldest Go that works. The audit and a release need the fixes of the newest patch release.
-        go-version: "1.26"
+        go-version: "1.27"
         check-latest: true
         cache-dependency-path: images/*/go.sum
-    - run: rustup default 1.95 && rustup component add clippy rustfmt
+    - run: rustup default 1.100 && rustup component add clippy rustfmt
       shell: bash
