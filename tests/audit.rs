@@ -1,7 +1,6 @@
 //! `make audit` reports one of three results: no known advisories, known advisories, or that it could not check. Stubs imitate
 //! the real tools; this file does not audit our dependencies.
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
 use Database::{Clean, HasAdvisory, Unreachable};

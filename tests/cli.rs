@@ -2,8 +2,6 @@
 //! libvirt daemon is needed: the tests use nonexistent directories, a cache with a tiny image, and libvirt's test driver. After
 //! an intended change, run `TRYCMD=overwrite cargo test --test cli` and read the diff.
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
-
 use kept::kept_cluster;
 use ktcw_engine::lab_format::catalogue::{self, Lab};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};

@@ -1,6 +1,5 @@
 //! Parses the seeds of real plans with PyYAML, as a guest does, and validates them against cloud-init's own schemas. Needs
 //! python3 with PyYAML (Debian: python3-yaml). Without it, the tests that need it print a notice and pass, except under CI.
-#![expect(clippy::expect_used, clippy::panic, clippy::print_stderr, reason = "tests panic on failure and report what they skip")]
 
 use base64::Engine as _;
 use flate2::read::GzDecoder;

@@ -1,8 +1,6 @@
 //! Checks the documentation: the command reference matches the program's help, links point to existing files, and the book lists
 //! every page. `src/cli/args/mod.rs` tests that the program accepts the documented commands.
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

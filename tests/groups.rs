@@ -1,7 +1,6 @@
 //! Tests a user who lacks the groups for libvirt and KVM: `setup/libvirt.sh` adds the user to them and runs the command with
 //! both. `sg`, `sudo` and `id` are stubs; an inaccessible file and socket stand in for /dev/kvm and libvirt's socket.
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
 use std::os::unix::fs::PermissionsExt;

@@ -2,7 +2,6 @@
 //! definitions pass libvirt's schema, ownership is respected, and operations are idempotent. `libvirt_real.rs` covers what the
 //! driver cannot do (streams, running VMs).
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests sleep while they wait")]
 
 #[path = "fixtures/host_plan.rs"]

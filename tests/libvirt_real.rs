@@ -5,7 +5,6 @@
 //! `cargo test --test libvirt_real -- --ignored`. The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise
 //! `KTCW_TEST_KERNEL_TCG` under TCG.
 
-#![expect(clippy::expect_used, clippy::print_stdout, reason = "tests panic on failure and print measurements")]
 #![expect(clippy::disallowed_methods, reason = "tests sleep while they wait")]
 
 #[path = "fixtures/echo_guest.rs"]
@@ -388,7 +387,7 @@ fn base_image(private: &Private) -> PathBuf {
     let base = private.dir.path().join("base.qcow2");
     let mut noise = vec![0; 64 << 20];
     let mut word = 0x9e37_79b9_7f4a_7c15_u64;
-    for chunk in noise.chunks_exact_mut(8) {
+    for chunk in noise.as_chunks_mut::<8>().0 {
         word ^= word << 13;
         word ^= word >> 7;
         word ^= word << 17;

@@ -1,12 +1,7 @@
 //! Tests our SSH client against OpenSSH's sshd, the server that runs on the nodes. Each test starts one on a loopback port, as
 //! the current user. Needs `/usr/sbin/sshd` (Debian: openssh-server; it need not be running). Without it, these tests print a
 //! notice and pass, except under CI.
-#![expect(
-    clippy::expect_used,
-    clippy::print_stderr,
-    clippy::disallowed_methods,
-    reason = "tests panic on failure, report what they skip, and wait for real processes"
-)]
+#![expect(clippy::disallowed_methods, reason = "tests wait for real processes")]
 
 use ktcw_adapters::ssh::client::{ConnectionTimeouts, SshGuests, SshTarget};
 use ktcw_adapters::ssh::clock;

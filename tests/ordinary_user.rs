@@ -2,7 +2,6 @@
 //! and clears the environment as the real one does. Our scripts run from a copy, as a UID without an account if root runs the
 //! tests. Nothing is installed, built or started.
 
-#![expect(clippy::expect_used, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
 use ktcw_image::ImageError;

@@ -2,7 +2,6 @@
 //! get, and what a killed holder leaves behind. A socket that accepts connections and never responds replaces libvirt, so a
 //! process holds a cluster's lock until the test releases it. No VM is needed.
 
-#![expect(clippy::expect_used, clippy::panic, clippy::print_stdout, reason = "tests panic on failure and print measurements")]
 #![expect(clippy::disallowed_methods, reason = "tests start processes and sleep while they wait")]
 
 use ktcw_model::spec::{ClusterName, RawSpec, validate};

@@ -1,6 +1,5 @@
 //! `make` and `doctor` on other distributions. Stand-ins have the names and print the versions that the programs have there.
 
-#![expect(clippy::expect_used, clippy::panic, reason = "tests panic on failure")]
 #![expect(clippy::disallowed_methods, reason = "tests create executable stand-ins, and start processes")]
 
 use std::collections::BTreeSet;

@@ -2,7 +2,6 @@
 //! which step failed and why, and leaves nothing that another build or `up` would consider finished. Needs the image build tools,
 //! which `make setup` installs. If the user may not create namespaces, these tests print a notice and pass, except under CI.
 
-#![expect(clippy::expect_used, clippy::print_stderr, reason = "tests panic on failure and report what they skip")]
 #![expect(clippy::disallowed_methods, reason = "a test makes its stub executable")]
 
 use ktcw_image::ImageError;

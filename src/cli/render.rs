@@ -60,7 +60,7 @@ pub(crate) fn print_pretty_json(value: &(impl serde::Serialize + ?Sized)) -> Res
 /// An empty table. Its cells wrap at the width of the terminal, or at `PIPE_WIDTH` without one.
 pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_HORIZONTAL_ONLY).set_header(header);
+    table.load_style(presets::UTF8_HORIZONTAL_ONLY).set_header(header);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     if !table.is_tty() {
         table.set_width(PIPE_WIDTH);

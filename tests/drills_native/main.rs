@@ -4,13 +4,7 @@
 //! `tests/drills_native/run.sh` runs everything, with the tests that measure times first. To run a single drill:
 //! `KTCW_DRILL=leader-kill cargo test --test drills_native -- --ignored one`.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stderr,
-    clippy::disallowed_methods,
-    reason = "tests panic, print measurements and wait for processes"
-)]
+#![expect(clippy::disallowed_methods, reason = "tests wait for processes")]
 
 mod caught;
 mod checker_speed;

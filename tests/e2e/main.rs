@@ -3,13 +3,7 @@
 //! `parts` lists the tests, `cases` and `bench` have their bodies, and `tests/runner` selects, runs and records them.
 //! `cargo test` runs only the checks below, which need no VMs.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stderr,
-    clippy::disallowed_methods,
-    reason = "a test may fail loudly, says what it does, and waits for real VMs"
-)]
+#![expect(clippy::disallowed_methods, reason = "tests wait for real VMs")]
 
 mod bench;
 mod cases;

@@ -3,8 +3,6 @@
 //!
 //! `KTCW_CORPUS=write cargo test --test hostile the_corpus` writes the samples into `fuzz/corpus`.
 
-#![expect(clippy::expect_used, clippy::panic, reason = "tests panic on failure")]
-
 mod targets;
 
 use ktcw_model::step::StepId;
@@ -53,7 +51,6 @@ fn corrupt(sample: &[u8], mutation: u8, at: usize, other: usize, byte: u8) -> Ve
 /// Reports the input if the parser panics on it.
 struct OnPanic(String);
 
-#[expect(clippy::print_stdout, reason = "prints the input that caused the panic")]
 impl Drop for OnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -2,9 +2,10 @@
 
 use ktcw_model::secret::Secret;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme, WantsVerifier};
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
@@ -14,6 +15,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+/// The cryptography behind every TLS connection of the program.
+#[expect(deprecated, reason = "ring lacks post-quantum algorithms, but its alternative, aws-lc, needs cmake (see deny.toml)")]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+#[expect(clippy::expect_used, reason = "the provider is fixed, and the tests connect with it")]
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports TLS 1.2 and 1.3")
+}
+
 /// Begins TLS with a user's application. Like the kubelet's probes, it accepts every certificate, because most are issued inside the
 /// cluster. A probe's headers therefore go to a server that has not been verified.
 ///
@@ -21,7 +35,7 @@ use tokio_rustls::client::TlsStream;
 /// `name` is neither a DNS name nor an IP address, or the handshake fails. There is no timeout.
 pub async fn connect_unverified<S: AsyncRead + AsyncWrite + Unpin>(name: &str, stream: S) -> io::Result<TlsStream<S>> {
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer)).with_no_client_auth();
+    let config = builder().dangerous().with_custom_certificate_verifier(Arc::new(AnyServer)).with_no_client_auth();
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
@@ -60,7 +74,7 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -89,7 +103,7 @@ impl Tls {
         roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes())?)?;
         let chain = CertificateDer::pem_slice_iter(self.cert.as_bytes()).collect::<Result<_, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(self.key.expose().as_bytes())?;
-        Ok(ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?)
+        Ok(builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?)
     }
 
     /// Whether `server` presents `certificate` (PEM) in a new handshake. There is no timeout.

@@ -7,7 +7,7 @@ use crate::model::view::{ClusterView, HostView, PodView, WorkerView, leader_amon
 use ktcw_model::spec::{NodeName, Role, failure_tolerance};
 use rand::rngs::StdRng;
 use rand::seq::{IteratorRandom as _, SliceRandom as _};
-use rand::{Rng, SeedableRng as _};
+use rand::{Rng, RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 

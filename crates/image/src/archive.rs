@@ -1,6 +1,7 @@
 //! Reads which container images an archive contains, and checks that it is complete. Understands what `docker save`, `podman save` and
 //! `ctr images export` write: Docker's format (`manifest.json`) and OCI layouts (`index.json`).
 
+use digest_io::IoWrapper;
 use flate2::read::MultiGzDecoder;
 use ktcw_model::digest::hex;
 use serde::{Deserialize, Serialize};
@@ -300,9 +301,9 @@ impl Entries {
 /// Reads a file of an archive. Returns its SHA-256, and its content if that is a JSON document of a plausible size.
 fn digest_and_document(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<(String, Option<Value>)> {
     if entry.size() > MAX_DOCUMENT {
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         io::copy(entry, &mut hash)?;
-        return Ok((hex(&hash.finalize()), None));
+        return Ok((hex(&hash.0.finalize()), None));
     }
     let mut bytes = Vec::new();
     entry.read_to_end(&mut bytes)?;

@@ -105,8 +105,8 @@ fn fix_time_stamps(mut entries: &mut [u8]) {
     while let Some(&size) = entries.get(2).filter(|size| **size >= 4) {
         let Some((entry, rest)) = entries.split_at_mut_checked(usize::from(size)) else { return };
         if entry.starts_with(b"TF") {
-            for date in entry.get_mut(5..).unwrap_or_default().chunks_exact_mut(RECORD_DATE.len()) {
-                date.copy_from_slice(&RECORD_DATE);
+            for date in entry.get_mut(5..).unwrap_or_default().as_chunks_mut().0 {
+                *date = RECORD_DATE;
             }
         }
         entries = rest;

@@ -4,7 +4,7 @@ use super::PkiError;
 use jiff::{SignedDuration, Timestamp};
 use ktcw_model::plan::{Ca, CertPlan, Usage};
 use ktcw_model::secret::Secret;
-use rand::TryRngCore;
+use rand::TryRng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber,
@@ -59,7 +59,7 @@ pub(super) fn key() -> Result<Secret, PkiError> {
 /// Random bytes from the operating system.
 pub(super) fn random<const N: usize>() -> Result<[u8; N], PkiError> {
     let mut bytes = [0; N];
-    rand::rngs::OsRng.try_fill_bytes(&mut bytes).map_err(|error| failed("random bytes", &error))?;
+    rand::rngs::SysRng.try_fill_bytes(&mut bytes).map_err(|error| failed("random bytes", &error))?;
     Ok(bytes)
 }
 

@@ -11,7 +11,7 @@ use crate::support::writer::{Acknowledged, lost, there, up_to_a_moment, written_
 use ktcw_runner::Mode;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

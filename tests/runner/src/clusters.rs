@@ -8,8 +8,8 @@ use crate::Result;
 use crate::process::{Ending, output, supervise};
 use crate::sandbox::{CLUSTER, SHORT, Sandbox, remove};
 use crate::suite::{Effect, Shape};
+use ktcw_model::digest::sha256_hex;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -72,7 +72,7 @@ impl Clusters {
         let plan = planned.get("plan").ok_or("the output of `plan` has no plan")?;
         let qemu = output(Command::new("qemu-system-x86_64").arg("--version"))?;
         let inputs = format!("{plan}\n{qemu}\n{}\n{}", shape.hosts, self.sandbox.directory.display());
-        Ok(format!("{:x}", Sha256::digest(inputs)))
+        Ok(sha256_hex(inputs))
     }
 
     pub(crate) fn is_kept(&self, shape: &Shape) -> Result<bool> {

@@ -8,12 +8,7 @@
 //!
 //! `schedule`, `session`, `record` and `page` only decide. Each test runs in a process of its own, so that one that hangs can be stopped.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    clippy::disallowed_methods,
-    reason = "the runner reports its progress, and waits for processes in real time"
-)]
+#![expect(clippy::disallowed_methods, reason = "the runner waits for processes in real time")]
 
 mod caller;
 mod checkout;

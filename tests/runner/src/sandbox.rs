@@ -5,10 +5,10 @@
 
 use crate::Result;
 use crate::process::{bounded, output};
+use ktcw_model::digest::sha256_hex;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -39,7 +39,7 @@ pub(crate) struct Sandbox {
 impl Sandbox {
     /// `root`: the checkout.
     pub(crate) fn new(root: &Path, program: &Path, directory: PathBuf) -> Sandbox {
-        let digest = format!("{:x}", Sha256::digest(directory.as_os_str().as_encoded_bytes()));
+        let digest = sha256_hex(directory.as_os_str().as_encoded_bytes());
         Sandbox { namespace: format!("ktcw-e2e-{}", &digest[..8]), directory, program: program.to_owned(), root: root.to_owned() }
     }
 

@@ -105,7 +105,7 @@ impl Link {
         let mut options = ConnectOptions::new().with_connect_timeout(cluster_time::to_host(self.connect_timeout));
         if let Some(tls) = &self.tls {
             // The whole program uses rustls with ring. Installing it twice is harmless.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            let _ = crate::tls::provider().install_default();
             let identity = Identity::from_pem(&tls.cert, tls.key.expose());
             options = options.with_tls(TlsOptions::new().ca_certificate(Certificate::from_pem(&tls.ca)).identity(identity));
         }

@@ -5,7 +5,7 @@ use super::{Cmd, Guest, GuestError};
 use ktcw_model::digest::hex;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use std::time::Duration;
 
 /// The file on the node with the time of the last reseed, for `Reseeded::parse`. It is in memory, so restoring a snapshot also
@@ -23,7 +23,7 @@ pub const HAS_GENERATION_ID: &str = "if compgen -G '/sys/bus/*/drivers/vmgenid/*
 /// harmless.
 pub async fn reseed(guest: &dyn Guest, node: &NodeName, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     let mut bytes = [0; 32];
-    if let Err(error) = rand::rngs::OsRng.try_fill_bytes(&mut bytes) {
+    if let Err(error) = rand::rngs::SysRng.try_fill_bytes(&mut bytes) {
         return Ok(Err(format!("could not generate random bytes on this computer: {error}")));
     }
     let output = guest.run(node, Cmd::script(script(&hex(&bytes)), deadline)).await?;

@@ -17,7 +17,7 @@ use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 /// How long the effect of a fault is taken to outlast it, in seconds. A fault that starts in this time still overlaps with it.

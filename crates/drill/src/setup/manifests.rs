@@ -98,7 +98,7 @@ struct Contents {
 }
 
 impl Contents {
-    fn of(root: &Path) -> walkdir::Result<Contents> {
+    fn of(root: &Path) -> Result<Contents, walkdir::Error> {
         let is_visible = |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().to_string_lossy().starts_with('.');
         let mut entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible);
         let mut contents = Contents::default();

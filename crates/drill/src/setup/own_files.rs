@@ -22,16 +22,16 @@ const MAX_PROGRESS_BYTES: u64 = 64 << 20;
 
 /// Lists the files at or below `root` in a fixed order, following links. It leaves out drill files, their clients and image
 /// archives, and the results of runs, sweeps and searches. If `root` itself is such a file, it is listed.
-pub(super) fn application_files(root: &Path) -> walkdir::Result<Vec<PathBuf>> {
+pub(super) fn application_files(root: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
     list(root, &Helmignore::default())
 }
 
 /// Like [`application_files`], but also leaves out what the chart's `.helmignore` names.
-pub(super) fn files_of_chart(chart: &Path) -> walkdir::Result<Vec<PathBuf>> {
+pub(super) fn files_of_chart(chart: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
     list(chart, &Helmignore::of(chart))
 }
 
-fn list(root: &Path, rules: &Helmignore) -> walkdir::Result<Vec<PathBuf>> {
+fn list(root: &Path, rules: &Helmignore) -> Result<Vec<PathBuf>, walkdir::Error> {
     let is_lasting =
         |entry: &walkdir::DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
     // An ignored file is dropped only at the end, because it may be a drill that names its client.

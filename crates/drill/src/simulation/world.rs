@@ -26,7 +26,7 @@ use ktcw_fault::model::view::{ContainerView, PodView};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -70,15 +70,16 @@ impl Node {
 }
 
 fn acceptor(keyring: &Keyring) -> TlsAcceptor {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let provider = Arc::new(ktcw_adapters::tls::provider());
     let mut roots = RootCertStore::empty();
     let ca = keyring.ca_pem(Ca::Kubernetes).expect("made");
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).expect("PEM")).expect("a CA");
-    let known = WebPkiClientVerifier::builder(Arc::new(roots)).build().expect("a verifier");
+    let known = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().expect("a verifier");
     let pair = keyring.identity("kube-apiserver@controller-0").expect("made");
     let chain = vec![CertificateDer::from_pem_slice(pair.cert.as_bytes()).expect("PEM")];
     let key = PrivateKeyDer::from_pem_slice(pair.key.expose().as_bytes()).expect("PEM");
-    let config = ServerConfig::builder().with_client_cert_verifier(known).with_single_cert(chain, key).expect("a pair");
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("TLS 1.2 and 1.3");
+    let config = builder.with_client_cert_verifier(known).with_single_cert(chain, key).expect("a pair");
     TlsAcceptor::from(Arc::new(config))
 }
 
@@ -195,7 +196,6 @@ async fn connection_errors_are_distinguished_from_local_errors() {
 
 /// Sends the frames of an `exec` session and closes it. Without frames, it hangs.
 async fn kubelet(stream: TlsStream<DuplexStream>, frames: &[&'static [u8]]) {
-    #[expect(clippy::result_large_err, reason = "the library's own signature")]
     let agree = |asked: &Request, mut response: Response| {
         let protocol = asked.headers().get("sec-websocket-protocol").expect("a protocol").clone();
         assert_eq!((asked.uri().path(), protocol.as_bytes()), ("/exec", &b"v4.channel.k8s.io"[..]));

@@ -7,7 +7,7 @@ use ktcw_model::host_time;
 use ktcw_model::spec::NodeName;
 use russh::client::{self, AuthResult, DisconnectReason};
 use russh::keys::{Algorithm, EcdsaCurve, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
-use russh::{Channel, Preferred, cipher, compression};
+use russh::{Channel, cipher, compression};
 use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::net::{Shutdown, SocketAddr};
@@ -212,24 +212,20 @@ impl SshEndpoint {
 
     fn config(&self) -> client::Config {
         let keepalive = cluster_time::to_host(self.timeouts.keepalive);
-        client::Config {
-            keepalive_interval: Some(keepalive),
-            keepalive_max: self.timeouts.keepalive_max,
-            // This is only a fallback: answers to keepalives reset this timer.
-            inactivity_timeout: Some(keepalive * (self.timeouts.keepalive_max as u32 + 4)),
-            nodelay: true,
-            preferred: Preferred {
-                // Only the pinned key's algorithm is needed. With the others, another VM is reported with its fingerprint
-                // instead of "no common algorithm".
-                key: Cow::Owned(host_key_algorithms(self.host_key.algorithm())),
-                // With emulated CPUs, compression is slower than the network.
-                compression: Cow::Borrowed(&[compression::NONE]),
-                // CPUs have instructions for AES, which makes large uploads faster than with the default, ChaCha20.
-                cipher: Cow::Borrowed(&[cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]),
-                ..Preferred::DEFAULT
-            },
-            ..client::Config::default()
-        }
+        let mut config = client::Config::default();
+        config.keepalive_interval = Some(keepalive);
+        config.keepalive_max = self.timeouts.keepalive_max;
+        // This is only a fallback: answers to keepalives reset this timer.
+        config.inactivity_timeout = Some(keepalive * (self.timeouts.keepalive_max as u32 + 4));
+        config.nodelay = true;
+        // Only the pinned key's algorithm is needed. With the others, another VM is reported with its fingerprint
+        // instead of "no common algorithm".
+        config.preferred.key = Cow::Owned(host_key_algorithms(self.host_key.algorithm()));
+        // With emulated CPUs, compression is slower than the network.
+        config.preferred.compression = Cow::Borrowed(&[compression::NONE]);
+        // CPUs have instructions for AES, which makes large uploads faster than with the default, ChaCha20.
+        config.preferred.cipher = Cow::Borrowed(&[cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]);
+        config
     }
 }
 

@@ -50,9 +50,9 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
         tasks.spawn(async move {
             let Some(node) = poller.plan.nodes.get(index) else { return };
             let mut tick = pace(POLL_INTERVAL);
-            for round in 0_u64.. {
+            for round in (0..ROUNDS_PER_SSH_POLL).cycle() {
                 tick.tick().await;
-                let depth = if round % ROUNDS_PER_SSH_POLL == 0 { Depth::Full } else { Depth::ServersOnly };
+                let depth = if round == 0 { Depth::Full } else { Depth::ServersOnly };
                 poller.poll_node(node, depth).await;
             }
         });

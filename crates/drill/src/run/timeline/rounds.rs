@@ -10,7 +10,7 @@ use ktcw_fault::model::injector::RepairScope;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::DurationExpr;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

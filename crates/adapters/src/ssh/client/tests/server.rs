@@ -204,11 +204,10 @@ impl Server {
     pub(super) async fn start() -> Self {
         let (host_private, host_key) = keys::generate("host").expect("made");
         let (client_key, client) = keys::generate("client").expect("made");
-        let config = Arc::new(server::Config {
-            keys: vec![PrivateKey::from_openssh(host_private.expose()).expect("readable")],
-            auth_rejection_time: Duration::from_millis(10),
-            ..server::Config::default()
-        });
+        let mut config = server::Config::default();
+        config.keys = vec![PrivateKey::from_openssh(host_private.expose()).expect("readable")];
+        config.auth_rejection_time = Duration::from_millis(10);
+        let config = Arc::new(config);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
         let addr = listener.local_addr().expect("bound");
         let seen = Arc::new(Seen::default());
