@@ -279,7 +279,7 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
         problems.push(Problem { field, message: format!("{reason}; {accepted}") });
         None
     };
-    let Ok(net) = text.parse::<Ipv4Net>() else { return reject(format!("{shown:?} is not an IPv4 network")) };
+    let Some(net) = parse_with_leading_zeros(text) else { return reject(format!("{shown:?} is not an IPv4 network")) };
     let suggestion = net.trunc();
     // Checked before any suggestion: a suggested network must be valid.
     if !(low..=high).contains(&net.prefix_len()) {
@@ -296,6 +296,15 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
         return reject(format!("{net} has host bits set (did you mean {suggestion}?)")).or(Some(suggestion));
     }
     Some(net)
+}
+
+/// Parses `a.b.c.d/n` as decimal numbers. Unlike the parser of `Ipv4Net`, it accepts leading zeros, so that an error can suggest the
+/// canonical form.
+fn parse_with_leading_zeros(text: &str) -> Option<Ipv4Net> {
+    let (address, prefix_len) = text.split_once('/')?;
+    let octets: Vec<u8> = address.split('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
+    let octets: [u8; 4] = octets.try_into().ok()?;
+    Ipv4Net::new(octets.into(), prefix_len.parse().ok()?).ok()
 }
 
 /// Whether the whole network is inside one of the private ranges of RFC 1918.
