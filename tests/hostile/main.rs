@@ -174,7 +174,7 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
 /// A CSR with subject alternative names, so that the extensions are parsed too.
 fn certificate_request() -> Vec<u8> {
     let params = rcgen::CertificateParams::new(["worker-0".to_owned(), "192.0.2.1".to_owned()]).expect("names");
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     params.serialize_request(&key).expect("a request").pem().expect("PEM").into_bytes()
 }
 

@@ -54,7 +54,7 @@ fn problems_of(pem: &str, at: Timestamp) -> Vec<CertificateProblem> {
 
 /// A certificate signed by the etcd CA, with changes that no plan can contain.
 fn custom(change: impl FnOnce(&mut CertificateParams)) -> String {
-    custom_with_key(&KeyPair::generate().expect("a key"), change)
+    custom_with_key(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"), change)
 }
 fn custom_with_key(key: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> String {
     let time = |at: Timestamp| time::OffsetDateTime::from_unix_timestamp(at.as_second()).expect("a time");

@@ -63,7 +63,7 @@ impl Keys {
 }
 
 fn request(common_name: &str, organization: Option<&str>, change: impl FnOnce(&mut CertificateParams)) -> String {
-    request_by(&KeyPair::generate().expect("a key"), common_name, organization, change)
+    request_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"), common_name, organization, change)
 }
 
 fn request_by(key: &KeyPair, name: &str, organization: Option<&str>, change: impl FnOnce(&mut CertificateParams)) -> String {
