@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["pymongo==4.20.3"]
+# dependencies = ["pymongo==4.21.0"]
 # ///
 """Inserts each value as a document in MongoDB. The driver's retries stay on, because they store a write only once.
 

@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["aio-pika==10.2.1"]
+# dependencies = ["aio-pika==10.2.11"]
 # ///
 """Publishes each value as a persistent message to a durable queue of RabbitMQ. A read consumes nothing.
 

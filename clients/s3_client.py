@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["boto3==1.45.11"]
+# dependencies = ["boto3==1.45.14"]
 # ///
 """Stores each value as an object below ktcw/ in a bucket of a server that speaks S3.
 
