@@ -9,10 +9,10 @@ name=${1:-}
 case $name in
   actionlint) version=1.7.12 ;;
   cargo-deb) version=3.8.0 ;;
-  cargo-deny) version=0.20.2 ;;
-  govulncheck) version=1.9.0 ;;
-  helm) version=4.3.2 ;;
-  mdbook) version=0.5.2 ;;
+  cargo-deny) version=0.22.3 ;;
+  govulncheck) version=1.11.0 ;;
+  helm) version=4.3.3 ;;
+  mdbook) version=0.5.4 ;;
   *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook" ;;
 esac
 dir=$cache/tools/$name-$version
