@@ -25,7 +25,7 @@ modules=java.desktop,java.management,java.naming,java.security.jgss,java.securit
 programs='/usr/bin/busybox /java/bin/java /java/lib/server/libjvm.so'
 files="{ echo /java /usr/bin/busybox; chroot \"\$1\" ldd $programs; } | grep -o '/[^ :]*' | grep -v '^/java/' | cut -c 2- | sort -u"
 # Java's packages cannot be installed without the directory of their manuals.
-debian_layer openjdk-21-jdk-headless --setup-hook="mkdir -p \"\$1/usr/share/man/man1\"" \
+debian_layer openjdk-25-jdk-headless --setup-hook="mkdir -p \"\$1/usr/share/man/man1\"" \
   --customize-hook="chroot \"\$1\" jlink --add-modules $modules --no-header-files --no-man-pages --output /java" \
   --customize-hook="$files | chroot \"\$1\" tar --create --dereference --files-from=- >'$PWD/java.tar'"
 rm debian.tar
