@@ -6,7 +6,7 @@ use std::time::Duration;
 
 const INTRODUCTION: &str = "\
 The [runner of the VM tests](testing.md#the-record) generates this page from `tests/e2e/runs.txt`. It shows the newest result of each test.
-A pass with KVM does not replace a failure under emulation, nor the reverse.
+A pass with KVM does not replace a failure under emulation, nor the reverse. An interrupted run replaces no result.
 
 The estimates are for two cores without KVM. The hours taken are those of the tests that have passed, with or without KVM.
 The *test kernel* is a small guest kernel for hosts whose KVM cannot boot the image's own. Emulated tests use the image's kernel, as users do.
