@@ -27,7 +27,8 @@ if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
     try:
         TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
     except OSError as error:
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
+        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
 STREAM, SUBJECT = "ktcw", "ktcw.values"
 NO_SUCH_MESSAGE, NO_SUCH_STREAM = 10037, 10059
 USER = unquote(URL.username or "") or None

@@ -35,7 +35,8 @@ if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
     except OSError as error:
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error}")
+        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
+        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
 REPLICAS, ON_DISK = int(OPTIONS["wait"]), [int(OPTIONS["waitaof_local"]), int(OPTIONS["waitaof_replicas"])]
 ACKNOWLEDGED = "RPUSH has returned" + "".join([
     f", and WAIT has counted {REPLICAS} of the replicas" if REPLICAS else "",
