@@ -6,7 +6,7 @@
 mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE], or mongodb+srv:// with the full name of a headless Service.
 tls_cert and tls_key are the PEM files of a client certificate. The driver gets all other parameters, such as w, journal, replicaSet and tls=true.
 """
-import contextlib, json, os, signal, ssl, sys, time, warnings
+import contextlib, json, os, signal, ssl, sys, tempfile, time, warnings
 from pathlib import Path
 from urllib.parse import parse_qsl
 
@@ -34,9 +34,10 @@ if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
 
 def join_in_memory(*paths):
     """The driver needs a certificate and its key in one file. A file on disk would outlive a client that is killed."""
-    descriptor = os.memfd_create("certificate")
-    os.write(descriptor, b"\n".join(Path(path).read_bytes() for path in paths if path))
-    return f"/proc/self/fd/{descriptor}"
+    # Some builds of Python, such as conda-forge's, lack os.memfd_create. This file has no name either.
+    with tempfile.TemporaryFile(dir="/dev/shm") as file:
+        file.write(b"\n".join(Path(path).read_bytes() for path in paths if path))
+        return f"/proc/self/fd/{os.dup(file.fileno())}"
 
 
 if OPTIONS["tls_cert"]:
