@@ -1,10 +1,16 @@
 """A TCP proxy on the loopback interface that loses, delays, slows down or cuts off answers, and one that ends TLS."""
 import asyncio, contextlib, math, re, socket, struct, threading, time
 
+# These are below Linux's ephemeral ports, so no connection takes one while its server is still starting.
+UNUSED_PORTS = iter(range(20000, 32768))
+
 
 def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+    """A port that is free now, and that no earlier call has returned."""
+    for port in UNUSED_PORTS:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise RuntimeError("no free port is left")
 
 
 def tls_gateway(server_port, context):
