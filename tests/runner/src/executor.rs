@@ -146,10 +146,8 @@ impl Executor<'_> {
 
     /// `duration` gets the time without the builds.
     fn build_and_run(&mut self, entry: Entry<'_>, logs: &Path, duration: &mut Duration) -> Result<Ending> {
-        match self.build_needs(entry.test, &logs.join("output.log"))? {
-            Ending::Exited(0) => {}
-            Ending::Interrupted => return Ok(Ending::Interrupted),
-            _ => return Err("could not build what the test needs".into()),
+        if self.build_needs(entry.test, &logs.join("output.log"))? == Ending::Interrupted {
+            return Ok(Ending::Interrupted);
         }
         let began = Instant::now();
         let ending = self.run(entry, logs);
@@ -167,7 +165,8 @@ impl Executor<'_> {
             let mut command = caller::build_command(&self.recorder.checkout.root, &self.clusters.sandbox.program, need);
             match supervise(&mut command, log, self.deadline, true)? {
                 Ending::Exited(0) => self.built.insert(need),
-                ending => return Ok(ending),
+                Ending::Interrupted => return Ok(Ending::Interrupted),
+                _ => return Err(format!("the test needs `{need}`, which failed; see docs/testing.md").into()),
             };
         }
         Ok(Ending::Exited(0))
