@@ -1,4 +1,4 @@
-//! Finds what is lost if a node is removed: pods that no controller recreates, and volumes that no other node can serve.
+//! Finds what is lost if a node is removed: pods that no controller recreates, and data that no other node can serve.
 
 use super::ApiError;
 use super::drain::must_leave;
@@ -11,12 +11,14 @@ use ktcw_model::spec::NodeName;
 use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 
+mod host_paths;
+
 /// Everything that is lost with a node, as text for the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeData {
     /// Pods without a controller: `default/alone`.
     pub bare_pods: Vec<String>,
-    /// Persistent volumes with data that only this node can serve, by claim: `claim default/db (volume v1)`.
+    /// Volumes with data that only this node can serve: `claim default/db (volume v1)`, or `hostPath /srv/db on worker-1 (…)`.
     pub volumes: Vec<String>,
     /// Pods that their controllers recreate, but without the data of these volumes: `default/web-1 (cache)`.
     pub scratch: Vec<String>,
@@ -48,6 +50,7 @@ fn judge(node: &str, pods: &[Pod], volumes: &[PersistentVolume], nodes: &[Node])
     }
     let removal = Removal::new(node, pods, nodes);
     data.volumes = volumes.iter().filter_map(|volume| removal.describe_if_lost(volume)).collect();
+    data.volumes.extend(host_paths::mounted_directly(pods).iter().map(|data| format!("hostPath {data}")));
     data
 }
 

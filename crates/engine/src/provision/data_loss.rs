@@ -12,7 +12,7 @@ use ktcw_model::spec::{ClusterName, NodeName};
 /// Without `--force`, it refuses the removal if data would be lost. The node may also be a controller that runs a kubelet.
 ///
 /// # Errors
-/// Without `--force`: `Reason::WouldLoseData` if the node has persistent volumes or pods that no controller recreates, and `Kind::Failed`
+/// Without `--force`: `Reason::WouldLoseData` if the node has data in volumes, or pods that no controller recreates, and `Kind::Failed`
 /// if the API cannot tell. The errors of [`Session::api`] also apply with `--force`.
 pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpError> {
     let Session { env, plan, .. } = session;

@@ -4,6 +4,7 @@ use super::archive::Manifest;
 use super::{archive, volumes};
 use crate::state::snapshot::etcd_only;
 use futures::future::try_join_all;
+use ktcw_adapters::kube::{Api, retry_read};
 use ktcw_adapters::ssh::client::SshGuests;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
@@ -42,6 +43,7 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
     let partial = tempfile::NamedTempFile::with_prefix_in("ktcw-partial-", file.with_file_name(".")).map_err(io_error)?;
     let LockedCluster { session, lock, host, stop, .. } = cluster;
     let guests = session.guests()?;
+    let left_out = or_interrupted(&stop, NOT_WRITTEN, data_left_out(&session.api()?)).await?;
     let context = DrillContext::new(session, &lock, host, command.words())?;
 
     let collected = or_interrupted(&stop, NOT_WRITTEN, collect(&context, &lock, &guests)).await;
@@ -54,7 +56,16 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
     let writing = tokio::task::spawn_blocking(move || archive::write(&output, &passphrase, &manifest, files));
     or_interrupted(&stop, NOT_WRITTEN, writing).await?.map_err(OpError::failed)?.map_err(io_error)?;
     let written = partial.persist_noclobber(file).map_err(|error| io_error(error.error))?;
+    left_out.iter().for_each(|warning| env.status(&format!("warning: {warning}")));
     Ok(written.metadata().map_err(OpError::failed)?.len())
+}
+
+/// Warns of the applications' data that is not on a volume disk, because the backup lacks it.
+async fn data_left_out(api: &Api) -> Vec<String> {
+    match retry_read(|| api.data_on_nodes()).await {
+        Ok(all) => all.iter().filter(|data| !data.is_on_volume_disk()).map(|data| format!("the backup lacks {data}")).collect(),
+        Err(error) => vec![format!("the backup lacks any data in hostPath volumes, which could not be listed: {error}")],
+    }
 }
 
 /// Downloads etcd's data and the volumes. Returns the manifest, and all files of the backup, each open and with its path in the archive.
