@@ -85,8 +85,12 @@ fn heading(state: &State) -> Paragraph<'static> {
     ]);
     let low = state.nodes.iter().filter(|node| node.memory.is_some_and(|memory| memory.is_low()));
     let low: Vec<&str> = low.map(|node| node.name.as_str()).collect();
-    let warning = if low.is_empty() { String::new() } else { format!("low on memory: {}", low.join(", ")) };
-    Paragraph::new(vec![title, Line::styled(warning, caution())])
+    let warning = match state.etcd_problems.first() {
+        Some(problem) => Line::styled(format!("etcd: {problem}"), bad()),
+        None if low.is_empty() => Line::default(),
+        None => Line::styled(format!("low on memory: {}", low.join(", ")), caution()),
+    };
+    Paragraph::new(vec![title, warning])
 }
 
 /// The nodes for a table of `max_rows` rows, and a summary of the rest if not all fit. If they fit, their order does not change.
@@ -125,6 +129,7 @@ fn row(state: &State, node: &Node) -> Row<'static> {
         None => ("", Style::new()),
         Some(MemberRole::NotPolled) => ("-", Style::new()),
         Some(MemberRole::Silent) => ("silent", bad()),
+        Some(MemberRole::Foreign) => ("foreign", bad()),
         Some(MemberRole::Learner) => ("learner", caution()),
         Some(MemberRole::Leader) => ("LEADER", good().add_modifier(Modifier::BOLD)),
         Some(MemberRole::Follower) => ("follower", Style::new()),

@@ -55,6 +55,13 @@ pub(crate) fn message(field: u8, inner: &[u8]) -> Vec<u8> {
     [vec![(field << 3) | 2, inner.len() as u8], inner.to_vec()].concat()
 }
 
+/// Encodes the members of a member list: the first `count` controllers, with the IDs from 1.
+pub(crate) fn member_list(count: u8) -> Vec<u8> {
+    let entry =
+        |index: u8| [number(1, u64::from(index) + 1), message(2, NodeName::controller(index).to_string().as_bytes())].concat();
+    (0..count).flat_map(|index| message(2, &entry(index))).collect()
+}
+
 /// The first field of a protobuf message as text: the key in requests about keys. Shorter than 128 bytes.
 pub(crate) fn first_field(message: &[u8]) -> String {
     match message {

@@ -7,6 +7,7 @@ use crate::model::view::MemberView;
 use etcd_client::{AlarmAction, AlarmType};
 use futures::future::join_all;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::state::{Controller, EtcdState};
 use ktcw_adapters::etcd::{Id, Status};
 use ktcw_adapters::tls::Tls;
 use ktcw_model::plan::{Accel, Ca, Plan};
@@ -80,6 +81,16 @@ pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdErro
         link.status(etcd_cluster.ask_timeout()).await
     }))
     .await
+}
+
+/// Asks all members whom they follow, and who votes.
+pub async fn state(etcd_cluster: &EtcdCluster) -> EtcdState {
+    let asked = etcd_cluster.members.iter().enumerate().map(|(index, member)| async move {
+        let controller = Controller { node: member.node.clone(), peer_url: member.peer_url.clone(), is_permanent: true };
+        let Some(link) = etcd_cluster.link(index) else { return (controller, Err("no such member".to_owned())) };
+        (controller, link.answer(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string()))
+    });
+    join_all(asked).await.into_iter().collect()
 }
 
 /// Converts statuses to the form from which targets are chosen.

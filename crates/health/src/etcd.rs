@@ -6,6 +6,7 @@ use super::report::{Finding, Group, HealthCheck, list};
 use super::requests::{self, ETCD, ETCD_WRITE};
 use crate::observed::Observed;
 use ktcw_adapters::etcd::json::{HashAnswer, Header, MembersAnswer, StatusAnswer, number};
+use ktcw_adapters::etcd::state::{Answer, Controller, EtcdState};
 use ktcw_adapters::etcd::{Hash, Id, Member, Status};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
@@ -65,7 +66,6 @@ impl Alarm {
 struct MemberList {
     /// The member that answered.
     from: Id,
-    cluster: Id,
     members: Vec<Member>,
 }
 
@@ -122,7 +122,13 @@ pub(super) fn read_hash(replies: &Replies) -> Result<Hash, String> {
 
 fn read_members(replies: &Replies) -> Result<MemberList, String> {
     let answer: MembersAnswer = read(replies, "members")?;
-    Ok(MemberList { from: Id(answer.header.member_id), cluster: Id(answer.header.cluster_id), members: answer.into() })
+    Ok(MemberList { from: Id(answer.header.member_id), members: answer.into() })
+}
+
+pub(super) fn read_answer(replies: &Replies) -> Result<Answer, String> {
+    let status = read_status(replies)?;
+    let members = if status.learner { Vec::new() } else { read_members(replies)?.members };
+    Ok(Answer { status, members })
 }
 
 /// What a member reports in a round of hashes. In a quiet, healthy cluster, all members report the same.
@@ -186,11 +192,13 @@ impl MemberAnswers<'_> {
 pub(crate) fn judge(plan: &Plan, seen: &Observed) -> Vec<HealthCheck> {
     let members: Vec<MemberAnswers> = plan.controllers().map(|node| read_answers(node, seen)).collect();
     let names = member_names(&members);
+    let asked = plan.controllers().map(|node| (Controller::of(plan, node), seen.answers(&node.name, ETCD).and_then(read_answer)));
+    let state: EtcdState = asked.collect();
     let mut checks = Vec::new();
     for member in &members {
         checks.push(judge_status(plan, member).into_check(Group::Etcd, "etcd.status", Some(member.name())));
     }
-    checks.push(judge_member_lists(plan, &members).into_check(Group::Etcd, "etcd.members", None));
+    checks.push(judge_member_lists(plan, &members, &state).into_check(Group::Etcd, "etcd.members", None));
     checks.push(judge_learners(plan, &members).into_check(Group::Etcd, "etcd.learners", None));
     checks.push(judge_leader(plan, &members, &names).into_check(Group::Etcd, "etcd.leader", None));
     for node in members.iter().map(MemberAnswers::name) {
@@ -277,14 +285,12 @@ fn summarize(members: &[MemberAnswers], wrong: &[String], missing: &[Missing], p
 }
 
 /// All members must report the planned member list, with the same IDs, and must belong to the same cluster.
-fn judge_member_lists(plan: &Plan, members: &[MemberAnswers]) -> Finding {
+fn judge_member_lists(plan: &Plan, members: &[MemberAnswers], state: &EtcdState) -> Finding {
     let mut complaints = Complaints::default();
     let mut facts = Vec::new();
     let mut ids_by_name: BTreeMap<&str, BTreeSet<Id>> = BTreeMap::new();
-    let mut clusters = BTreeSet::new();
     for reporter in members {
         let Ok(reported) = &reporter.members else { continue };
-        clusters.insert(reported.cluster);
         facts.push(format!("member list on {}: {}", reporter.name(), reported.describe()));
         for problem in reported.differences_from(plan, reporter.name()) {
             complaints.add(problem, reporter.name());
@@ -295,9 +301,7 @@ fn judge_member_lists(plan: &Plan, members: &[MemberAnswers]) -> Finding {
     }
 
     let mut wrong = complaints.lines();
-    if clusters.len() > 1 {
-        wrong.push(format!("the members belong to {} different clusters", clusters.len()));
-    }
+    wrong.extend(state.split().map(|split| split.to_string()));
     for (name, ids) in ids_by_name.iter().filter(|(_, ids)| ids.len() > 1) {
         wrong.push(format!("{name} has different member IDs: {}", list(ids.iter().map(|id| format!("{:x}", id.0)))));
     }

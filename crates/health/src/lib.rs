@@ -25,7 +25,7 @@ mod workers;
 pub use https::exec::{Exec, ExecResult};
 pub use https::{BatchReply, NodeHttp, Replies, Reply, RequestBatch, Tunnels};
 pub use ktcw_adapters::ssh::clock::Clock;
-pub use members::{ObservedMember, members};
+pub use members::{ObservedMember, etcd_state, members};
 pub(crate) use observe::observe;
 pub use observed::{Observed, Since};
 pub use report::{Group, HealthCheck, HealthReport};

@@ -1,9 +1,10 @@
 //! Reads the state of each etcd member: ID, leader, term, revision and data hash. Snapshots compare it before a save and after a restore.
 
-use super::etcd::{read_hash, read_status};
+use super::etcd::{read_answer, read_hash, read_status};
 use super::https::{NodeHttp, Replies};
 use super::requests;
 use futures::future::join_all;
+use ktcw_adapters::etcd::state::{Controller, EtcdState};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,15 @@ pub struct ObservedMember {
     pub hash: u64,
     /// The compaction revision. Hashes can only be compared if it is the same.
     pub compacted: i64,
+}
+
+/// Asks the member of each controller whom it follows, and who votes.
+pub async fn etcd_state(plan: &Plan, web: &dyn NodeHttp) -> EtcdState {
+    let asked = Controller::nodes(plan).map(|node| async move {
+        let replies = web.ask(&node.name, requests::member_state(plan, node)).await;
+        (Controller::of(plan, node), replies.and_then(|replies| read_answer(&replies)))
+    });
+    join_all(asked).await.into_iter().collect()
 }
 
 /// Reads all members, with the hash of their data up to `revision`. The default is the latest revision that all responding members have.

@@ -54,19 +54,23 @@ pub(crate) fn for_node(plan: &Plan, node: &NodePlan, token: &str) -> Vec<Request
         }));
     }
     if plan.controllers().any(|member| member.name == node.name) {
-        let member = endpoint(plan, Ca::Etcd, node.ip);
-        all.push(RequestBatch { about: ETCD, endpoint: member.clone(), requests: local_requests() });
-        all.push(RequestBatch { about: ETCD_WRITE, endpoint: member, requests: quorum_requests(node, token) });
+        all.push(member_state(plan, node));
+        all.push(RequestBatch {
+            about: ETCD_WRITE,
+            endpoint: endpoint(plan, Ca::Etcd, node.ip),
+            requests: quorum_requests(node, token),
+        });
     }
     all
 }
 
-/// Requests that a member answers without a quorum.
-fn local_requests() -> Vec<HttpsRequest> {
-    vec![
+/// Reads a member's status and member list. It answers both without a quorum.
+pub(crate) fn member_state(plan: &Plan, node: &NodePlan) -> RequestBatch {
+    let requests = vec![
         HttpsRequest::post("status", "/v3/maintenance/status", "{}"),
         HttpsRequest::post("members", "/v3/cluster/member/list", "{\"linearizable\": false}"),
-    ]
+    ];
+    RequestBatch { about: ETCD, endpoint: endpoint(plan, Ca::Etcd, node.ip), requests }
 }
 
 /// The etcd key that is written and read through the member on `node`.

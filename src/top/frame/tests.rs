@@ -24,6 +24,7 @@ fn node(index: usize) -> Node {
         etcd: Reading::Value(Etcd {
             leads,
             learner: false,
+            foreign: false,
             follows: true,
             term: 7,
             index: raft_index,
@@ -66,6 +67,7 @@ fn state() -> State {
         ]),
         held: BTreeMap::new(),
         open: vec![],
+        etcd_problems: vec![],
         events: VecDeque::new(),
     }
 }
@@ -80,6 +82,16 @@ fn shown(state: &State, width: u16, height: u16) -> String {
 #[test]
 fn a_healthy_cluster_fits_a_small_terminal() {
     insta::assert_snapshot!("well", shown(&state(), 80, 24));
+}
+
+#[test]
+fn the_leader_of_another_cluster_is_not_shown_as_ours() {
+    let mut split = state();
+    split.etcd_problems = vec!["the members belong to 2 different clusters".to_owned()];
+    let ours = split.nodes[1].etcd.value().expect("an answer").clone();
+    split.nodes[2].etcd = Reading::Value(Etcd { foreign: true, term: 9, index: 5000, ..ours });
+    assert_eq!(changes(&state(), &split), Vec::<String>::new(), "our leader has not changed");
+    insta::assert_snapshot!(shown(&split, 80, 24));
 }
 
 #[test]

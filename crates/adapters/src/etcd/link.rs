@@ -2,6 +2,7 @@
 //!
 //! Never fails over or retries: measurements must know which member was asked, and how often.
 
+use super::state::Answer;
 use super::{Hash, Id, Member, Status};
 use crate::tls::Tls;
 use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, ResponseHeader, TlsOptions};
@@ -152,6 +153,16 @@ impl Link {
             version: answer.version().to_owned(),
             errors: answer.errors().to_vec(),
         })
+    }
+
+    /// The member's status and member list.
+    ///
+    /// # Errors
+    /// The errors of [`Link::ask`].
+    pub async fn answer(&self, deadline: Duration) -> Result<Answer, EtcdError> {
+        let status = self.status(deadline).await?;
+        let members = if status.learner { Vec::new() } else { self.members(deadline).await? };
+        Ok(Answer { status, members })
     }
 
     /// Calls `visit` with every key and value below `directory`, which has no final slash. `deadline` applies to each page.

@@ -4,11 +4,12 @@
 //! - `json`, etcd's gateway for JSON, for health checks, which send HTTPS requests from the nodes;
 //! - `link`, gRPC from the host to one member, for measurements.
 //!
-//! `version` reads the versions of a member, for upgrades.
+//! `state` puts the answers of all members together. `version` reads the versions of a member, for upgrades.
 
 pub mod etcdctl;
 pub mod json;
 pub mod link;
+pub mod state;
 pub mod version;
 
 use schemars::JsonSchema;

@@ -38,6 +38,7 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     // The quorum is checked after the repair, which may restart a member that a killed drill had stopped.
     if let Some(node) = node
         && !force
+        && has_work
     {
         check_quorum(&opened, &*guests, PowerAction::Stop, node).await?;
     }

@@ -14,7 +14,7 @@ use crate::workload::application::await_working;
 use crate::workload::world::Application;
 use futures::future::try_join_all;
 use ktcw_fault::choose::{choose, data_turns};
-use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, statuses, views};
+use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, state, statuses, views};
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::restore::ensure_restorable;
 use ktcw_fault::kube::{Kube, KubeView};
@@ -233,13 +233,19 @@ fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> BTreeSet<NodeName> {
     restarted.filter_map(|pod| NodeName::parse(&pod.node).ok()).collect()
 }
 
-/// Returns the etcd members if they all follow one leader and have no alarm. Otherwise, describes the problem.
+/// Returns the etcd members if they all follow one leader, are the only voters, and have no alarm. Otherwise, describes the problem.
 async fn healthy_members(etcd_cluster: &EtcdCluster) -> Result<Vec<MemberView>, String> {
     let statuses = statuses(etcd_cluster).await;
     let view = ClusterView { members: views(etcd_cluster, &statuses), ..ClusterView::default() };
     if let Some(why) = etcd_problem(&view).map(|problem| problem.to_string()).or_else(|| disagreement(etcd_cluster, &statuses)) {
         return Err(why);
     }
+    // Another voter would raise the quorum, and etcd would fail a drill through no fault of its own.
+    let state = state(etcd_cluster).await;
+    if let Some(problem) = state.problems().first() {
+        return Err(problem.to_string());
+    }
+    state.check_quorum().map_err(|refusal| state.explain(&refusal))?;
     match list_alarms(etcd_cluster).await.map_err(|error| error.message)?.first() {
         Some((id, alarm)) => Err(format!("etcd member {id} has raised the alarm {alarm}")),
         None => Ok(view.members),

@@ -1,6 +1,6 @@
 //! Reasons to refuse a drill before anything is changed, tested on fake etcd members.
 
-use crate::fake::{Reply, Vms, etcd_cluster, member, message, number, options, unused_address};
+use crate::fake::{Reply, Vms, etcd_cluster, member, member_list, message, number, options, unused_address};
 use crate::file::catalogue::find;
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
@@ -19,9 +19,11 @@ struct Status {
     held: u64,
     /// Number of the alarm in etcd's API; 0: none.
     alarm: u64,
+    /// How many voters it lists.
+    voters: u8,
 }
 
-const HEALTHY: Status = Status { id: 1, leader: 1, held: 20 << 20, alarm: 0 };
+const HEALTHY: Status = Status { id: 1, leader: 1, held: 20 << 20, alarm: 0, voters: 1 };
 
 /// The reply to a request. Field numbers are those of `rpc.proto`.
 fn reply(path: &str, status: Status) -> Vec<u8> {
@@ -30,6 +32,7 @@ fn reply(path: &str, status: Status) -> Vec<u8> {
         "/etcdserverpb.Maintenance/Status" => {
             [message(1, &header), number(3, status.held), number(4, status.leader), number(5, 9), number(6, 2)].concat()
         }
+        "/etcdserverpb.Cluster/MemberList" => [message(1, &header), member_list(status.voters)].concat(),
         "/etcdserverpb.Maintenance/Alarm" if status.alarm == 0 => message(1, &header),
         "/etcdserverpb.Maintenance/Alarm" => {
             [message(1, &header), message(2, &[number(1, status.id), number(2, status.alarm)].concat())].concat()
@@ -76,6 +79,12 @@ async fn a_cluster_with_an_alarm_is_refused() {
     // Without an alarm, the precheck continues with the targets.
     let error = refused("leader-kill", &[one(HEALTHY).await]).await;
     assert!(matches!(error, RunError::NoTarget(NoTarget::Members { needs: 3, has: 1, .. })), "{error}");
+}
+
+#[tokio::test]
+async fn a_cluster_with_a_voter_that_is_not_ours_is_refused() {
+    let message = unhealthy(&[one(Status { voters: 2, ..HEALTHY }).await]).await;
+    assert!(message.contains("counts for the quorum"), "{message}");
 }
 
 /// These problems are not leftovers of a drill, so a repair would not help.

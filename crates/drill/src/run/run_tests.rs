@@ -1,7 +1,7 @@
 //! Complete runs on fake etcd members.
 
 use crate::check::etcd::targets::TargetChange;
-use crate::fake::{Handler, Reply, Vms, etcd_cluster, first_field, member, message, number, options};
+use crate::fake::{Handler, Reply, Vms, etcd_cluster, first_field, member, member_list, message, number, options};
 use crate::file::catalogue::find;
 use crate::file::drill::Drill;
 use crate::run::options::{RunError, Stage};
@@ -70,6 +70,7 @@ impl Cluster {
             "/etcdserverpb.Maintenance/Status" => {
                 Reply::Answer([header, number(3, 4096), number(4, leader), number(5, 9), number(6, term)].concat())
             }
+            "/etcdserverpb.Cluster/MemberList" => Reply::Answer([header, member_list(3)].concat()),
             _ => Reply::Refusal,
         }
     }

@@ -1,10 +1,12 @@
 //! Changes etcd's membership one member at a time: adds a learner, promotes it when it has caught up, removes a member.
-//! Every function first checks whether its work is already done, and asks members that stay in the cluster.
+//! Every function first checks whether its work is already done, and sends its change to a member that stays in our cluster.
 
 use crate::apply::step_error::StepError;
 use crate::apply::world::World;
+use futures::future::join_all;
 use ktcw_adapters::etcd::etcdctl::{self, parse_members, parse_status};
-use ktcw_adapters::etcd::{Id, Member};
+use ktcw_adapters::etcd::state::{Answer, Asked, Controller, EtcdState, Refusal};
+use ktcw_adapters::etcd::{Member, Status};
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
@@ -17,21 +19,8 @@ pub(super) enum NotYet {
     Step(#[from] StepError),
     #[error("{0} is not in the member list")]
     NotListed(NodeName),
-    #[error("{node}: cannot read its etcd status: {reason}")]
-    UnreadableStatus { node: NodeName, reason: String },
-    #[error("etcd has no leader")]
-    NoLeader,
-    #[error("{node} does not answer: {error}")]
-    OtherMemberDown { node: NodeName, error: StepError },
-}
-
-fn peer_url(node: &NodePlan) -> String {
-    format!("https://{}:2380", node.ip)
-}
-
-/// The controllers that are members before and after the change.
-fn permanent_members(plan: &Plan) -> impl Iterator<Item = &NodePlan> {
-    plan.controllers().filter(|node| plan.spec.membership.joining.as_ref() != Some(&node.name))
+    #[error("{0}")]
+    Unsafe(String),
 }
 
 /// Runs `etcdctl` on the node `via` against the member at `endpoint`.
@@ -46,82 +35,103 @@ async fn run_etcdctl(
     Ok(run_ok(&*world.guest, &via.name, cmd).await?.stdout_text())
 }
 
-/// The member list, and the node that returned it: the first permanent member that answers.
-async fn list_members<'a>(plan: &'a Plan, world: &World) -> Result<(&'a NodePlan, Vec<Member>), StepError> {
-    let mut last_error = None;
-    for via in permanent_members(plan) {
-        match run_etcdctl(plan, world, via, via.ip, "member list -w json").await {
-            Ok(output) => {
-                let unreadable = |reason| StepError::Unreadable { node: via.name.clone(), what: "etcd member list", reason };
-                return Ok((via, parse_members(&output).map_err(|error| unreadable(error.to_string()))?));
-            }
-            Err(error) => last_error = Some(error),
-        }
+async fn ask(plan: &Plan, world: &World, node: &NodePlan) -> Result<Answer, String> {
+    let run = async |arguments| run_etcdctl(plan, world, node, node.ip, arguments).await.map_err(|error| error.to_string());
+    let status = parse_status(&run("endpoint status -w json").await?).map_err(|error| error.to_string())?;
+    if status.learner {
+        return Ok(Answer { status, members: Vec::new() });
     }
-    Err(last_error.unwrap_or_else(|| StepError::Members { reason: "no member is left to ask".to_owned() }))
+    let members = parse_members(&run("member list --consistency=s -w json").await?).map_err(|error| error.to_string())?;
+    Ok(Answer { status, members })
 }
 
-/// Finds a node by its peer URL: a member has no name until it has started once.
-fn find_member<'a>(members: &'a [Member], node: &NodePlan) -> Option<&'a Member> {
-    let url = peer_url(node);
-    members.iter().find(|member| member.peer_urls.contains(&url))
+/// Asks the members of `nodes` in parallel.
+async fn ask_all(plan: &Plan, world: &World, nodes: Vec<&NodePlan>) -> Vec<Asked> {
+    join_all(nodes.into_iter().map(|node| async move { (Controller::of(plan, node), ask(plan, world, node).await) })).await
+}
+
+/// A working voter of our cluster that stays in it, and so can take a change of the membership.
+struct Contact<'a> {
+    node: &'a NodePlan,
+    status: &'a Status,
+    members: &'a [Member],
+}
+
+impl<'a> Contact<'a> {
+    fn find(plan: &'a Plan, state: &'a EtcdState) -> Result<Contact<'a>, StepError> {
+        let refused = |refusal| StepError::Members { reason: state.explain(&refusal) };
+        let ours = state.ours().map_err(refused)?;
+        let mut staying = ours.working().filter_map(|(name, status)| {
+            let node = permanent_members(plan).into_iter().find(|node| node.name == *name)?;
+            Some(Contact { node, status, members: &ours.members })
+        });
+        staying.next().ok_or_else(|| refused(Refusal::NoLeader))
+    }
+
+    /// The entry of a controller in the member list.
+    fn entry_of(&self, controller: &Controller) -> Option<&'a Member> {
+        self.members.iter().find(|member| controller.is(member))
+    }
+}
+
+/// The controllers that are members before and after the change.
+fn permanent_members(plan: &Plan) -> Vec<&NodePlan> {
+    plan.controllers().filter(|node| Controller::of(plan, node).is_permanent).collect()
 }
 
 /// Adds the node as a learner, which has no vote. Data of a former member on its disk is deleted first: etcd would start from it.
 pub(super) async fn add(plan: &Plan, node: &NodePlan, world: &World) -> Result<bool, StepError> {
-    let (via, members) = list_members(plan, world).await?;
-    if find_member(&members, node).is_some() {
+    let state = EtcdState::from_iter(ask_all(plan, world, permanent_members(plan)).await);
+    let via = Contact::find(plan, &state)?;
+    let newcomer = Controller::of(plan, node);
+    if via.entry_of(&newcomer).is_some() {
         return Ok(false);
     }
     run_ok(&*world.guest, &node.name, Cmd::script(include_str!("delete_etcd_data.sh"), plan.timers.probe_deadline())).await?;
-    let arguments = format!("member add {} --learner --peer-urls={}", node.name, peer_url(node));
-    run_etcdctl(plan, world, via, via.ip, &arguments).await?;
+    let arguments = format!("member add {} --learner --peer-urls={}", node.name, newcomer.peer_url);
+    run_etcdctl(plan, world, via.node, via.node.ip, &arguments).await?;
     Ok(true)
 }
 
 /// Promotes the learner to a voting member. etcd refuses until the learner has caught up.
 pub(super) async fn promote(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
-    let (via, members) = list_members(plan, world).await?;
-    match find_member(&members, node) {
+    let state = EtcdState::from_iter(ask_all(plan, world, permanent_members(plan)).await);
+    let via = Contact::find(plan, &state)?;
+    match via.entry_of(&Controller::of(plan, node)) {
         None => Err(NotYet::NotListed(node.name.clone())),
         Some(member) if !member.learner => Ok(()),
         Some(member) => {
-            run_etcdctl(plan, world, via, via.ip, &format!("member promote {:x}", member.id.0)).await?;
+            run_etcdctl(plan, world, via.node, via.node.ip, &format!("member promote {:x}", member.id.0)).await?;
             Ok(())
         }
     }
 }
 
-/// Removes the node from the member list, after moving the leadership away from it.
+/// Removes the node from the member list, after moving the leadership away from it. It checks the quorum again, because `up` may
+/// continue a removal long after it began.
 pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
-    let (via, members) = list_members(plan, world).await?;
-    let Some(member) = find_member(&members, node) else { return Ok(()) };
-    let output = run_etcdctl(plan, world, via, via.ip, "endpoint status -w json").await?;
-    let status = parse_status(&output)
-        .map_err(|reason| NotYet::UnreadableStatus { node: via.name.clone(), reason: reason.to_string() })?;
-    if status.leader == Id::NONE {
-        return Err(NotYet::NoLeader);
-    }
-    if status.leader == member.id {
+    // The leaving member may be dead, and its answer would not change the decision.
+    let staying = ask_all(plan, world, permanent_members(plan)).await;
+    let leaving = Controller::of(plan, node);
+    let state: EtcdState = staying.into_iter().chain([(leaving.clone(), Err("it is leaving".to_owned()))]).collect();
+    let via = Contact::find(plan, &state)?;
+    let Some(member) = via.entry_of(&leaving) else { return Ok(()) };
+    state.check_removal(&node.name).map_err(|refusal| NotYet::Unsafe(state.explain(&refusal)))?;
+    if via.status.leader == member.id {
         // Only the leader itself accepts move-leader. If it does not answer, the others elect a new one after its removal.
-        let arguments = format!("move-leader {:x}", status.id.0);
-        if let Err(error) = run_etcdctl(plan, world, via, node.ip, &arguments).await
-            && run_etcdctl(plan, world, via, node.ip, "endpoint status -w json").await.is_ok()
+        let arguments = format!("move-leader {:x}", via.status.id.0);
+        if let Err(error) = run_etcdctl(plan, world, via.node, node.ip, &arguments).await
+            && run_etcdctl(plan, world, via.node, node.ip, "endpoint status -w json").await.is_ok()
         {
             return Err(error.into());
         }
     }
-    run_etcdctl(plan, world, via, via.ip, &format!("member remove {:x}", member.id.0)).await?;
+    run_etcdctl(plan, world, via.node, via.node.ip, &format!("member remove {:x}", member.id.0)).await?;
     Ok(())
 }
 
-/// Fails if this member works and another one does not, because restarting it could then cost the quorum.
+/// Fails if this member works and another voter does not, because restarting it could then cost the quorum.
 pub(super) async fn check_restart(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
-    let health = |address| run_etcdctl(plan, world, node, address, "get ktcw-health --consistency=l");
-    if health(node.ip).await.is_ok() {
-        for other in permanent_members(plan).filter(|other| other.name != node.name) {
-            health(other.ip).await.map_err(|error| NotYet::OtherMemberDown { node: other.name.clone(), error })?;
-        }
-    }
-    Ok(())
+    let state = EtcdState::from_iter(ask_all(plan, world, Controller::nodes(plan).collect()).await);
+    state.check_restart(&node.name).map_err(|refusal| NotYet::Unsafe(state.explain(&refusal)))
 }

@@ -28,7 +28,7 @@ pub enum StepError {
     /// etcd's membership could not be read or changed.
     #[error("etcd members: {reason}")]
     Members {
-        /// The cause, for example `no member is left to ask`.
+        /// The cause, for example `etcd has no leader`.
         reason: String,
     },
     /// Pods were not evicted in time.
@@ -74,7 +74,7 @@ pub enum StepError {
     Unreadable {
         /// The node that was asked.
         node: NodeName,
-        /// What it was asked for: `clock` or `etcd member list`.
+        /// What it was asked for, such as `clock`.
         what: &'static str,
         /// What is wrong with the answer.
         reason: String,

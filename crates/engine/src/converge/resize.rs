@@ -3,8 +3,9 @@
 use super::run::Run;
 use crate::apply::{self, Action, ApplyStep, World};
 use crate::error::OpError;
-use crate::observe::health::members;
-use crate::power::{self, QuorumLoss, Vms};
+use crate::error::reason::Reason;
+use crate::observe::health::etcd_state;
+use crate::power::{self, Vms};
 use crate::preflight::memory::resident_mib;
 use crate::preflight::{Refusal, Subject, hosts};
 use crate::records::unfinished;
@@ -175,10 +176,10 @@ pub(super) async fn allow_pods(worker: &NodeName, world: &World) -> Result<(), O
 
 /// Fails if etcd would lose its quorum while this member is off.
 async fn check_quorum(plan: &Plan, world: &World, node: &NodeName) -> Result<(), OpError> {
-    let (_, silent) = members(plan, &world.keyring, &*world.guest).await;
-    let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    power::check_quorum_without(plan, answers, node).map_err(|QuorumLoss { left, needed }| {
-        OpError::failed(format!("cannot restart {node}: only {left} other etcd members answer, and etcd needs {needed}"))
+    let state = etcd_state(plan, &world.keyring, &*world.guest).await;
+    state.check_stop(node).map_err(|refusal| {
+        OpError::failed(format!("cannot restart {node}: {}", state.explain(&refusal)))
+            .reason(Reason::WouldLoseQuorum)
             .left(format!("{node} keeps its size."))
             .hint(format!("to see why: ktcw-vm verify -c {0}; then: ktcw-vm up -c {0}", plan.cluster))
     })

@@ -4,6 +4,7 @@ use crate::certs::stored::admin;
 use crate::error::OpError;
 use crate::power::state::Power;
 use jiff::Timestamp;
+use ktcw_adapters::etcd::state::EtcdState;
 use ktcw_adapters::ssh::Guest;
 use ktcw_health::certs::{Trust, TrustProblem};
 use ktcw_health::vms::FREE_DISK_SPACE;
@@ -115,6 +116,11 @@ fn list_open_checks(report: &HealthReport) -> String {
         return open.join(", ");
     }
     format!("{} and {} more", open[..MAX_SHOWN].join(", "), open.len() - MAX_SHOWN)
+}
+
+/// Asks etcd who votes and who works. libvirt could not tell: a running VM whose etcd does not answer has no vote.
+pub async fn etcd_state(plan: &Plan, keyring: &Keyring, guests: &dyn Guest) -> EtcdState {
+    ktcw_health::etcd_state(plan, &web(keyring, guests)).await
 }
 
 /// Returns the state of the etcd members that answer, and the errors of the others.

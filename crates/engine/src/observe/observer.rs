@@ -11,8 +11,8 @@ use crate::error::OpError;
 use crate::power::state::Power;
 use crate::records::restore::last_restore;
 use jiff::Timestamp;
-use ktcw_adapters::etcd::Status;
-use ktcw_adapters::etcd::link::{EtcdError, Link};
+use ktcw_adapters::etcd::link::Link;
+use ktcw_adapters::etcd::state::{Answer, Controller, EtcdState};
 use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::kube::objects::local_addresses;
 use ktcw_adapters::kube::{Api, ApiError};
@@ -141,9 +141,16 @@ impl Observer {
         System::read(seen, node, plan.network.vip)
     }
 
-    /// Asks the node's etcd member for its status. Returns `None` if the node is not a member.
-    pub async fn etcd(&self, node: &NodePlan) -> Option<Result<Status, EtcdError>> {
-        Some(self.members.get(&node.name)?.status(TIMEOUT).await)
+    /// Asks the node's etcd member for its status and its member list. Returns `None` if the node is not a member.
+    pub async fn etcd(&self, node: &NodePlan) -> Option<Result<Answer, String>> {
+        Some(self.members.get(&node.name)?.answer(TIMEOUT).await.map_err(|error| error.to_string()))
+    }
+
+    /// Puts the results of [`Self::etcd`] together. A controller without one counts as silent.
+    pub fn etcd_state(&self, answer_of: impl Fn(&NodeName) -> Option<Result<Answer, String>>) -> EtcdState {
+        let plan = &self.session.plan;
+        let answer = |node: &NodePlan| answer_of(&node.name).unwrap_or_else(|| Err("not asked".to_owned()));
+        Controller::nodes(plan).map(|node| (Controller::of(plan, node), answer(node))).collect()
     }
 
     /// The response time of the node's API server, in cluster time.

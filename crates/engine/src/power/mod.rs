@@ -14,7 +14,7 @@ pub use clocks::{
     sync_clocks_after_boot,
 };
 pub use error::PowerError;
-pub(crate) use stop::{QuorumLoss, check_quorum_without, finish_stops};
+pub(crate) use stop::finish_stops;
 pub use stop::{StopMethod, Stopped, interrupted_stops, stop};
 pub(crate) use stopped_by_user::stopped_or_paused;
 pub use vms::{Span, Vms};

@@ -11,7 +11,7 @@ use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::spec::{Component, NodeName, Role, quorum};
+use ktcw_model::spec::{Component, NodeName, Role};
 use ktcw_model::step::{NodeStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal};
 use serde::Serialize;
@@ -77,22 +77,6 @@ pub(crate) fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<Shutd
 
 fn nodes_with_role(plan: &Plan, role: Role) -> Vec<NodeName> {
     plan.nodes.iter().filter(|node| node.role == role).map(|node| node.name.clone()).collect()
-}
-
-/// Too few etcd members would answer without one of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct QuorumLoss {
-    pub left: usize,
-    pub needed: usize,
-}
-
-/// Fails if the members that answer have quorum now, but not without `node`. The last member that answers may stop.
-pub(crate) fn check_quorum_without(plan: &Plan, answers: impl Fn(&NodeName) -> bool, node: &NodeName) -> Result<(), QuorumLoss> {
-    let members: Vec<&NodeName> = plan.controllers().map(|member| &member.name).collect();
-    let needed = quorum(members.len());
-    let now = members.iter().filter(|member| answers(member)).count();
-    let left = members.iter().filter(|member| **member != node && answers(member)).count();
-    if now >= needed && left < needed && left > 0 { Err(QuorumLoss { left, needed }) } else { Ok(()) }
 }
 
 /// Shuts down all VMs, or only that of `only`. Resumes paused VMs first, because a paused guest cannot shut down. On success

@@ -96,18 +96,6 @@ fn workers_shut_down_first_and_all_etcd_members_together() {
     assert_eq!(shutdown_phases(&sample(3, 2), Some(&controllers[1])), [ShutdownPhase::PowerOff(names(&controllers[1..2]))]);
 }
 
-#[test]
-fn stopping_a_member_is_refused_only_if_that_breaks_quorum() {
-    let plan = sample(3, 1);
-    let running = |names: &'static [u8]| move |node: &NodeName| names.iter().any(|i| *node == NodeName::controller(*i));
-    assert_eq!(check_quorum_without(&plan, running(&[0, 1, 2]), &NodeName::controller(0)), Ok(()));
-    assert_eq!(check_quorum_without(&plan, running(&[0, 1]), &NodeName::controller(0)), Err(QuorumLoss { left: 1, needed: 2 }));
-    assert_eq!(check_quorum_without(&plan, running(&[0]), &NodeName::controller(0)), Ok(()));
-    assert_eq!(check_quorum_without(&plan, running(&[0, 1]), &NodeName::controller(2)), Ok(()), "it is already off");
-    assert_eq!(check_quorum_without(&plan, running(&[0, 1, 2]), &NodeName::worker(0)), Ok(()));
-    assert_eq!(check_quorum_without(&sample(1, 0), running(&[0]), &NodeName::controller(0)), Ok(()), "the only member");
-}
-
 #[tokio::test(start_paused = true)]
 async fn stop_shuts_all_vms_down_in_order_and_is_idempotent() {
     let lab = lab(3, 2);

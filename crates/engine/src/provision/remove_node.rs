@@ -9,15 +9,16 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::faults::DrillContext;
-use crate::observe::health::members;
+use crate::observe::health::etcd_state;
 use crate::preflight::resolve;
 use crate::provision::data_loss::RemoveRequest;
 use crate::provision::{converge, data_loss};
 use crate::records::golden_record;
+use ktcw_adapters::etcd::state::EtcdState;
 use ktcw_adapters::libvirt::Host;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{Plan, plan};
-use ktcw_model::spec::{ClusterSpec, Component, NodeName, Role, quorum};
+use ktcw_model::spec::{ClusterSpec, Component, NodeName, Role};
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
 
@@ -85,15 +86,14 @@ pub fn spec_without(session: &Session, request: &RemoveRequest) -> Result<Cluste
 /// Removes the node from etcd and the API, then deletes its VM and disks.
 ///
 /// # Errors
-/// `Reason::WouldLoseQuorum`, before any change, if the node is an etcd member and too few members answer for a quorum before or after its
-/// removal. `force` does not override that. Then the errors of [`converge`].
+/// `Reason::WouldLoseQuorum`, before any change, if the node is an etcd member and etcd lacks a quorum before or after its
+/// removal, or its answers do not tell. `force` does not override that. Then the errors of [`converge`].
 pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<ApplyOutcome, OpError> {
     let Removal { request, session, host, lock, next } = removal;
     let dir = session.dir.clone();
     if request.node.role() == Role::Controller && !is_leaving(&dir, &request.node) {
-        // Ask etcd, not libvirt: a running VM whose etcd does not answer has no vote.
-        let (_, silent) = members(&session.plan, &session.keyring, &*session.guests()?).await;
-        check_quorum(&session.plan, &request.node, &silent)?;
+        let state = etcd_state(&session.plan, &session.keyring, &*session.guests()?).await;
+        check_quorum(&session.plan, &request.node, &state)?;
     }
     let resolved = &session.plan.resolved;
     let plans = dir.spec().steps_to(&next).iter().map(|spec| Arc::new(plan(spec, resolved))).collect();
@@ -104,63 +104,32 @@ pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<Appl
     converge(env, request, events).await
 }
 
-/// Fails unless etcd has quorum now and still has it after the removal. `silent` lists the members that do not answer, each with
-/// the reason.
-fn check_quorum(plan: &Plan, node: &NodeName, silent: &[(NodeName, String)]) -> Result<(), OpError> {
-    let Some(shortage) = quorum_shortage(plan, node, silent) else { return Ok(()) };
-    let reasons: Vec<String> = silent.iter().map(|(member, why)| format!("{member}: {why}")).collect();
+/// Fails unless etcd has quorum now and still has it after the removal.
+fn check_quorum(plan: &Plan, node: &NodeName, state: &EtcdState) -> Result<(), OpError> {
+    let Err(refusal) = state.check_removal(node) else { return Ok(()) };
     let cluster = &plan.cluster;
-    Err(OpError::failed(format!("{node} cannot be removed: {shortage} ({})", reasons.join("; ")))
+    Err(OpError::failed(format!("{node} cannot be removed: {}", state.explain(&refusal)))
         .reason(Reason::WouldLoseQuorum)
         .left("No changes were made.")
         .hint(format!("to see details: ktcw-vm verify -c {cluster}; to start members that are off: ktcw-vm up -c {cluster}")))
 }
 
-/// Says how many members answer and how many are needed, if they are too few now or without `leaving`.
-fn quorum_shortage(plan: &Plan, leaving: &NodeName, silent: &[(NodeName, String)]) -> Option<String> {
-    let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
-    let joining = plan.spec.membership.joining.as_ref();
-    let mut voters: Vec<&NodeName> = plan.controllers().map(|member| &member.name).collect();
-    // A joining member that does not answer has no vote yet.
-    voters.retain(|member| Some(*member) != joining || answers(member));
-
-    let answering = voters.iter().filter(|member| answers(member)).count();
-    let needed = quorum(voters.len());
-    if answering < needed {
-        return Some(format!("only {answering} of {} etcd members answer; quorum is {needed}", voters.len()));
-    }
-
-    voters.retain(|member| *member != leaving);
-    let answering = voters.iter().filter(|member| answers(member)).count();
-    let needed = quorum(voters.len());
-    (answering < needed)
-        .then(|| format!("only {answering} of the {} remaining etcd members answer; quorum is {needed}", voters.len()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_adapters::etcd::Id;
+    use ktcw_adapters::etcd::state::samples::Answers;
     use ktcw_model::plan::{Accel, samples};
 
     #[test]
-    fn a_member_whose_etcd_does_not_answer_does_not_count_towards_quorum() {
+    fn a_healthy_member_stays_if_another_one_is_a_cluster_of_its_own() {
         let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
-        let silent = |members: &[u8]| -> Vec<(NodeName, String)> {
-            members.iter().map(|n| (NodeName::controller(*n), "connection refused".to_owned())).collect()
-        };
-        let check = |node, members: &[u8]| check_quorum(&plan, &NodeName::controller(node), &silent(members));
-        assert!(check(2, &[]).is_ok());
-        assert!(check(1, &[1]).is_ok(), "a failed member can be removed");
-        let would_lose = check(2, &[1]).expect_err("the remaining two have no quorum");
-        let has_lost = check(1, &[1, 2]).expect_err("there is no quorum");
-        insta::assert_snapshot!([would_lose.text(), has_lost.text()].join("\n"));
-
-        // A second member was added but never started, so it is at most a learner.
-        let one = samples::plan("ktcw", 1, 0, Accel::Tcg);
-        let mut spec = one.spec.with_one_more(Role::Controller).expect("room");
-        spec.membership.joining = Some(NodeName::controller(1));
-        let growing = ktcw_model::plan::plan(&spec, &one.resolved);
-        assert!(check_quorum(&growing, &NodeName::controller(1), &silent(&[1])).is_ok());
-        assert!(check_quorum(&growing, &NodeName::controller(1), &silent(&[0, 1])).is_err());
+        let check = |node, answers: Answers| check_quorum(&plan, &NodeName::controller(node), &answers.state());
+        let restored = Answers::healthy(3).apart(&[2], Id(8));
+        assert!(check(1, Answers::healthy(3)).is_ok());
+        assert!(check(2, restored.clone()).is_ok(), "removing the restored member is the repair");
+        let refused = check(1, restored).expect_err("one of the remaining two works");
+        assert_eq!(refused.reason, Some(Reason::WouldLoseQuorum));
+        insta::assert_snapshot!(refused.text());
     }
 }

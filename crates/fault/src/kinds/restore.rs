@@ -3,7 +3,7 @@
 //! The snapshot is sent through stdin, and its files are private from the start.
 
 use super::only;
-use crate::etcd::{EtcdCluster, link, recovery_timeout, statuses, views};
+use crate::etcd::{EtcdCluster, link, recovery_timeout, state, statuses, views};
 use crate::kinds::kill::kill;
 use crate::kinds::replace_member::WIPE;
 use crate::kinds::{FaultKind, Scene};
@@ -173,9 +173,13 @@ pub fn partial(path: &Path) -> PathBuf {
 /// Saves a snapshot of the leader to a file.
 ///
 /// # Errors
-/// `Cause::Unhealthy` if etcd has no leader. `Cause::Ours` if the transfer fails or times out, or the file cannot be written. An
-/// existing file at `path` stays unchanged. The partial file is deleted, or the message says that it is still there.
+/// `Cause::Unhealthy` if etcd has no leader, or its members form several clusters, each with its own data. `Cause::Ours` if the transfer
+/// fails or times out, or the file cannot be written. An existing file at `path` stays unchanged. The partial file is deleted,
+/// or the message says that it is still there.
 pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), FaultError> {
+    if let Some(split) = state(etcd_cluster).await.split() {
+        return Err(FaultError::unhealthy(split));
+    }
     let members = views(etcd_cluster, &statuses(etcd_cluster).await);
     let (leader, _) = leader_among(&members).ok_or_else(|| FaultError::unhealthy("etcd has no leader"))?;
     let link = link(etcd_cluster, leader)?;

@@ -6,7 +6,7 @@ use ktcw_adapters::etcd::version::MemberVersions;
 use ktcw_adapters::etcd::{etcdctl, version};
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::faults::DrillContext;
-use ktcw_fault::etcd::{EtcdCluster, statuses, views};
+use ktcw_fault::etcd::{EtcdCluster, state, statuses, views};
 use ktcw_fault::inject::perform;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::view::leader_among;
@@ -23,10 +23,12 @@ pub(crate) async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
     leader_among(&views(etcd, &statuses(etcd).await)).map(|(_, member)| member.node.clone())
 }
 
-/// Succeeds once `member` can stop: all others answer, and one of them leads. A leader with open watches would keep its role for
+/// Succeeds once `member` can stop: all other voters work, and one of them leads. A leader with open watches would keep its role for
 /// several seconds after SIGTERM.
 pub(crate) async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
     let etcd = &context.etcd_cluster;
+    let now = state(etcd).await;
+    now.check_restart(member).map_err(|refusal| now.explain(&refusal))?;
     let mut leads = false;
     let mut successor = None;
     for (node, status) in etcd.nodes().into_iter().zip(statuses(etcd).await) {

@@ -1,6 +1,7 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
 use futures::future::join_all;
+use ktcw_adapters::etcd::state::{Answer, EtcdState};
 pub use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::kube::objects::vip_holder;
 use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork};
@@ -63,7 +64,7 @@ pub struct Status {
     /// Hosts that do not answer. The state of their VMs is unknown.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unreachable_hosts: BTreeMap<HostName, Outage>,
-    /// One line for each unreachable host, and for each node that is low on memory.
+    /// One line for each thing that needs attention, such as a second etcd cluster or a node that is low on memory.
     pub warnings: Vec<String>,
 }
 
@@ -153,7 +154,9 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let Answers { power, host, nodes, leases, addons, api_warnings } = ask_all(observer).await?;
     let history = observer.session.dir.history()?;
 
-    let mut warnings = api_warnings;
+    let etcd = observer.etcd_state(|name| nodes.iter().find(|node| node.status.name == name.to_string())?.member.clone());
+    let mut warnings = etcd_warnings(plan, &etcd);
+    warnings.extend(api_warnings);
     warnings.extend(host.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(routes::disconnected(plan).filter(|_| power.runs()));
     warnings.extend(unfinished_operations(plan, &history));
@@ -180,6 +183,10 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         unreachable_hosts: host.unreachable,
         warnings,
     })
+}
+
+fn etcd_warnings(plan: &Plan, etcd: &EtcdState) -> Vec<String> {
+    etcd.problems().iter().map(|problem| format!("etcd: {problem}\n  → ktcw-vm verify -c {}", plan.cluster)).collect()
 }
 
 fn unfinished_operations(plan: &Plan, history: &History) -> Vec<String> {
@@ -214,6 +221,8 @@ struct NodeAnswer {
     status: NodeStatus,
     /// Whether the node has the VIP, if it has answered over SSH.
     reports_vip: Option<bool>,
+    /// The answer of its etcd member, if that was asked.
+    member: Option<Result<Answer, String>>,
 }
 
 impl NodeAnswer {
@@ -277,7 +286,8 @@ impl Asker {
         let system = system.and_then(Result::ok);
         let reports_vip = system.as_ref().map(|system| system.holds_vip);
         let System { units, memory, .. } = system.unwrap_or_default();
-        let etcd = etcd.flatten().and_then(Result::ok).map(|status| EtcdStatus {
+        let member = etcd.flatten();
+        let etcd = member.iter().flatten().next().map(|Answer { status, .. }| EtcdStatus {
             leader: status.is_leader(),
             term: status.term,
             revision: status.revision,
@@ -285,7 +295,7 @@ impl Asker {
         });
         let kubernetes_ready = ready.flatten().filter(|_| node.has_kubelet());
         let status = NodeStatus { ssh: reports_vip.is_some(), units, etcd, memory, kubernetes_ready, ..NodeStatus::of(node) };
-        NodeAnswer { status, reports_vip }
+        NodeAnswer { status, reports_vip, member }
     }
 
     /// The answer to `question`, unless the state of the VMs shows that there will be none.
@@ -316,6 +326,18 @@ fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_adapters::etcd::Id;
+    use ktcw_adapters::etcd::state::samples::Answers;
+    use ktcw_model::plan::samples;
+
+    #[test]
+    fn a_second_cluster_and_a_voter_that_never_started_get_a_warning() {
+        let plan = samples::plan("ktcw", 3, 0, samples::kvm());
+        let warnings = |answers: Answers| etcd_warnings(&plan, &answers.state()).len();
+        assert_eq!(warnings(Answers::healthy(3)), 0);
+        assert_eq!(warnings(Answers::healthy(3).apart(&[2], Id(8))), 1);
+        assert_eq!(warnings(Answers::healthy(3).with_unstarted_voter()), 1);
+    }
 
     #[test]
     fn the_vip_holder_is_unknown_until_all_controllers_answer() {

@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
+use ktcw_adapters::etcd::state::Answer;
 use ktcw_adapters::etcd::{Id, Status};
 use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
@@ -11,7 +12,7 @@ use ktcw_engine::records::lab::LabRecords;
 use ktcw_model::cluster_time;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{NodePlan, Plan};
-use ktcw_model::spec::Role;
+use ktcw_model::spec::{NodeName, Role};
 pub use state::{Etcd, Node, Reading, State, VmReading};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +41,8 @@ pub struct Poller {
     plan: Arc<Plan>,
     observer: Observer,
     seen: Mutex<State>,
+    /// The latest answer of each etcd member. It counts only while `seen` has a value for that member.
+    members: Mutex<BTreeMap<NodeName, Answer>>,
 }
 
 /// Starts a task for each node, one for libvirt and the cluster's directory, and one for the leases. Dropping the set ends them.
@@ -100,14 +103,26 @@ impl Poller {
             leases: BTreeMap::new(),
             held: BTreeMap::new(),
             open: vec![],
+            etcd_problems: vec![],
             events: VecDeque::new(),
         };
-        Ok(Poller { plan, observer, seen: Mutex::new(seen) })
+        Ok(Poller { plan, observer, seen: Mutex::new(seen), members: Mutex::default() })
     }
 
     /// A copy of the latest answers. The caller updates [`State::at`], and gets the events from [`State::after`].
     pub fn state(&self) -> State {
-        self.seen().clone()
+        let mut state = self.seen().clone();
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers =
+            |name: &NodeName| state.nodes.iter().any(|node| node.name == name.to_string() && node.etcd.value().is_some());
+        let etcd = self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).cloned().map(Ok));
+        state.etcd_problems = etcd.problems().iter().map(ToString::to_string).collect();
+        for (node, shown) in self.plan.nodes.iter().zip(&mut state.nodes) {
+            if let Reading::Value(member) = &mut shown.etcd {
+                member.foreign = etcd.is_foreign(&node.name);
+            }
+        }
+        state
     }
 
     /// Ignores poisoning, because a panic cannot leave the state inconsistent.
@@ -164,8 +179,11 @@ impl Poller {
     }
 
     async fn poll_etcd(&self, node: &NodePlan) {
-        let Some(status) = self.observer.etcd(node).await else { return };
-        let reading = status.map_or(Reading::NoAnswer, |status| Reading::Value(member(&status)));
+        let Some(answer) = self.observer.etcd(node).await else { return };
+        let reading = answer.as_ref().map_or(Reading::NoAnswer, |answer| Reading::Value(member(&answer.status)));
+        if let Ok(answer) = answer {
+            self.members.lock().unwrap_or_else(PoisonError::into_inner).insert(node.name.clone(), answer);
+        }
         self.change(node, |seen| seen.etcd = reading);
     }
 
@@ -241,6 +259,7 @@ fn member(status: &Status) -> Etcd {
     Etcd {
         leads: status.is_leader(),
         learner: status.learner,
+        foreign: false,
         follows: status.leader != Id::NONE,
         term: status.term,
         index: status.index,

@@ -33,6 +33,8 @@ pub struct State {
     pub held: BTreeMap<String, String>,
     /// The active faults of drills, and the open lab.
     pub open: Vec<String>,
+    /// What is wrong with etcd's membership.
+    pub etcd_problems: Vec<String>,
     /// The last 100 changes, each with the time at which it was noticed, the oldest first.
     pub events: VecDeque<(Timestamp, String)>,
 }
@@ -142,6 +144,8 @@ pub struct Etcd {
     pub leads: bool,
     /// Whether it receives the log without having a vote.
     pub learner: bool,
+    /// Whether it belongs to another cluster than ours.
+    pub foreign: bool,
     /// Whether it knows a leader.
     pub follows: bool,
     /// The Raft term that it reports. Each election starts a higher one.
@@ -179,7 +183,7 @@ impl Node {
         };
         let etcd = match &self.etcd {
             Reading::NotPolled if !self.member => NodeHealth::Healthy,
-            etcd => etcd.health(|etcd| etcd.errors.is_empty() && (etcd.learner || etcd.leads || etcd.follows)),
+            etcd => etcd.health(|etcd| etcd.errors.is_empty() && !etcd.foreign && (etcd.learner || etcd.leads || etcd.follows)),
         };
         let api = match &self.api {
             Reading::NotPolled if !self.control_plane => NodeHealth::Healthy,
@@ -196,11 +200,17 @@ impl Node {
         vm.min(etcd).min(api).min(ready).min(units)
     }
 
+    /// What its etcd member says, unless that is about another cluster.
+    fn our_etcd(&self) -> Option<&Etcd> {
+        self.etcd.value().filter(|etcd| !etcd.foreign)
+    }
+
     /// The role of its etcd member, or `None` if it has no member.
     pub fn role(&self) -> Option<MemberRole> {
         self.member.then_some(match &self.etcd {
             Reading::NotPolled => MemberRole::NotPolled,
             Reading::NoAnswer => MemberRole::Silent,
+            Reading::Value(etcd) if etcd.foreign => MemberRole::Foreign,
             Reading::Value(etcd) if etcd.learner => MemberRole::Learner,
             Reading::Value(etcd) if etcd.leads => MemberRole::Leader,
             Reading::Value(etcd) if etcd.follows => MemberRole::Follower,
@@ -216,6 +226,8 @@ pub enum MemberRole {
     NotPolled,
     /// It does not answer.
     Silent,
+    /// It belongs to another cluster.
+    Foreign,
     /// It has no vote yet.
     Learner,
     /// It leads the cluster.
@@ -229,12 +241,12 @@ pub enum MemberRole {
 impl State {
     /// The number of Raft entries by which a member lags behind the most advanced one.
     pub fn lag(&self, node: &Node) -> Option<u64> {
-        let furthest = self.nodes.iter().filter_map(|node| node.etcd.value()).map(|etcd| etcd.index).max()?;
-        Some(furthest.saturating_sub(node.etcd.value()?.index))
+        let furthest = self.nodes.iter().filter_map(Node::our_etcd).map(|etcd| etcd.index).max()?;
+        Some(furthest.saturating_sub(node.our_etcd()?.index))
     }
 
     pub(crate) fn leader(&self) -> Option<&Node> {
-        current_leader(self.nodes.iter().filter_map(|node| Some((node, node.etcd.value().filter(|etcd| etcd.leads)?.term))))
+        current_leader(self.nodes.iter().filter_map(|node| Some((node, node.our_etcd().filter(|etcd| etcd.leads)?.term))))
     }
 
     /// The node that has the VIP, or the first of several during a partition. For `None`, see [`State::vip_is_known`].

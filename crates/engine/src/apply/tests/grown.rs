@@ -246,6 +246,23 @@ fn a_leader_that_does_not_answer_clients_is_removed() {
     assert_eq!(size(&test_host).0, 1);
 }
 
+/// `up` continues a removal without the checks of `node remove`.
+#[test]
+fn a_healthy_member_is_not_removed_while_another_one_is_a_cluster_of_its_own() {
+    let place = temp_dir();
+    let test_host = whole(&place.path().join("whole"));
+    go(&test_host, "add member");
+    go(&test_host, "add member");
+    let healthy = NodeName::controller(1);
+    test_host.lab().break_step(Some("restored controller-0"));
+    test_host.walk(Command::RemoveNode, |kept, _| without(&healthy, kept)).expect_err("one of two would work");
+    assert!(test_host.lab().members().0.contains(&healthy));
+    assert!(traces(&test_host, &healthy).iter().any(|trace| trace.contains("etcd")), "its disk is still there");
+    test_host.lab().break_step(None);
+    go(&test_host, "remove member");
+    assert_eq!(size(&test_host).0, 2);
+}
+
 #[test]
 fn a_rollout_stops_if_a_lease_has_a_holder_but_is_not_renewed() {
     let place = temp_dir();

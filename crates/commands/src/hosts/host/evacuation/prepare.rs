@@ -8,7 +8,7 @@ use ktcw_engine::cluster::session::{MIGRATE, Session, check_same_program};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::observe::health::members;
+use ktcw_engine::observe::health::etcd_state;
 use ktcw_engine::power::Vms;
 use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::data_loss;
@@ -163,15 +163,19 @@ impl ClusterCheck<'_> {
 
     /// Refuses a cluster whose etcd has no quorum now. A lost host is fenced off for good, so the cluster must not need its members.
     async fn ensure_quorum(&self, session: &Session) -> Result<(), OpError> {
-        let available = match open_operations::snapshot_to_restore(self.dir)? {
-            Some(snapshot) => self.members_after_restore(session, &snapshot).await?,
-            None => members(&session.plan, &session.keyring, &*session.guests()?).await.0.len(),
+        let shortage = match open_operations::snapshot_to_restore(self.dir)? {
+            Some(snapshot) => {
+                let available = self.members_after_restore(session, &snapshot).await?;
+                let needed = quorum(session.plan.controllers().count());
+                (available < needed).then(|| format!("only {available} would run after the restore"))
+            }
+            None => {
+                let state = etcd_state(&session.plan, &session.keyring, &*session.guests()?).await;
+                state.check_quorum().err().map(|refusal| state.explain(&refusal))
+            }
         };
-        let needed = quorum(session.plan.controllers().count());
-        if available >= needed {
-            return Ok(());
-        }
-        let why = format!("etcd needs {needed} members for any change, but has {available}");
+        let Some(shortage) = shortage else { return Ok(()) };
+        let why = format!("etcd needs a quorum of its members for any change: {shortage}");
         let hint = format!("ktcw-vm start -c {}; {}", self.dir.name(), self.delete_hint());
         Err(self.cannot_move(why, Reason::NotRunning).hint(hint))
     }

@@ -1,5 +1,6 @@
 //! What `doctor --running` collects, and the findings it returns.
 
+use ktcw_adapters::etcd::state::EtcdState;
 use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::libvirt::HostFacts;
 use ktcw_engine::cluster::firewall::Blocked;
@@ -54,6 +55,7 @@ pub(crate) struct EtcdFacts {
 /// Everything that is read from the nodes, the host and the cluster's directory before any of it is judged.
 pub struct Facts {
     pub(crate) nodes: BTreeMap<NodeName, NodeFacts>,
+    pub(crate) etcd: EtcdState,
     pub(crate) certs: Vec<CertificateRow>,
     pub(crate) history: History,
     pub(crate) labs: LabRecords,

@@ -4,6 +4,7 @@
 use facts::{EtcdFacts, Facts, Line, NodeFacts};
 use futures::future::join_all;
 use ktcw_adapters::etcd::Status;
+use ktcw_adapters::etcd::state::Answer;
 use ktcw_adapters::libvirt::blocking;
 use ktcw_engine::apply;
 use ktcw_engine::cluster::firewall;
@@ -38,8 +39,9 @@ async fn collect_facts(observer: &Observer) -> Result<Facts, OpError> {
     let host = observer.host()?;
     let (power, seen) = observer.vms().await?;
     let (host_facts, free_disk_mib) = blocking(move || Ok((host.facts()?, host.free_disk_mib()))).await?;
-    let nodes = join_all(plan.nodes.iter().map(|node| node_facts(observer, node, power.get(&node.name))));
-    let mut nodes: BTreeMap<NodeName, NodeFacts> = nodes.await.into_iter().collect();
+    let asked = join_all(plan.nodes.iter().map(|node| ask_node(observer, node, power.get(&node.name)))).await;
+    let etcd = observer.etcd_state(|name| asked.iter().find(|node| node.name == *name)?.member.clone());
+    let mut nodes: BTreeMap<NodeName, NodeFacts> = asked.into_iter().map(|node| (node.name, node.facts)).collect();
 
     // One connection for each host shows whether its firewall is in the way. It starts on the host's first node that answers.
     let answering = plan.nodes.iter().rev().filter(|node| nodes[&node.name].silent.is_none());
@@ -48,6 +50,7 @@ async fn collect_facts(observer: &Observer) -> Result<Facts, OpError> {
     compare_certificates(observer, &mut nodes).await;
     Ok(Facts {
         nodes,
+        etcd,
         certs: session.keyring.list(&plan.certs, jiff::Timestamp::now()),
         history: session.dir.history()?,
         labs: load_lab_records(&session.dir)?,
@@ -85,19 +88,28 @@ fn etcd_facts(status: Status) -> EtcdFacts {
     EtcdFacts { database_bytes: status.db_bytes.unsigned_abs(), alarms: one_line(&alarms.join(" ")) }
 }
 
+/// What one node has answered.
+struct AskedNode {
+    name: NodeName,
+    facts: NodeFacts,
+    /// The answer of its etcd member, if that was asked.
+    member: Option<Result<Answer, String>>,
+}
+
 /// Asks a node, unless the `state` of its VM shows that it cannot answer.
-async fn node_facts(observer: &Observer, node: &NodePlan, state: Option<DomainState>) -> (NodeName, NodeFacts) {
+async fn ask_node(observer: &Observer, node: &NodePlan, state: Option<DomainState>) -> AskedNode {
     let system = match (state, &node.domain.host) {
         (Some(DomainState::Running), _) => observer.system(node, observer.session.plan.timers.probe_deadline() * 2).await,
         (Some(DomainState::Unknown), Some(host)) => Err(format!("its host {host} is unreachable and must come back first")),
         _ => Err(format!("the VM is {}", word(state))),
     };
-    let facts = match system {
-        Err(why) => NodeFacts { silent: Some(why), ..NodeFacts::default() },
+    let name = node.name.clone();
+    match system {
+        Err(why) => AskedNode { name, facts: NodeFacts { silent: Some(why), ..NodeFacts::default() }, member: None },
         Ok(system) => {
-            let etcd = observer.etcd(node).await.map(|status| status.map(etcd_facts).map_err(|error| error.to_string()));
-            NodeFacts { system, etcd, ..NodeFacts::default() }
+            let member = observer.etcd(node).await;
+            let etcd = member.clone().map(|answer| answer.map(|answer| etcd_facts(answer.status)));
+            AskedNode { name, facts: NodeFacts { system, etcd, ..NodeFacts::default() }, member }
         }
-    };
-    (node.name.clone(), facts)
+    }
 }

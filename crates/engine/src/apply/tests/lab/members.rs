@@ -18,6 +18,18 @@ fn id(name: &NodeName) -> u64 {
     0xffff_0000_0000_0001 + u64::from(name.index())
 }
 
+/// The answers of a member that is the only one of its cluster. It must not get any change that is meant for ours.
+fn restored_alone(name: &NodeName, words: &[&str]) -> Reply {
+    let header = serde_json::json!({ "cluster_id": 10, "member_id": 1 });
+    Reply::ok(match words {
+        ["member", "list", ..] => serde_json::json!({ "header": header, "members": [{ "ID": 1, "name": name }] }).to_string(),
+        ["endpoint", "status", ..] => {
+            serde_json::json!([{ "Status": { "header": header, "version": "3.6.16", "leader": 1 } }]).to_string()
+        }
+        other => panic!("{name} is another cluster: etcdctl {other:?}"),
+    })
+}
+
 impl Lab {
     pub(super) fn written_by_cloud_init(&self, node: &NodePlan) {
         let keyring = self.keyring.lock().expect("free").clone();
@@ -148,13 +160,18 @@ impl Lab {
         if !self.serving(&asked) || self.broken(&format!("clients {asked}")) || !self.lock().members.contains_key(&asked) {
             return failed("context deadline exceeded");
         }
-        if !self.quorum() {
+        let has_quorum = self.quorum();
+        if !has_quorum && !matches!(words[..], ["endpoint", "status", ..] | ["member", "list", "--consistency=s", ..]) {
             return failed("etcdserver: no leader");
         }
         let (members, leader) = {
             let inside = self.lock();
-            (inside.members.clone(), inside.leader.clone())
+            (inside.members.clone(), inside.leader.clone().filter(|_| has_quorum))
         };
+        // A restore on this node alone has made its member a cluster of its own.
+        if self.broken(&format!("restored {asked}")) {
+            return restored_alone(&asked, &words);
+        }
         let named = |text: &str| {
             let wanted = u64::from_str_radix(text, 16).expect("an id");
             members.keys().find(|name| id(name) == wanted).cloned()

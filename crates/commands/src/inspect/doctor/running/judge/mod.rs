@@ -1,6 +1,7 @@
 //! Judges the facts about a running cluster, and asks nothing itself.
 
 use crate::inspect::doctor::running::facts::{EtcdFacts, Facts, Line, NodeFacts};
+use ktcw_adapters::etcd::state::EtcdState;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
@@ -38,7 +39,7 @@ pub(crate) fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     lines.extend([
         alarms(plan, facts),
         certificate_expiry(plan, facts),
-        member_count(plan),
+        members(plan, &facts.etcd),
         active_faults(plan, facts)?,
         open_lab(plan, facts),
         interrupted_work(facts, plan.cluster.as_str()),
@@ -199,12 +200,33 @@ fn certificate_expiry(plan: &Plan, facts: &Facts) -> Line {
     line("certificates", severity, text, next)
 }
 
-/// An even number of members gets a warning, because it tolerates no more failures than the odd number below it.
-fn member_count(plan: &Plan) -> Line {
+/// Promises a tolerance only for the voters that etcd lists, and only if all of them work.
+fn members(plan: &Plan, etcd: &EtcdState) -> Line {
+    let problems: Vec<String> = etcd.problems().iter().map(ToString::to_string).collect();
+    if !problems.is_empty() {
+        return line("members", Severity::Fail, problems.join("; "), command(plan, "verify"));
+    }
     if plan.spec.membership.is_changing() {
         return line("members", Severity::Warn, "a node is being added or removed".to_owned(), command(plan, "up"));
     }
-    let members = plan.controllers().count();
+    let Ok(ours) = etcd.ours() else {
+        return line("members", Severity::Fail, "unknown: no etcd member answered".to_owned(), command(plan, "verify"));
+    };
+    let working = ours.working().count();
+    let voters = ours.voter_count();
+    if working == voters {
+        return member_count(plan, voters);
+    }
+    let (severity, consequence) = match ours.tolerated_failures() {
+        None => (Severity::Fail, "etcd has no quorum".to_owned()),
+        Some(0) => (Severity::Warn, "the next failure stops etcd".to_owned()),
+        Some(more) => (Severity::Warn, format!("{more} more may fail")),
+    };
+    line("members", severity, format!("only {working} of etcd's {voters} voters work, so {consequence}"), command(plan, "verify"))
+}
+
+/// An even number of members gets a warning, because it tolerates no more failures than the odd number below it.
+fn member_count(plan: &Plan, members: usize) -> Line {
     let is_even = members.is_multiple_of(2);
     let text = if is_even {
         format!("{}, the same as {}", tolerated(members), counted(members - 1, "member"))

@@ -1,6 +1,8 @@
 //! Findings about a healthy cluster and about single problems.
 
 use super::*;
+use ktcw_adapters::etcd::Id;
+use ktcw_adapters::etcd::state::samples::Answers;
 use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::libvirt::HostFacts;
 use ktcw_adapters::ssh::clock::ClockOffset;
@@ -52,6 +54,7 @@ fn healthy(plan: &Plan) -> Facts {
     };
     Facts {
         nodes: plan.nodes.iter().map(|one| (one.name.clone(), node(one.role))).collect(),
+        etcd: Answers::healthy(plan.spec.etcd).state(),
         certs: vec![row("a", 300), row("b", 200)],
         history: History::default(),
         labs: LabRecords::default(),
@@ -79,6 +82,26 @@ fn healthy(plan: &Plan) -> Facts {
 #[test]
 fn the_message_names_the_number_of_tolerated_failures() {
     insta::assert_snapshot!([1, 3, 4, 5].map(tolerated).join("\n"));
+}
+
+#[test]
+fn a_tolerance_is_promised_only_if_all_voters_that_etcd_lists_work() {
+    let plan = samples::plan("ktcw", 3, 0, samples::kvm());
+    let three = || Answers::healthy(3);
+    let cases = [
+        (three(), Severity::Pass),
+        (three().with_unstarted_voter(), Severity::Fail),
+        (three().apart(&[2], Id(8)), Severity::Fail),
+        (three().silent(&[2]), Severity::Warn),
+        (three().silent(&[1, 2]), Severity::Fail),
+        (three().silent(&[0, 1, 2]), Severity::Fail),
+    ];
+    let messages = cases.map(|(answers, severity)| {
+        let line = members(&plan, &answers.state());
+        assert_eq!(line.state, severity, "{}", line.message);
+        line.message
+    });
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 fn bad(plan: &Plan, facts: &Facts) -> Vec<(&'static str, Severity)> {
