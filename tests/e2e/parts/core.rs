@@ -4,8 +4,8 @@ use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, o
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     addons, bad_input, certificates, crashes, creation, disks, drills, edits, exported_image, faults, forks, generated, growth,
-    hosts, images, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power, power_cuts, recovery, recovery_point,
-    repairs, scripts, secrets, services, settings, snapshots, software, tools, upgrades, verdicts,
+    host_paths, hosts, images, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power, power_cuts, quorum,
+    recovery, recovery_point, repairs, scripts, secrets, services, settings, snapshots, software, tools, upgrades, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -173,6 +173,8 @@ fn etcd() -> Vec<Test> {
         on(ETCD, 2.0, drills::a_running_drill_excludes_others_and_ctrl_c_repairs).leaves_unchanged(),
         on(ETCD, 7.0, drills::a_series_has_reports_and_a_gate_can_fail_a_run).proves(&["drill report"]),
         on(ETCD, 2.0, repairs::verify_names_a_removed_etcd_member),
+        on(ETCD, 3.0, quorum::a_voter_that_never_started_counts),
+        on(ETCD, 8.0, quorum::a_member_that_was_restored_alone_does_not_count_and_can_be_replaced).spoils_snapshot(),
         on(ETCD, 4.0, repairs::the_virtual_address_leaves_a_stopped_api_server),
         on(ETCD, 12.0, growth::a_member_joins_and_the_leader_leaves_during_writes).spoils_snapshot(),
         killed_drill_until_a_timer_fires(UNDONE_BY_TIMERS[0]),
@@ -247,6 +249,7 @@ fn workloads() -> Vec<Test> {
         on(PAIR, 0.3, services::an_api_server_reaches_a_webhook_by_its_service).leaves_unchanged(),
         on(PAIR, 0.1, addons::a_claim_larger_than_the_disk_is_refused).leaves_unchanged(),
         on(PAIR, 1.5, pods::pods_have_host_ports_and_directories_and_log_collectors_find_them),
+        on(PAIR, 2.0, host_paths::data_is_named_before_it_is_lost_and_logs_are_not),
         up(ADDONS, 8.0),
         on(ADDONS, 0.7, addons::only_the_load_balancer_opens_a_port).leaves_unchanged(),
         on(ADDONS, 2.0, addons::network_policies_are_enforced_and_pods_are_measured).leaves_unchanged(),

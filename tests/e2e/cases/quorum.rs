@@ -1,0 +1,84 @@
+//! The guards of etcd's quorum, after a user has changed the membership by hand.
+
+use crate::support::kernel_crashes::healthy;
+use crate::support::rig::{Rig, eventually, step};
+use ktcw_engine::Reason;
+use serde_json::Value;
+use std::time::Duration;
+
+fn address(rig: &Rig, node: &str) -> String {
+    let status = rig.status();
+    let row = status["nodes"].as_array().expect("nodes").iter().find(|row| row["name"] == node).expect("the node");
+    row["address"].as_str().expect("an address").to_owned()
+}
+
+fn can_write(rig: &Rig, node: &str) -> bool {
+    let endpoint = format!("--endpoints=https://{}:2379", address(rig, node));
+    rig.run(&["etcdctl", &endpoint, "put", "/test/quorum", node]).code == 0
+}
+
+/// The state of the finding `members` of `doctor --running`.
+fn doctor_on_members(rig: &Rig) -> Value {
+    let findings = rig.run_json(&["doctor", "--running"]).json();
+    findings.as_array().expect("findings").iter().find(|line| line["what"] == "members").expect("a finding")["state"].clone()
+}
+
+fn status_warns_about_etcd(rig: &Rig) -> bool {
+    rig.status()["warnings"]
+        .as_array()
+        .expect("warnings")
+        .iter()
+        .any(|warning| warning.as_str().expect("text").starts_with("etcd"))
+}
+
+fn a_member_may_pause(rig: &Rig) {
+    assert_eq!(doctor_on_members(rig), "pass");
+    assert!(!status_warns_about_etcd(rig));
+    rig.run(&["pause", "--node", "controller-1"]).exits(0);
+    rig.run(&["resume"]).exits(0);
+}
+
+fn no_member_may_pause_or_stop(rig: &Rig) {
+    assert_eq!(doctor_on_members(rig), "fail");
+    assert!(status_warns_about_etcd(rig));
+    assert_eq!(rig.run_json(&["top", "--once"]).exits(0).json()["etcd_problems"].as_array().map(Vec::len), Some(1));
+    rig.refuses(&["pause", "--node", "controller-1"], Reason::WouldLoseQuorum).exits(1);
+    rig.refuses(&["stop", "--node", "controller-1"], Reason::WouldLoseQuorum).exits(1);
+}
+
+pub(crate) fn a_voter_that_never_started_counts(rig: &Rig) {
+    let peer_url = format!("--peer-urls=https://{}:2390", address(rig, "controller-0"));
+    let mut added = String::new();
+    // After a restore, etcd refuses until its members have been connected for some seconds.
+    eventually("etcd to add a member", Duration::from_secs(30), || {
+        added = rig.run(&["etcdctl", "member", "add", "fourth", &peer_url]).out;
+        added.contains("added")
+    });
+    let id = added.split_whitespace().nth(1).expect("an ID");
+    no_member_may_pause_or_stop(rig);
+    rig.run(&["drill", "run", "leader-kill"]).exits(1).mentions(id);
+    assert!(can_write(rig, "controller-0"));
+
+    rig.run(&["etcdctl", "member", "remove", id]).exits(0);
+    a_member_may_pause(rig);
+}
+
+pub(crate) fn a_member_that_was_restored_alone_does_not_count_and_can_be_replaced(rig: &Rig) {
+    rig.on(
+        "controller-0",
+        "set -e; cd /var/lib/etcd; etcdctl snapshot save /root/etcd.db; etcdutl snapshot restore /root/etcd.db --data-dir restored
+         systemctl stop etcd; mv data old; mv restored data; systemctl start etcd",
+    );
+    eventually("both clusters to write", Duration::from_secs(30), || {
+        can_write(rig, "controller-0") && can_write(rig, "controller-1")
+    });
+    no_member_may_pause_or_stop(rig);
+    rig.refuses(&["node", "remove", "controller-1", "--yes", "--force"], Reason::WouldLoseQuorum).exits(1);
+    rig.run(&["snapshot", "save", "--etcd-only", "mixed"]).exits(1).mentions("controller-0");
+    assert!(can_write(rig, "controller-1"));
+
+    step("the repair: the restored member goes");
+    rig.run(&["node", "remove", "controller-0", "--yes"]).exits(0);
+    assert!(!status_warns_about_etcd(rig));
+    healthy(rig);
+}
