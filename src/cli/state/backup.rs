@@ -12,6 +12,9 @@ use std::io::IsTerminal as _;
 pub(crate) async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
     let env = global.env()?;
     let passphrase = passphrase(args)?;
+    if passphrase.is_empty() {
+        return Err(empty_passphrase());
+    }
     if args.passphrase_file.is_none() && prompt("Repeat the passphrase: ")? != passphrase {
         return Err(OpError::usage("the passphrases differ"));
     }
@@ -27,26 +30,27 @@ pub(crate) async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpE
 
 pub(crate) async fn import(global: &Global, args: &SnapshotImport) -> Result<u8, OpError> {
     let env = &global.env()?;
-    let passphrase = passphrase(&args.backup)?;
+    let passphrase = &passphrase(&args.backup)?;
     let output = ChangeOutput { global, cluster: &env.cluster, timings: false };
-    output
-        .show(
-            |events| async move { Box::pin(backup::import(env, &args.backup.file, &passphrase, args.host.raw(), &events)).await },
-        )
-        .await
+    let imported = output.show(|events| async move {
+        Box::pin(backup::import(env, &args.backup.file, passphrase, args.host.raw(), &events)).await
+    });
+    // An empty one is tried, because the passphrase of a stored backup may be nothing but a byte order mark.
+    imported.await.map_err(|error| match error.reason {
+        Some(Reason::WrongPassphrase) if passphrase.is_empty() => empty_passphrase(),
+        _ => error,
+    })
 }
 
 /// The first line of `--passphrase-file`, or else what the user types.
 fn passphrase(args: &BackupFile) -> Result<Secret, OpError> {
-    let passphrase = match &args.passphrase_file {
-        None => prompt("Passphrase: ")?,
-        Some(path) => {
-            let text = input_file::read_text(path, 64 << 10).map(Secret::from);
-            let text = text.map_err(|error| OpError::usage(format!("--passphrase-file: {}: {error}", path.display())))?;
-            Secret::new(text.expose().lines().next().unwrap_or_default())
-        }
-    };
-    if passphrase.is_empty() { Err(OpError::usage("the passphrase is empty")) } else { Ok(passphrase) }
+    let Some(path) = &args.passphrase_file else { return prompt("Passphrase: ") };
+    input_file::read_secret_line(&input_file::expand_home(path), 64 << 10)
+        .map_err(|error| OpError::usage(format!("--passphrase-file: {}: {error}", path.display())))
+}
+
+fn empty_passphrase() -> OpError {
+    OpError::usage("the passphrase is empty")
 }
 
 fn prompt(text: &str) -> Result<Secret, OpError> {

@@ -95,7 +95,15 @@ pub(super) fn read(file: &Path, passphrase: &Secret, destination: Option<&Path>)
     Ok(manifest)
 }
 
-fn decrypt(file: &Path, passphrase: &Secret) -> Result<impl Read, ReadError> {
+/// Some stored backups have a passphrase that begins with the byte order mark of its file, which their owners cannot see or type.
+fn decrypt(file: &Path, passphrase: &Secret) -> Result<impl Read + use<>, ReadError> {
+    match decrypt_with(file, passphrase) {
+        Err(ReadError::Passphrase) => decrypt_with(file, &Secret::from(format!("{}{}", input_file::BOM, passphrase.expose()))),
+        result => result,
+    }
+}
+
+fn decrypt_with(file: &Path, passphrase: &Secret) -> Result<impl Read + use<>, ReadError> {
     let mut identity = scrypt::Identity::new(passphrase.expose().into());
     identity.set_max_work_factor(WORK_FACTOR);
     let decryptor = Decryptor::new(input_file::open(file).map_err(ReadError::Open)?).map_err(|_| ReadError::NotABackup)?;
@@ -184,5 +192,13 @@ mod tests {
         let (file, _) = backup("journal.jsonl");
         assert!(matches!(read(file.path(), &Secret::new("sesame"), None), Err(ReadError::NotABackup)));
         assert!(!is_expected(Path::new("pki/../journal.jsonl")));
+    }
+
+    #[test]
+    fn a_backup_whose_passphrase_has_a_byte_order_mark_opens_without_it() {
+        let (file, manifest) = backup("pki/key.pem");
+        write(&File::create(&file).unwrap(), &Secret::new("\u{feff}sesame"), &manifest, Vec::new()).unwrap();
+        assert_eq!(read(file.path(), &Secret::new("sesame"), None).unwrap(), manifest);
+        assert!(matches!(read(file.path(), &Secret::new("other"), None), Err(ReadError::Passphrase)));
     }
 }
