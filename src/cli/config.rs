@@ -1,5 +1,6 @@
 //! Reads a `--config` file, and finds the line of an invalid setting. `spec` validates the settings.
 
+use ktcw_model::input_file::{expand_home, read_text};
 use ktcw_model::spec::{Problem, RawSpec, line_of, parse_config};
 use std::path::{Path, PathBuf};
 
@@ -7,7 +8,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// A config file, as far as it could be read.
 pub(crate) struct Config {
-    /// The settings that could be read. Relative paths in them are relative to the file.
+    /// The settings that could be read. Relative paths in them are relative to the file, and `~` is the home directory.
     pub settings: RawSpec,
     pub errors: Vec<String>,
     path: PathBuf,
@@ -17,7 +18,7 @@ pub(crate) struct Config {
 impl Config {
     /// Reads and parses the file. Problems go into `errors`, so that the user sees them together with those of the options.
     pub(crate) fn read(path: &Path) -> Config {
-        let text = match ktcw_model::input_file::read_text(path, MAX_FILE_BYTES) {
+        let text = match read_text(path, MAX_FILE_BYTES) {
             Ok(text) => text,
             Err(error) => {
                 let errors = vec![format!("--config: {}: {error}; accepted: a TOML file", path.display())];
@@ -27,7 +28,7 @@ impl Config {
         let (mut settings, errors) = parse_config(&text);
         if let Some(dir) = absolute_parent(path) {
             for file in settings.files_mut() {
-                *file = dir.join(&*file);
+                *file = dir.join(expand_home(file));
             }
         }
         let errors = errors.iter().map(|error| format!("--config: {}: {error}", path.display())).collect();
@@ -68,5 +69,16 @@ mod tests {
         let flags = RawSpec { workers: Some(70), ..RawSpec::default() };
         assert_eq!(config.locate(&problem("workers"), &flags), None, "set by an option");
         assert_eq!(config.locate(&problem("etcd"), &RawSpec::default()), None, "not set");
+    }
+
+    #[test]
+    fn a_path_starts_at_the_home_directory_or_at_the_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("cluster.toml");
+        std::fs::write(&path, "kernel = '~/vmlinux'\napiserver.files = ['a.yaml']\nregistries.a.ca = '~/ca.pem'")
+            .expect("written");
+        let files: Vec<PathBuf> = Config::read(&path).settings.files_mut().into_iter().map(std::mem::take).collect();
+        let home = std::env::home_dir().expect("a home");
+        assert_eq!(files, [home.join("vmlinux"), dir.path().join("a.yaml"), home.join("ca.pem")]);
     }
 }

@@ -1,5 +1,6 @@
 //! Runs external tools, with their output in a log file. Tools that mount or unpack file systems run in their own namespaces, so
-//! that their mounts end with them. All tools are killed when this program ends.
+//! that their mounts end with them. All tools are killed when this program ends. Logs and errors do not have the login of a mirror
+//! or a proxy.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
 use ktcw_model::host_time;
+use ktcw_model::sanitize::without_logins;
 use nix::poll::{PollFd, PollFlags, poll};
 
 use super::ImageError;
@@ -108,7 +110,7 @@ impl Tool {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
         let errors = String::from_utf8_lossy(&output.stderr);
-        let last = errors.trim().lines().last().unwrap_or("").trim().to_owned();
+        let last = without_logins(errors.trim().lines().last().unwrap_or("").trim());
         Err(if last.is_empty() { describe(output.status) } else { last })
     }
 
@@ -132,7 +134,7 @@ impl Tool {
 
     fn command_line(&self) -> String {
         let words = std::iter::once(&self.program).chain(&self.arguments);
-        words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+        words.map(|word| without_logins(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -215,8 +217,8 @@ fn follow_output(
         if read.map_err(ImageError::io("reading the output for", log))? == 0 {
             return Ok(last);
         }
-        to_log.write_all(&line).map_err(ImageError::io("writing", log))?;
-        let text = String::from_utf8_lossy(&line);
+        let text = without_logins(&String::from_utf8_lossy(&line));
+        to_log.write_all(text.as_bytes()).map_err(ImageError::io("writing", log))?;
         // Progress bars overwrite their line with \r: use only the last state.
         let text = text.trim_end().rsplit('\r').next().unwrap_or("");
         if text.is_empty() {
@@ -339,5 +341,17 @@ mod tests {
     fn programs_are_found_on_the_path() {
         assert!(installed("sh"));
         assert!(!installed("no-such-program-as-this"));
+    }
+
+    #[test]
+    fn the_password_of_a_mirror_is_in_no_log_error_or_progress() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("log");
+        let failing = || shell("echo \"==> $0\" >&2; exit 1").arg("https://me:sesame@mirror/debian");
+        let mut progress = String::new();
+        let error = failing().run("step", &log, &mut |line| progress.push_str(line)).unwrap_err().to_string();
+        for text in [error, progress, std::fs::read_to_string(&log).unwrap(), failing().output().unwrap_err()] {
+            assert!(text.contains("https://<redacted>@mirror/debian") && !text.contains("sesame"), "{text}");
+        }
     }
 }

@@ -73,7 +73,7 @@ pub enum ImageError {
     /// The address of the Debian mirror is malformed.
     #[error("{url:?} is not a valid URL of a Debian mirror: expected http://… or https://…")]
     BadMirror {
-        /// The rejected text.
+        /// The rejected text, without a login.
         url: String,
     },
 

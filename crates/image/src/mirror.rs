@@ -4,12 +4,12 @@
 
 use super::ImageError;
 use super::command::Tool;
+use ktcw_model::sanitize::url_without_login;
+use ktcw_model::spec::settings::Debian;
 
 /// Checks that a mirror is a plain http or https URL.
 pub(super) fn check(url: &str) -> Result<(), ImageError> {
-    let known = ["http://", "https://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
-    let plain = !url.contains(|c: char| c.is_whitespace() || c.is_control() || c == ']' || c == '[');
-    if known && plain { Ok(()) } else { Err(ImageError::BadMirror { url: url.to_owned() }) }
+    if Debian::is_mirror(url) { Ok(()) } else { Err(ImageError::BadMirror { url: url_without_login(url) }) }
 }
 
 /// The mirror chosen by the user, or the one that apt uses for Debian on this host.
@@ -125,5 +125,12 @@ mod tests {
         for bad in ["", "http://", "ftp://a.example", "a.example/debian", "http://a b", "http://a]", "http://a\n/debian"] {
             assert!(matches!(check(bad), Err(ImageError::BadMirror { .. })), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn the_error_for_a_mirror_does_not_show_its_password() {
+        assert!(check("https://me:sesame@a.example/debian").is_ok());
+        let error = check("ftp://me:sesame@a.example/debian").expect_err("not HTTP").to_string();
+        assert!(error.starts_with("\"<redacted>@a.example/debian\" is not"), "{error}");
     }
 }

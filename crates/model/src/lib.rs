@@ -1,5 +1,5 @@
 //! Data types shared by all crates: the specification, the plan, steps and events, plus small helpers.
-//! Planning is deterministic: nothing here uses random numbers, environment variables, libvirt or the network.
+//! Planning is deterministic: it uses no random numbers, environment variables, libvirt or network.
 
 pub mod addons;
 pub mod cluster_time;
@@ -17,5 +17,6 @@ pub mod spec;
 pub mod step;
 pub mod suggest;
 pub mod timings;
+pub mod toml_file;
 pub mod version;
 pub mod wait;

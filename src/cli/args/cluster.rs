@@ -2,7 +2,7 @@
 //! `SpecArgs` has the same settings as a config file; `spec` validates both.
 
 use super::hosts::PlacementArgs;
-use super::values::{count, setting};
+use super::values::{count, path, setting};
 use clap::{Args, Subcommand, ValueEnum};
 use ktcw_model::spec::{AccelChoice, Cni, NodeName, RawSpec};
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ pub(crate) struct PlanArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SpecArgs {
     /// TOML file with these settings (options take precedence)
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = path())]
     pub config: Option<PathBuf>,
     /// Number of control plane nodes, each with an etcd member: 1, 3, 5 or 7 [default: 3]
     #[arg(long, value_name = "N", value_parser = setting("etcd"), allow_negative_numbers = true)]
@@ -95,22 +95,22 @@ pub(crate) struct SpecArgs {
     /// Make the control plane nodes Nodes, with kubeadm's label and taint
     #[arg(long)]
     pub controller_kubelet: bool,
-    /// Memory of each control plane node [default: 2048]
+    /// Memory of each control plane node, in MiB or with a unit [default: 2048]
     #[arg(long, value_name = "MIB", value_parser = setting("controller-mem"), allow_negative_numbers = true)]
     pub controller_mem: Option<u64>,
-    /// Memory of each worker [default: 1024]
+    /// Memory of each worker, in MiB or with a unit [default: 1024]
     #[arg(long, value_name = "MIB", value_parser = setting("worker-mem"), allow_negative_numbers = true)]
     pub worker_mem: Option<u64>,
     /// Virtual CPUs of each node [default: 1, or 2 for a worker without KVM]
     #[arg(long, value_name = "N", value_parser = setting("cpus"), allow_negative_numbers = true)]
     pub cpus: Option<u64>,
-    /// Size of each etcd disk [default: 2]
+    /// Size of each etcd disk, in GiB or with a unit [default: 2]
     #[arg(long, value_name = "GIB", value_parser = setting("etcd-disk"), allow_negative_numbers = true)]
     pub etcd_disk: Option<u64>,
-    /// Size of each root disk [default: 10]
+    /// Size of each root disk, in GiB or with a unit [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("root-disk"), allow_negative_numbers = true)]
     pub root_disk: Option<u64>,
-    /// Size of each disk for the volumes of pods [default: 10]
+    /// Size of each disk for the volumes of pods, in GiB or with a unit [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("volume-disk"), allow_negative_numbers = true)]
     pub volume_disk: Option<u64>,
     /// Optional add-ons: storage, metrics, network-policies, load-balancer, ingress, or none [default: storage]
@@ -136,10 +136,10 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "N", value_parser = setting("time-dilation"), allow_negative_numbers = true)]
     pub time_dilation: Option<u64>,
     /// Custom kernel for the VMs (ELF vmlinux or bzImage)
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = path())]
     pub kernel: Option<PathBuf>,
     /// Initial ramdisk for --kernel [default: none]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = path())]
     pub initrd: Option<PathBuf>,
     /// Extra kernel command-line arguments
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]

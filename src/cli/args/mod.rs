@@ -1,6 +1,7 @@
 //! The command line as clap types: commands, flags and help texts. `values.rs` parses single values.
 
 mod cluster;
+mod cluster_name;
 mod fault;
 mod fork;
 mod groups;
@@ -13,6 +14,7 @@ mod upgrade;
 mod values;
 
 pub(crate) use cluster::*;
+pub(crate) use cluster_name::GivenName;
 pub(crate) use fault::*;
 pub(crate) use fork::*;
 pub(crate) use hosts::*;
@@ -58,8 +60,8 @@ pub(crate) struct Cli {
 #[command(next_help_heading = GLOBAL_OPTIONS)]
 pub(crate) struct Global {
     /// Cluster name [default: ktcw]
-    #[arg(long, short, global = true, env = "KTCW_CLUSTER", hide_env_values = true)]
-    pub cluster: Option<String>,
+    #[arg(long, short, global = true, env = "KTCW_CLUSTER", hide_env_values = true, value_parser = cluster_name::GivenNameParser)]
+    pub cluster: Option<GivenName>,
     /// libvirt connection URI [default: qemu:///system]
     #[arg(long, global = true, env = "KTCW_CONNECT", hide_env_values = true, value_name = "URI")]
     pub connect: Option<String>,
@@ -73,7 +75,7 @@ pub(crate) struct Global {
     #[arg(long, short, global = true)]
     pub yes: bool,
     /// State directory [default: $XDG_STATE_HOME/ktcw-vm]
-    #[arg(long, global = true, env = "KTCW_STATE_DIR", hide_env_values = true, value_name = "DIR")]
+    #[arg(long, global = true, env = "KTCW_STATE_DIR", hide_env_values = true, value_name = "DIR", value_parser = values::path())]
     pub state_dir: Option<PathBuf>,
 }
 

@@ -1,18 +1,26 @@
 //! Parsers for single option values. clap puts the option and the value before their messages.
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use ktcw_commands::practice::tour;
-use ktcw_model::spec::accepted;
+use ktcw_model::input_file::expand_home;
+use ktcw_model::spec::parse_number;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "use a whole number".to_owned())
 }
 
-/// A numeric setting of a cluster. `spec` checks its range later, together with the other settings.
+/// A number or a size among the settings of a cluster. `spec` checks its range later, together with the other settings.
 pub(crate) fn setting(name: &'static str) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| text.parse().map_err(|_| format!("use {}", accepted(name)))
+    move |text| parse_number(name, text)
+}
+
+/// A path that may start with `~`, which shells leave as it is in `--option=~/path`.
+pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|path| expand_home(&path))
 }
 
 /// A number within `range`.
@@ -72,5 +80,12 @@ mod tests {
         for bad in ["6443", "127.0.0.1", "localhost:80", ""] {
             assert!(address(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_size_is_converted_to_the_unit_of_its_setting() {
+        assert_eq!(setting("root-disk")("20GiB"), Ok(20));
+        assert_eq!(setting("worker-mem")("2GiB"), Ok(2048));
+        assert!(setting("workers")("2GiB").is_err());
     }
 }

@@ -7,6 +7,7 @@ use ktcw_commands::cluster::plan;
 use ktcw_engine::OpError;
 use ktcw_engine::apply::render as plan_render;
 use ktcw_model::plan::{Content, NodePlan, Plan, user_data};
+use ktcw_model::sanitize::{url_without_login, without_logins};
 use ktcw_model::spec::NodeName;
 
 /// Prints the plan and its steps, or one planned file, or the schema of the config file.
@@ -17,9 +18,11 @@ pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
         return Ok(exit::OK);
     }
     let RequestedSpec { spec, existing, .. } = spec_of(global, &args.spec)?;
-    let planned = plan::preview(&global.env_of(spec.name.clone())?, &spec, existing.as_ref())?;
+    let mut planned = plan::preview(&global.env_of(spec.name.clone())?, &spec, existing.as_ref())?;
+    let debian = &mut planned.plan.spec.settings.debian;
+    debian.mirror = debian.mirror.as_deref().map(url_without_login);
     if let Some(what) = &args.show {
-        let text = show(&planned.plan, what)?;
+        let text = without_logins(&show(&planned.plan, what)?);
         match global.format {
             Format::Text => render::print(&text),
             Format::Json => render::print_line(&serde_json::json!({ "file": what, "text": text }).to_string()),
@@ -33,7 +36,8 @@ pub(crate) fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
                 render::print_line(&format!("\nnote: {note}"));
             }
         }
-        Format::Json => render::print_pretty_json(&planned)?,
+        // The arguments of the components may have URLs too.
+        Format::Json => render::print_line(&without_logins(&serde_json::to_string_pretty(&planned).map_err(OpError::failed)?)),
     }
     Ok(exit::OK)
 }

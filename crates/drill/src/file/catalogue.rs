@@ -1,10 +1,14 @@
 //! Loads drills: the built-in ones from `catalogue.toml`, and users' drill files, which have the same format.
 
 use crate::file::drill::Drill;
+use crate::file::steps::SetupStep;
 use crate::file::validate::problems;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::fault::describe_toml_error;
+use ktcw_model::input_file::{expand_home, read_text};
+use ktcw_model::sanitize::first_problems;
 use ktcw_model::suggest::did_you_mean;
+use ktcw_model::toml_file;
 use serde::Deserialize;
 use std::path::Path;
 
@@ -68,7 +72,7 @@ pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
 /// # Errors
 /// [`CatalogueError::Unknown`] for a name, and [`CatalogueError::Unreadable`] or [`CatalogueError::Malformed`] for a file.
 pub fn find(name: &str) -> Result<Drill, CatalogueError> {
-    if name.contains('/') || name.ends_with(".toml") {
+    if name.contains('/') || name.to_lowercase().ends_with(".toml") {
         return read_file(Path::new(name));
     }
     let all = built_in()?;
@@ -108,13 +112,13 @@ const MAX_FILE_SIZE: u64 = 256 << 10;
 /// Reads and validates a drill file. For an application, makes its `directory` absolute, starting from the file's own.
 fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
     let shown = path.display().to_string();
-    let text = ktcw_model::input_file::read_text(path, MAX_FILE_SIZE)
-        .map_err(|source| CatalogueError::Unreadable { path: shown.clone(), source })?;
+    let text = read_text(path, MAX_FILE_SIZE).map_err(|source| CatalogueError::Unreadable { path: shown.clone(), source })?;
     let malformed = |reason| CatalogueError::Malformed { path: shown.clone(), reason };
     let mut drill = parse(&text).map_err(malformed)?;
     if let Some(reason) = reserved(&drill.name) {
         return Err(malformed(reason));
     }
+    expand_homes(&mut drill);
     if drill.watches_application() {
         let directory = path.with_file_name("").join(drill.directory()).canonicalize();
         drill.directory = Some(directory.map_err(|error| malformed(format!("directory: {error}")))?);
@@ -122,46 +126,52 @@ fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
     Ok(drill)
 }
 
+/// Replaces a leading `~` in each path of a drill.
+fn expand_homes(drill: &mut Drill) {
+    let mut paths = Vec::from_iter(&mut drill.directory);
+    let mut names_or_paths = Vec::new();
+    paths.extend(drill.client.iter_mut().flat_map(|client| &mut client.script));
+    if let Some(setup) = &mut drill.setup {
+        paths.extend(setup.manifests.iter_mut().chain(&mut setup.inputs));
+        names_or_paths.extend(&mut setup.images);
+        for step in &mut setup.install {
+            match step {
+                SetupStep::Manifest(path) => paths.push(path),
+                SetupStep::Chart(chart) => {
+                    paths.extend(&mut chart.values);
+                    names_or_paths.push(&mut chart.reference);
+                }
+                SetupStep::Command(_) => {}
+            }
+        }
+    }
+    for path in paths {
+        *path = expand_home(path);
+    }
+    for text in names_or_paths {
+        *text = expand_home(Path::new(text)).display().to_string();
+    }
+}
+
 /// Parses and validates a drill file.
 ///
 /// # Errors
-/// A message for the user: the first TOML error, or else all problems that the validation finds. A TOML error does not quote a
-/// line that looks like a login or a command.
+/// A message for the user: the first TOML error, or else the first problems that the validation finds. It quotes no command and
+/// no login.
 pub fn parse(text: &str) -> Result<Drill, String> {
-    let drill: Drill = toml::from_str(text).map_err(|error| {
-        let hint = match error.span().and_then(|span| text.get(span)) {
+    let drill: Drill = toml_file::parse(text).map_err(|error| {
+        let hint = match text.get(error.span.clone()) {
             Some(header @ ("[probe]" | "[then]")) => format!("; write [{header}]"),
             _ => String::new(),
         };
-        describe_without_secrets(&error, text) + &hint
+        describe_toml_error(&error) + &hint
     })?;
-    let mut problems = problems(&drill);
+    let mut problems = first_problems(problems(&drill));
     match problems.len() {
         0 => Ok(drill),
         1 => Err(problems.remove(0)),
         _ => Err(format!("\n  - {}", problems.join("\n  - "))),
     }
-}
-
-/// A line of a drill file with one of these texts may have a login or a command.
-const SIGNS_OF_A_SECRET: [&str; 12] =
-    ["@", "?", "auth", "header", "pass", "token", "key", "command", "url", "take", "restore =", "restore="];
-
-/// Describes a TOML error, but does not quote a line that looks like a login or a command, because the error may end up in the
-/// log of a CI job. JUnit files get only the first line of an error, which never quotes the file.
-fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
-    let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
-    let line = text.lines().nth(number).unwrap_or_default().to_lowercase();
-    if !SIGNS_OF_A_SECRET.iter().any(|sign| line.contains(sign)) {
-        return describe_toml_error(error);
-    }
-    // The message itself may quote a value. Everything from its first quotation mark to its last is hidden.
-    let parts: Vec<&str> = error.message().split('"').collect();
-    let message = match parts[..] {
-        [before, _, .., after] => format!("{before}(hidden){after}"),
-        _ => error.message().to_owned(),
-    };
-    format!("TOML parse error at line {}: {}", number + 1, message.replace(char::is_control, " "))
 }
 
 /// JSON schema of a drill file.

@@ -81,8 +81,9 @@ pub struct Drill {
     /// What `drill search` may do.
     #[serde(default, skip_serializing_if = "SearchSettings::is_default")]
     pub search: SearchSettings,
-    /// More faults and commands on the same timeline.
+    /// More faults and commands on the same timeline, up to 1000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_LATER_STEPS))]
     pub then: Vec<Then>,
     /// What counts as a recovery of the application.
     #[serde(default, skip_serializing_if = "Recovery::is_default")]
@@ -239,6 +240,9 @@ pub(crate) const MAX_NAME_LEN: usize = 63;
 
 /// This many take hours, and their report must stay readable.
 pub(crate) const MAX_ROUNDS: u16 = 1000;
+
+/// Maximum number of `[[then]]` tables. Each is compared with all others, and is a line in the report.
+pub(crate) const MAX_LATER_STEPS: usize = 1000;
 
 /// Allowed range of `load.interval_ms`. Shorter intervals would mostly measure the load itself; longer ones would make the
 /// baseline take minutes.

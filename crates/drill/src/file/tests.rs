@@ -46,7 +46,7 @@ fn the_error_shows_the_line_with_the_unknown_option() {
             "name = \"mine\"\ntitle = \"mine\"\nstory = \"mine\"\nfault = {fault}\ntarget = \"all-members\"\nhold = \"1 s\"\nload = {{ keys = \"append\" }}\n"
         );
         let error = parse(&text).expect_err(field);
-        assert!(error.contains(&format!("fault = {fault}")), "{error}");
+        assert!(error.starts_with("line 4, column 9: fault: "), "{error}");
         assert!(error.contains(&format!("unknown field `{field}`")), "{error}");
         errors.push(error);
     }

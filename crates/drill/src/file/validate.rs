@@ -5,7 +5,7 @@ mod application;
 mod backup;
 mod overlap;
 
-use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
+use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_LATER_STEPS, MAX_NAME_LEN, MAX_ROUNDS, MIN_INTERVAL_MS};
 use crate::file::schedule::Action;
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::claim::Claim;
@@ -24,6 +24,9 @@ const WAIVABLE: [&str; 6] = ["I3", "I5", "I6", "I7", "I10", "I11"];
 
 /// Returns all problems of a drill, one line each.
 pub fn problems(drill: &Drill) -> Vec<String> {
+    if drill.then.len() > MAX_LATER_STEPS {
+        return vec![format!("then: {} steps are too many; accepted: up to {MAX_LATER_STEPS}", drill.then.len())];
+    }
     let mut problems = Vec::new();
     problems.extend(name_problem(&drill.name));
     problems.extend(first_fault_problem(drill));

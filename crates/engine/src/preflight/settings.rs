@@ -4,6 +4,7 @@ use crate::error::OpError;
 use crate::error::reason::Reason;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ktcw_model::sanitize::url_without_login;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::settings::{RawPullProxy, RawRegistry};
 use ktcw_model::spec::{ClusterSpec, Component, Problem, RawSpec, UserFile};
@@ -168,6 +169,7 @@ impl Reader {
         let mut access = BTreeMap::new();
         for (name, registry) in registries {
             if name != "*" && !is_host(name) {
+                let name = url_without_login(name);
                 let message = format!("{name:?} is not a registry; accepted: a host such as docker.io or 10.1.2.3:5000, or *");
                 self.reject(REGISTRIES_TABLE, message);
                 continue;
@@ -178,8 +180,7 @@ impl Reader {
         }
         for (name, registry) in registries {
             for mirror in registry.mirrors.iter().filter(|mirror| mirror_host(mirror).is_none()) {
-                let message = format!("{mirror:?} is not the URL of a mirror; accepted: for example https://mirror.example:5000");
-                self.reject(REGISTRIES_TABLE, message);
+                self.reject(REGISTRIES_TABLE, mirror_problem(mirror));
             }
             let text = hosts(name, &registry.mirrors, &access);
             if name == "*" {
@@ -209,10 +210,11 @@ impl Reader {
             (Some(_), Some(_)) if name == "*" => {
                 "* cannot have a username and password: they would be sent to every registry".to_owned()
             }
-            (Some(user), Some(path)) => {
-                let password = self.read(REGISTRIES_TABLE, path)?;
-                return Some(BASE64.encode(format!("{user}:{}", password.trim_end_matches(['\r', '\n']))));
-            }
+            (Some(user), Some(path)) => match input_file::read_text(path, LIMIT) {
+                Ok(password) => return Some(BASE64.encode(format!("{user}:{}", password.trim_end_matches('\n')))),
+                // The message omits the path, because the user may have written the password itself.
+                Err(error) => format!("{name}: password-file: {error}; accepted: the path of a file with the password"),
+            },
             _ => format!("{name}: username and password-file are needed together"),
         };
         self.reject(REGISTRIES_TABLE, problem);
@@ -232,6 +234,7 @@ impl Reader {
             );
         }
         for host in proxy.exclude.iter().filter(|host| host.is_empty() || !is_plain(host) || host.contains(',')) {
+            let host = url_without_login(host);
             self.reject(
                 "pull-proxy",
                 format!("{host:?} is not valid; accepted: a name, a domain such as .example, or a network"),
@@ -280,8 +283,18 @@ fn is_host(name: &str) -> bool {
 /// Host and port in the URL of a mirror. A path may follow.
 fn mirror_host(url: &str) -> Option<&str> {
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
-    let valid = rest.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\".contains(c));
+    let valid = rest.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\@".contains(c));
     rest.split('/').next().filter(|host| valid && is_host(host))
+}
+
+/// Why a text is not accepted as a mirror.
+fn mirror_problem(url: &str) -> String {
+    let shown = url_without_login(url);
+    if url.contains('@') {
+        format!("{shown:?} has a login; give the mirror a table of its own, with username and password-file")
+    } else {
+        format!("{shown:?} is not the URL of a mirror; accepted: for example https://mirror.example:5000")
+    }
 }
 
 /// containerd's `hosts.toml` for a registry. A mirror uses the CA and the login of its own table.
@@ -383,5 +396,30 @@ mod tests {
     fn a_new_cluster_without_settings_has_no_files() {
         let mut spec = validate(&RawSpec::default()).expect("valid");
         assert!(read_files(&RawSpec::default(), &mut spec).expect("read").contents.is_empty() && spec.settings.files.is_empty());
+    }
+
+    #[test]
+    fn no_problem_shows_a_password() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (config, cause) in [
+            ("registries.a.mirrors = ['https://me:sesame@mirror']", "has a login"),
+            ("registries.a.mirrors = ['https://me:12/sesame@mirror']", "has a login"),
+            ("registries.a.mirrors = ['me:open sesame@mirror']", "has a login"),
+            ("[registries.'me:sesame@mirror']", "not a registry"),
+            ("registries.a = { username = 'me', password-file = 'sesame' }", "a: password-file: No such file"),
+            ("pull-proxy.url = 'me:sesame@proxy'", "not the URL of a proxy"),
+        ] {
+            let error = read(dir.path(), config, None).expect_err(config);
+            assert!(error.contains(cause) && !error.contains("sesame"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_password_file_from_windows_gives_the_same_login() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("token"), "\u{feff}secret\r\n").expect("written");
+        let (spec, contents) =
+            read(dir.path(), "registries.a = { username = 'jane', password-file = 'token' }", None).expect("read");
+        assert!(text(&spec, &contents, "/etc/containerd/certs.d/a/hosts.toml").contains("Basic amFuZTpzZWNyZXQ="));
     }
 }

@@ -53,7 +53,7 @@ impl Registry {
     /// # Errors
     /// The parser's message for invalid TOML, an unknown or missing key, or an invalid value.
     pub fn parse(text: &str) -> Result<Registry, String> {
-        toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
+        ktcw_model::toml_file::parse(text).map_err(|error| error.to_string())
     }
 
     /// The TOML text that [`Self::parse`] reads.

@@ -1,6 +1,7 @@
 //! Faults and their options, as in drill files and labs. The doc comments are part of the published JSON schemas.
 
 use crate::model::disk::{DataDisk, FilledDisk};
+use ktcw_model::toml_file::TomlError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -385,7 +386,7 @@ pub(crate) const MAX_CERT_SECONDS: u32 = 600;
 
 /// The message of a TOML error, with its line. Corrects serde's "there are no fields" for faults without options, which still
 /// have a `type`.
-pub fn describe_toml_error(error: &toml::de::Error) -> String {
+pub fn describe_toml_error(error: &TomlError) -> String {
     let no_options = "; this fault has no options besides its type";
-    error.to_string().trim_end().replace(", there are no fields", no_options)
+    error.to_string().replace(", there are no fields", no_options)
 }

@@ -59,9 +59,10 @@ fn keep_tokens_valid(args: &mut Vec<String>, settings: &Settings) {
     }
 }
 
+/// An argument as a unit must have it. systemd would take a single `%` for the start of a specifier.
 fn quoted(arg: &str) -> String {
     let is_plain = arg.chars().all(|c| c.is_ascii_alphanumeric() || "-_=.,:/@+".contains(c));
-    if is_plain { arg.to_owned() } else { format!("\"{arg}\"") }
+    if is_plain { arg.to_owned() } else { format!("\"{}\"", arg.replace('%', "%%")) }
 }
 
 #[cfg(test)]
@@ -114,5 +115,16 @@ mod tests {
             (plan.spec.etcd, plan.timers.etcd_election_ms, plan.timers.lease_duration_s, plan.etcd_quota_mib()),
             (1, 2500, 60, 100)
         );
+    }
+
+    #[test]
+    fn systemd_passes_on_a_percent_sign_to_every_component() {
+        for component in crate::spec::Component::ALL {
+            let plan = after(&[&format!("{}.args.some-limit = 'free<5%,%n'", component.table())]);
+            let name = format!("/{}.container", component.program());
+            let unit = plan.nodes.iter().flat_map(|node| &node.files).find(|file| file.path.ends_with(&name)).expect(&name);
+            let Content::Text { text } = &unit.content else { panic!("{unit:?}") };
+            assert!(text.contains("  \"--some-limit=free<5%%,%%n\""), "{text}");
+        }
     }
 }

@@ -222,10 +222,7 @@ fn list<'a>(comment: &str, items: impl IntoIterator<Item = &'a String>) -> Strin
 
 /// etcd's default of 2 GiB, or 80 % of a disk too small for that, so that etcd raises its NOSPACE alarm before the disk is full.
 pub(super) fn etcd_quota_bytes(vms: &VmSpec) -> u64 {
-    // 80 % of this size is the default quota.
-    const SUFFICIENT_DISK: u64 = (5 << 30) / 2;
-    let disk = u64::from(vms.etcd_disk_gib) << 30;
-    disk.min(SUFFICIENT_DISK) / 5 * 4
+    crate::spec::largest_etcd_quota(vms.etcd_disk_gib).min(2 << 30)
 }
 
 /// The files of an etcd member, which every controller is.

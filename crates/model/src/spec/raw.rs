@@ -1,12 +1,17 @@
 //! Settings as the user wrote them, before validation. Flags and the `--config` file use the same type, with every field
 //! optional.
 
+use super::ranges::{is_numeric, is_size, parse_number};
 use super::settings::{Debian, RawComponent, RawPullProxy, RawRegistry};
 use super::{AccelChoice, ClusterSpec, Cni, Component, NodeSettings, Strategy, accepted};
+use crate::sanitize::MAX_PROBLEMS;
+use crate::toml_file::{self, TomlError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use toml::Spanned;
+use toml::de::{DeString, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 /// Cluster settings for `up` and `plan`. Each field has a flag of the same name, except tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -223,82 +228,84 @@ impl From<&ClusterSpec> for RawSpec {
     }
 }
 
-/// An error in a `--config` file.
-#[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
-#[error("line {line}: {message}")]
-pub struct ConfigError {
-    /// The line number, starting at 1. It is 0 if the line is unknown.
-    pub line: usize,
-    /// What is wrong, without the file's name or the line number.
-    pub message: String,
-}
-
-/// Parses `cluster.toml`. Returns the valid settings and an error for each unknown key and each value of the wrong type. A syntax
-/// error is returned alone.
-pub fn parse_config(text: &str) -> (RawSpec, Vec<ConfigError>) {
-    let table: BTreeMap<toml::Spanned<String>, toml::Value> = match toml::from_str(text) {
-        Ok(table) => table,
-        Err(error) => return (RawSpec::default(), vec![syntax_error(text, &error)]),
+/// Parses `cluster.toml`. Returns the valid settings and an error for each top-level key that is unknown or has a value of the wrong
+/// type. It stops when there are more errors than are shown. A syntax error is returned alone.
+pub fn parse_config(text: &str) -> (RawSpec, Vec<TomlError>) {
+    let mut entries: Vec<_> = match toml_file::parse_syntax(text) {
+        Ok(table) => table.into_inner().into_iter().collect(),
+        Err(error) => return (RawSpec::default(), vec![with_advice_for_etcd(text, error)]),
     };
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut settings = RawSpec::default();
     let mut errors = Vec::new();
-    let mut valid = toml::Table::new();
-    let mut etcd_table = None;
-    for (key, mut value) in table {
-        let line = line_at(text, key.span().start);
-        let key = key.into_inner();
-        // `etcd` is either the number of members, or a table that has this number as `members`.
-        if key == "etcd"
-            && let toml::Value::Table(etcd) = &mut value
-        {
-            let members = etcd.remove("members");
-            match etcd.clone().try_into() {
-                Ok(table) => etcd_table = Some(table),
-                Err(error) => errors.push(ConfigError { line, message: error.message().to_owned() }),
-            }
-            let Some(members) = members else { continue };
-            value = members;
+    // Each key is parsed on its own, because the parser stops at the first error.
+    for (key, value) in entries {
+        match parse_entry(text, key, value) {
+            Ok(setting) => settings = settings.or(setting),
+            Err(error) => errors.push(error),
         }
-        // Each key is parsed on its own, because the parser stops at the first error.
-        let setting = toml::Table::from_iter([(key.clone(), value)]);
-        match setting.clone().try_into::<RawSpec>() {
-            Ok(_) => valid.extend(setting),
-            Err(error) => {
-                // The TOML parser says "expected u64", which means little to users.
-                let message = error.message().replace("expected u64", &format!("expected {}", accepted(&key)));
-                errors.push(ConfigError { line, message });
-            }
+        if errors.len() > MAX_PROBLEMS {
+            break;
         }
     }
-    errors.sort_by_key(|error| error.line);
-    (RawSpec { etcd_table, ..valid.try_into().unwrap_or_default() }, errors)
+    (settings, errors)
 }
 
-/// Describes why `text` is not TOML. A likely cause is that it has both `etcd = N` and a table `[etcd]`.
-fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
-    let line = error.span().map_or(0, |span| line_at(text, span.start));
-    let mut message = error.message().to_owned();
-    if error.span().and_then(|span| text.get(span)) == Some("etcd") {
-        message.push_str("; with a table [etcd], write `members = N` in it instead of `etcd = N`");
+/// The settings that one top-level key has.
+fn parse_entry<'a>(text: &str, key: Spanned<DeString<'a>>, mut value: Spanned<DeValue<'a>>) -> Result<RawSpec, TomlError> {
+    // `etcd` is either the number of members, or a table that has this number as `members`.
+    if key.get_ref() == "etcd"
+        && let DeValue::Table(table) = value.get_mut()
+    {
+        let members = table.remove("members").map(|members| parse_value(text, key, members)).transpose()?;
+        let table = RawComponent::deserialize(ValueDeserializer::from(value));
+        let table = table.map_err(|error| TomlError::of_structure(text, &error))?;
+        return Ok(RawSpec { etcd_table: Some(table), ..members.unwrap_or_default() });
     }
-    ConfigError { line, message }
+    match value.get_ref() {
+        DeValue::String(size) if is_size(key.get_ref()) => {
+            parse_size(key.get_ref(), size).map_err(|why| TomlError::at(text, value.span(), format!("{}: {why}", key.get_ref())))
+        }
+        _ => parse_value(text, key, value),
+    }
+}
+
+fn parse_value<'a>(text: &str, key: Spanned<DeString<'a>>, value: Spanned<DeValue<'a>>) -> Result<RawSpec, TomlError> {
+    let name = key.get_ref().clone();
+    let table = Spanned::new(key.span(), DeTable::from_iter([(key, value)]));
+    RawSpec::deserialize(Deserializer::from(table)).map_err(|error| {
+        let mut error = TomlError::of_structure(text, &error);
+        if is_numeric(&name) {
+            error.message = format!("{}; accepted: {}", error.message, accepted(&name));
+        }
+        error
+    })
+}
+
+fn parse_size(key: &str, size: &str) -> Result<RawSpec, String> {
+    serde_json::from_value(serde_json::json!({ key: parse_number(key, size)? })).map_err(|error| error.to_string())
+}
+
+/// A likely cause of a syntax error is that the file has both `etcd = N` and a table `[etcd]`.
+fn with_advice_for_etcd(text: &str, mut error: TomlError) -> TomlError {
+    if text.get(error.span.clone()) == Some("etcd") {
+        error.message.push_str("; with a table [etcd], write `members = N` in it instead of `etcd = N`");
+    }
+    error
 }
 
 /// The line (1-based) that sets `key`, for problems found after parsing.
 pub fn line_of(text: &str, key: &str) -> Option<usize> {
-    let table: BTreeMap<toml::Spanned<String>, toml::Value> = toml::from_str(text).ok()?;
-    let (key, _) = table.iter().find(|(known, _)| known.get_ref() == key)?;
-    Some(line_at(text, key.span().start))
-}
-
-fn line_at(text: &str, offset: usize) -> usize {
-    text[..offset.min(text.len())].matches('\n').count() + 1
+    let table = DeTable::parse(text).ok()?;
+    let key = table.get_ref().keys().find(|known| known.get_ref() == key)?;
+    Some(text[..key.span().start].matches('\n').count() + 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn only_error(text: &str) -> ConfigError {
+    fn only_error(text: &str) -> TomlError {
         match parse_config(text) {
             (_, errors) if errors.len() == 1 => errors[0].clone(),
             other => panic!("expected one error: {other:?}"),
@@ -320,7 +327,7 @@ mod tests {
         assert_eq!(line_of("etcd = = 3", "etcd"), None);
         let read = parse_config(text).0;
         assert!(read.has("control-planes") && !read.has("workers") && !read.has("nonsense"));
-        assert!(only_error("controller-mem = \"2 GiB\"").message.contains(&accepted("controller-mem")));
+        assert!(only_error("controller-mem = \"two\"").message.contains(&accepted("controller-mem")));
     }
 
     #[test]
@@ -354,5 +361,36 @@ mod tests {
         let flags = RawSpec { workers: Some(4), ..RawSpec::default() };
         let both = flags.or(file);
         assert_eq!((both.etcd, both.workers, both.control_planes), (Some(5), Some(4), Some(2)));
+    }
+
+    #[test]
+    fn a_size_may_have_a_unit() {
+        let with_units =
+            "controller-mem = '2 GiB'\nworker-mem = '1.5G'\netcd-disk = '4096Mi'\nroot-disk = '20GB'\nvolume-disk = '5'";
+        let plain = "controller-mem = 2048\nworker-mem = 1536\netcd-disk = 4\nroot-disk = 20\nvolume-disk = 5";
+        assert_eq!(parse_config(with_units), (parse_config(plain).0, Vec::new()));
+        assert_eq!(parse_config(with_units).0.worker_mem, Some(1536));
+        let error = only_error("\nroot-disk = '10.5GiB'").to_string();
+        assert_eq!(error, "line 2, column 13: root-disk: use 10 to 512 GiB, in whole GiB, such as 20 or 20GiB");
+    }
+
+    #[test]
+    fn an_error_in_a_table_has_its_own_line_and_no_value() {
+        for text in [
+            "[registries.a]\n[registries.b]\nmirrors = 'https://me:sesame@mirror'",
+            "[etcd]\nmembers = 3\nargs = '--auth-token=sesame'",
+            "\n\npull-proxy = 'http://me:sesame@proxy'",
+        ] {
+            let error = only_error(text);
+            assert!(error.line == 3 && error.message.contains("invalid type: string, expected"), "{error}");
+            assert!(!error.message.contains("sesame"), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_of_very_many_errors_are_collected() {
+        let text: String = (0..5000).map(|number| format!("key{number} = 1\n")).collect();
+        let lines: Vec<usize> = parse_config(&text).1.iter().map(|error| error.line).collect();
+        assert_eq!(lines, Vec::from_iter(1..=MAX_PROBLEMS + 1));
     }
 }

@@ -1,8 +1,11 @@
 //! The JSON schema of `cluster.toml`, for editors. It uses the limits from `validate`.
-//! JSON Schema cannot express that address ranges overlap or have host bits set; only `validate` finds those problems.
+//! JSON Schema cannot express that address ranges overlap or have host bits set, that a size with a unit is out of range, or that
+//! etcd's quota exceeds its disk; only `validate` finds those problems.
 
-use super::ranges::{CONTROLLER_MEMORY, CPUS, ETCD_DISK, NumericSetting, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY};
-use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
+use super::ranges::{
+    CONTROLLER_MEMORY, CPUS, ETCD_DISK, NumericSetting, ROOT_DISK, TIME_DILATION, Unit, VOLUME_DISK, WORKER_MEMORY,
+};
+use super::{MAX_ETCD, MAX_WORKERS, RawSpec, sizes};
 use serde_json::{Map, Value, json};
 
 /// The schema of `cluster.toml`. It is printed by `ktcw-vm plan --config-schema`.
@@ -72,7 +75,10 @@ fn constraints(key: &str) -> Map<String, Value> {
 }
 
 fn within(setting: &NumericSetting) -> Value {
-    json!({ "minimum": setting.low, "maximum": setting.high })
+    if setting.unit == Unit::Count {
+        return json!({ "minimum": setting.low, "maximum": setting.high });
+    }
+    json!({ "type": ["integer", "string"], "minimum": setting.low, "maximum": setting.high, "pattern": sizes::PATTERN })
 }
 
 /// Constraints between keys.
@@ -148,6 +154,9 @@ mod tests {
         "controller-mem = 65536",
         "worker-mem = 512",
         "worker-mem = 65536",
+        "worker-mem = '1.5 GiB'",
+        "root-disk = '20G'",
+        "root-disk = '20'",
         "cpus = 1",
         "cpus = 16",
         "etcd-disk = 1",
@@ -230,7 +239,8 @@ mod tests {
         "controller-mem = 767",
         "controller-mem = 65537",
         "worker-mem = 511",
-        "worker-mem = \"1 GiB\"",
+        "worker-mem = \"1 gigabyte\"",
+        "cpus = \"2G\"",
         "cpus = 0",
         "cpus = 17",
         "etcd-disk = 0",
@@ -293,13 +303,15 @@ mod tests {
 
     /// The complete list of problems that the schema cannot express.
     #[test]
-    fn only_the_parser_rejects_overlaps_and_host_bits() {
+    fn only_the_parser_rejects_overlaps_host_bits_and_some_sizes() {
         let validator = validator();
         for text in [
             "subnet = \"10.244.7.0/24\"",
             "pod-cidr = \"10.96.0.0/16\"",
             "service-cidr = \"10.244.0.0/20\"",
             "service-cidr = \"10.97.0.0/12\"",
+            "root-disk = '1GiB'",
+            "etcd.args.quota-backend-bytes = '8GiB'",
         ] {
             assert!(matches_schema(&validator, text) && !accepted(text), "{text}");
         }

@@ -2,7 +2,8 @@
 //! container registries. The `Raw…` types are tables of the config file; `Settings` is what a cluster stores.
 
 use super::problem::Problem;
-use super::{Component, NodeSettings};
+use super::{Component, NodeSettings, quota};
+use crate::sanitize::url_without_login;
 use crate::suggest::did_you_mean;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -111,10 +112,23 @@ impl Debian {
         self.packages.is_empty() && self.modules.is_empty()
     }
 
-    /// A problem for each name that is not plain. Valid names need no quoting in a shell.
+    /// Whether `url` can stand for a mirror in apt's `sources.list`.
+    pub fn is_mirror(url: &str) -> bool {
+        let is_http = ["http://", "https://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
+        is_http && !url.contains(|c: char| c.is_whitespace() || c.is_control() || c == ']' || c == '[')
+    }
+
+    /// A problem for each name that is not plain, and for a malformed mirror. Valid names need no quoting in a shell.
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         let invalid = self.packages.iter().chain(&self.modules).filter(|name| !is_package_name(name));
-        invalid.map(|name| Problem { field: "debian", message: format!("{name:?} is not the name of a package or module") })
+        let of_names = invalid.map(|name| format!("{name:?} is not the name of a package or module"));
+        let of_mirror = self.mirror.iter().filter(|url| !Debian::is_mirror(url)).map(|url| {
+            format!(
+                "{:?} is not the URL of a mirror; accepted: for example https://mirror.example/debian",
+                url_without_login(url)
+            )
+        });
+        of_names.chain(of_mirror).map(|message| Problem { field: "debian", message })
     }
 }
 
@@ -215,7 +229,8 @@ pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<
     let field = component.table();
     let mut args = Vec::new();
     for (name, value) in &raw.args {
-        let value = value.to_string();
+        let is_quota = component == Component::Etcd && name == quota::ARGUMENT;
+        let value = if is_quota { quota::in_bytes(value.to_string()) } else { value.to_string() };
         match arg_problem(component, name, &value) {
             Some(message) => problems.push(Problem { field, message }),
             None => args.push(format!("--{name}={value}")),
@@ -230,6 +245,8 @@ pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<
 /// What is wrong with a single argument, if anything.
 fn arg_problem(component: Component, name: &str, value: &str) -> Option<String> {
     if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_name_char) {
+        // The user may have written a whole argument, whose value may be secret.
+        let name = name.split_once(['=', ' ']).map_or_else(|| name.to_owned(), |(name, _)| format!("{name}=…"));
         return Some(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
     }
     if let Some(harm) = component.harm(name, value) {
@@ -239,10 +256,8 @@ fn arg_problem(component: Component, name: &str, value: &str) -> Option<String> 
         return Some(format!("--{name} would have no effect: {why}"));
     }
     // systemd and Podman would interpret the other characters.
-    if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
-        return Some(format!(
-            "the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"
-        ));
+    if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$`".contains(c)) {
+        return Some(format!("the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ and `"));
     }
     None
 }
@@ -261,6 +276,12 @@ fn conflict(component: Component, raw: &RawComponent) -> Option<&'static str> {
 }
 
 fn apiserver_conflict(raw: &RawComponent) -> Option<&'static str> {
+    let is_authorization_flag = |name: &String| name == "authorization-mode" || name.starts_with("authorization-webhook-");
+    if raw.args.contains_key("authorization-config") && raw.args.keys().any(is_authorization_flag) {
+        return Some(
+            "authorization-config replaces authorization-mode and authorization-webhook-*; with both, the API server would not start",
+        );
+    }
     let uses_webhook = raw.value("authorization-mode").is_some_and(|modes| modes.contains("Webhook"));
     if uses_webhook && !raw.args.contains_key("authorization-webhook-config-file") {
         return Some(
@@ -397,5 +418,27 @@ mod tests {
         assert_eq!(again("").settings, first.settings);
         let changed = again("[apiserver]").settings;
         assert_eq!((changed.args.get(&Component::Apiserver), changed.args[&Component::Kubelet].len()), (None, 1));
+    }
+
+    #[test]
+    fn a_file_of_authorizers_excludes_the_other_arguments_for_them() {
+        let file = "[apiserver.args]\nauthorization-config = 'a.yaml'\n";
+        assert!(validate(&parse_config(file).0).is_ok());
+        for other in ["authorization-mode = 'Node,RBAC'", "authorization-webhook-version = 'v1'"] {
+            assert!(problems(&format!("{file}{other}")).contains("with both"), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_problem_does_not_show_a_password() {
+        assert!(validate(&parse_config("debian.mirror = 'https://me:sesame@mirror/debian'").0).is_ok());
+        for (text, shown) in [
+            ("debian.mirror = 'me:sesame@mirror/debian'", "<redacted>@mirror/debian"),
+            ("debian.mirror = 'https://me:open sesame@mirror'", "https://<redacted>@mirror"),
+            ("apiserver.args.'--token=sesame' = true", "--token=…"),
+        ] {
+            let message = problems(text);
+            assert!(message.contains(shown) && !message.contains("sesame"), "{message}");
+        }
     }
 }

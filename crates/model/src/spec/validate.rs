@@ -2,6 +2,7 @@
 //! Does not check whether the host has enough resources; preflight does.
 
 use super::problem::Problem;
+use super::quota;
 use super::ranges::{
     CONTROLLER_MEMORY, CPUS, ETCD_DISK, ETCD_SIZES, NumericSetting, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY, WORKERS,
 };
@@ -37,6 +38,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
     let network = network(raw, existing, &mut problems);
     check_kernel(raw, &mut problems);
     let settings = settings(raw, existing.map(|existing| &existing.settings), &mut problems);
+    problems.extend(quota::problem(&settings, vms.etcd_disk_gib, existing));
 
     let (Some(name), Some(network)) = (name, network) else { return Err(problems) };
     if !problems.is_empty() {

@@ -3,11 +3,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use ktcw_model::sanitize::{REDACTED, without_logins};
 use ktcw_model::secret::Secret;
 use std::collections::HashSet;
-
-/// The text that replaces every secret.
-pub(crate) const REDACTED: &str = "<redacted>";
 
 /// A part of a secret is redacted from this many characters on.
 const MIN_MATCH_LEN: usize = 16;
@@ -32,7 +30,7 @@ impl Redactor {
 
     /// Returns the text with all secrets replaced. It alternates between tokens, which may be secrets, and the gaps between them.
     pub(crate) fn text(&self, text: &str) -> String {
-        let text = without_pem(text);
+        let text = without_pem(&without_logins(text));
         let mut scan = Scan { rest: &text, out: String::with_capacity(text.len()), context: TokenContext::Nothing };
         while let Some(first) = scan.rest.bytes().next() {
             if in_token(first) { scan.copy_token(self) } else { scan.copy_gap() }
@@ -325,6 +323,8 @@ mod tests {
             ("https://x/?client_secret=hunter2 next", "https://x/?client_secret=<redacted> next"),
             ("clientSecret: 'h,u n t' next", "clientSecret: '<redacted>' next"),
             ("AWS_SECRET_ACCESS_KEY=AbC/dEf+== next", "AWS_SECRET_ACCESS_KEY=<redacted> next"),
+            ("\"mirror\": \"https://me:hunter2@mirror/debian\"", "\"mirror\": \"https://<redacted>@mirror/debian\""),
+            ("HTTP_PROXY=socks5://me:h%40x@proxy:1080 next", "HTTP_PROXY=socks5://<redacted>@proxy:1080 next"),
             ("    token: abcdef", "    token: <redacted>"),
             ("\"password\": \"hunter2\", \"x\": 1", "\"password\": \"<redacted>\", \"x\": 1"),
             ("client-key-data: QUJD", "client-key-data: <redacted>"),

@@ -104,3 +104,63 @@ fn every_built_in_drill_matches_the_schema() {
         assert_eq!(errors, Vec::<String>::new(), "{}", drill.name);
     }
 }
+
+const WITH_PROBE: &str = "name = 'mine'\n[[probe]]\ncommand = 'true'\n";
+
+fn read(text: &str) -> Result<Drill, CatalogueError> {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("mine.toml"), text).expect("written");
+    read_file(&dir.path().join("mine.toml"))
+}
+
+#[test]
+fn a_drill_from_windows_has_the_same_commands() {
+    let text = "name = 'mine'\n[[probe]]\ncommand = \"\"\"\ntest a != a\n\"\"\"\n";
+    for saved in [text.to_owned(), format!("\u{feff}{}", text.replace('\n', "\r\n"))] {
+        assert_eq!(read(&saved).expect("valid").commands(), ["test a != a\n"]);
+    }
+}
+
+#[test]
+fn paths_may_start_at_the_home_directory() {
+    let setup =
+        "[setup]\nmanifests = ['~/a.yaml', 'b.yaml']\ninstall = [{ chart = '~/db', release = 'db', values = ['~/c.yaml'] }]";
+    let setup = read(&format!("{WITH_PROBE}{setup}")).expect("valid").setup.expect("a setup");
+    let home = std::env::home_dir().expect("a home");
+    assert_eq!(setup.manifests, [home.join("a.yaml"), "b.yaml".into()]);
+    let chart = setup.charts().next().expect("a chart");
+    assert_eq!(Path::new(&chart.reference), home.join("db"));
+    assert_eq!(chart.values, [home.join("c.yaml")]);
+}
+
+#[test]
+fn an_error_names_the_place_of_a_password_but_does_not_show_it() {
+    for (rest, place) in [
+        ("[setup]\ncommand = \"\"\"\nmysql -psesame -e \\G\n\"\"\"", "line 6, "),
+        ("[[setup.install]]\nchart = '.'\nrelease = 'a'\nset = 'root=sesame'", "line 7, column 7: setup.install.set: "),
+        ("[probe.headers]\nCookie = sesame", "line 5, "),
+        ("[client]\ncommand = 'a'\nallow_outside = ['redis://me:sesame@db:1']", "client.allow_outside: "),
+        ("[client]\ncommand = 'a'\nallow_outside = ['me:sesame@db:1']", "client.allow_outside: "),
+    ] {
+        let error = parse(&format!("{WITH_PROBE}{rest}")).expect_err(rest);
+        assert!(error.starts_with(place) && !error.contains("sesame"), "{error}");
+    }
+}
+
+fn with_steps(count: usize, hold: &str) -> Result<Drill, String> {
+    let step = |at| format!("[[then]]\nat = '{at}s'\nfault.type = 'freeze'\ntarget.node = 'worker-0'\nhold = '{hold}'\n");
+    parse(&(1..=count).map(step).fold(WITH_PROBE.to_owned(), |text, step| text + &step))
+}
+
+#[test]
+fn the_number_of_steps_has_a_limit() {
+    assert_eq!(with_steps(1000, "1s").expect("valid").then.len(), 1000);
+    assert_eq!(with_steps(1001, "1s").expect_err("too many"), "then: 1001 steps are too many; accepted: up to 1000");
+}
+
+#[test]
+fn only_the_first_overlaps_are_shown() {
+    let error = with_steps(1000, "1h").expect_err("all overlap");
+    assert_eq!(error.matches("it overlaps").count(), 20, "{error}");
+    assert!(error.contains("then at 2 s: it overlaps with the fault at 1 s") && error.ends_with("first 20 are shown"), "{error}");
+}

@@ -7,6 +7,7 @@ use crate::file::references::placeholder;
 use ktcw_fault::model::selector;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
+use ktcw_model::sanitize::url_without_login;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -97,6 +98,7 @@ fn client_problems(client: &Client) -> Vec<String> {
     }
     problems.extend(rpo_problem(client).map(|problem| format!("client.rpo: {problem}")));
     for address in client.allow_outside.iter().filter(|address| !is_host_and_port(address)) {
+        let address = url_without_login(address);
         problems.push(format!("client.allow_outside: {address:?} is not an address; accepted: HOST:PORT"));
     }
     problems

@@ -11,21 +11,21 @@ use ktcw_model::spec::{MAX_WORKERS, NodeName};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Returns one line for each fault that begins while another is active with which it cannot share its target.
+/// Returns one line for each fault that begins while another is active with which it cannot share its target. The line
+/// names the latest of those others.
 pub(super) fn problems(drill: &Drill) -> Vec<String> {
     let mut faults: Vec<KnownFault> = drill.schedule().into_iter().filter_map(KnownFault::of).collect();
     faults.sort_by_key(|fault| fault.active.start);
     let mut problems = Vec::new();
     for (index, later) in faults.iter().enumerate() {
-        for earlier in faults[..index].iter().filter(|earlier| earlier.active.contains(&later.active.start)) {
-            if let Some(why) = conflict(earlier, later) {
-                problems.push(format!(
-                    "then at {}: it overlaps with the fault at {}, and {why}; accepted: a start after {} s",
-                    later.at,
-                    earlier.at,
-                    earlier.active.end.as_secs_f64()
-                ));
-            }
+        let mut active = faults[..index].iter().rev().filter(|earlier| earlier.active.contains(&later.active.start));
+        if let Some((earlier, why)) = active.find_map(|earlier| Some((earlier, conflict(earlier, later)?))) {
+            problems.push(format!(
+                "then at {}: it overlaps with the fault at {}, and {why}; accepted: a start after {} s",
+                later.at,
+                earlier.at,
+                earlier.active.end.as_secs_f64()
+            ));
         }
     }
     problems

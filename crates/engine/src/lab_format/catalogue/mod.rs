@@ -5,7 +5,9 @@ mod validate;
 use ktcw_fault::choose::TargetRequest;
 use ktcw_fault::model::fault::{Fault, describe_toml_error};
 use ktcw_fault::model::target::FaultTarget;
+use ktcw_model::sanitize::first_problems;
 use ktcw_model::step::{NamedStep, StepId};
+use ktcw_model::toml_file::{self, TomlError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -219,7 +221,7 @@ const BUILT_IN: [(&str, &str); 13] = [
 /// The maximum size of a lab file in bytes.
 const FILE_LIMIT: u64 = 256 << 10;
 
-/// All errors in lab files, one per line, each with its file.
+/// The first errors in lab files, one per line, each with its file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n       "))]
 pub struct BadLabs(pub Vec<String>);
@@ -232,7 +234,7 @@ pub enum LabFileError {
     Unreadable(#[from] std::io::Error),
     /// The first error in its TOML syntax or structure.
     #[error("{}", describe_toml_error(.0))]
-    Malformed(toml::de::Error),
+    Malformed(TomlError),
     /// All its invalid values.
     #[error("{}", .0.join("\n"))]
     Invalid(Vec<String>),
@@ -277,7 +279,7 @@ impl Loader {
             }
         }
         if !self.problems.is_empty() {
-            return Err(BadLabs(self.problems));
+            return Err(BadLabs(first_problems(self.problems)));
         }
         Ok(self.labs.into_iter().map(|(_, lab)| lab).collect())
     }
@@ -286,7 +288,7 @@ impl Loader {
 /// The built-in labs, followed by those of a directory (each `*.toml` in it).
 ///
 /// # Errors
-/// [`BadLabs`] lists every unreadable or invalid file and every duplicate name. It also reports a directory that cannot be read or has no
+/// [`BadLabs`] lists unreadable or invalid files and duplicate names. It also reports a directory that cannot be read or has no
 /// lab file.
 pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
     let mut loader = Loader::default();
@@ -304,7 +306,7 @@ fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == "toml") {
+        if path.extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
             files.push(path);
         }
     }
@@ -318,7 +320,7 @@ fn read(path: &Path) -> Result<Lab, LabFileError> {
 
 /// Parses and validates the text of a lab file.
 pub fn parse(text: &str) -> Result<Lab, LabFileError> {
-    let lab: Lab = toml::from_str(text).map_err(LabFileError::Malformed)?;
+    let lab: Lab = toml_file::parse(text).map_err(LabFileError::Malformed)?;
     let problems = problems(&lab);
     if problems.is_empty() { Ok(lab) } else { Err(LabFileError::Invalid(problems)) }
 }

@@ -358,3 +358,34 @@ fn unmet_requirements_are_explained() {
     insta::assert_snapshot!([needs.missing(1, 1), needs.missing(3, 0)].map(|missing| missing.expect("too small")).join("\n"));
     assert_eq!(needs.missing(5, 2), None);
 }
+
+/// The labs of a directory with one file.
+fn with_file(name: &str, text: &str) -> Result<Vec<Lab>, BadLabs> {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join(name), text).expect("written");
+    labs(Some(dir.path()))
+}
+
+#[test]
+fn a_lab_from_windows_has_the_same_scripts() {
+    for (lab, (_, text)) in built_in().into_iter().zip(BUILT_IN).take(2) {
+        let text = text.replacen(&format!("name = \"{}\"", lab.name), "name = \"mine\"", 1).replace('\n', "\r\n");
+        let read = with_file("MINE.TOML", &format!("\u{feff}{text}")).expect("valid").pop();
+        assert_eq!(read, Some(Lab { name: "mine".to_owned(), ..lab }));
+    }
+}
+
+#[test]
+fn an_error_names_the_line_of_a_password_but_does_not_show_it() {
+    for text in ["[[solution]]\nrun = 'mysql -psesame'", "[[check]]\nrun = \"mysql -psesame -e \\G\""] {
+        let error = with_file("mine.toml", text).expect_err(text).to_string();
+        assert!(error.contains("mine.toml: line 2, ") && !error.contains("sesame"), "{error}");
+    }
+}
+
+#[test]
+fn only_the_first_problems_are_shown() {
+    let lab = Lab { name: "mine".to_owned(), hints: vec![String::new(); 500], ..built_in().swap_remove(0) };
+    let BadLabs(lines) = with_file("mine.toml", &toml::to_string(&lab).expect("prints")).expect_err("empty hints");
+    assert!(lines.len() == 21 && lines[19].ends_with("hint 20: must not be empty"), "{lines:?}");
+}
