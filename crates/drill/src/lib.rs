@@ -32,5 +32,6 @@ pub mod setup;
 #[cfg(test)]
 mod simulation;
 pub mod sweep;
+mod user_program;
 pub mod verdict;
 pub mod workload;

@@ -2,9 +2,9 @@
 
 use super::chart_files::{Metadata, check_chart};
 use super::inputs::is_offline;
-use super::user_program::user_program;
 use crate::file::references::expand;
 use crate::file::steps::Chart;
+use crate::user_program::user_program;
 use ktcw_adapters::ssh::quote;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;

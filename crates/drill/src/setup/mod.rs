@@ -27,7 +27,6 @@ mod python;
 mod retry;
 #[cfg(test)]
 pub(crate) mod samples;
-mod user_program;
 mod wait;
 mod watch;
 

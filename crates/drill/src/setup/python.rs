@@ -1,9 +1,9 @@
 //! Gives the script of a client the packages that it declares (PEP 723), in a virtual environment in the cache directory.
 
 use super::inputs::digest;
-use super::user_program::user_program;
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
+use crate::user_program::user_program;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;

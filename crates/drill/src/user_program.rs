@@ -6,7 +6,7 @@ use tokio::process::Command;
 
 /// A command that runs as the user, with the user's settings and logins, and in the network that reaches the internet. That is not
 /// ours if we run beside a private libvirt. The program has no input, and ends when the command is dropped.
-pub(super) fn user_program(program: &str) -> Command {
+pub(crate) fn user_program(program: &str) -> Command {
     let mut command = Command::new("env");
     if let Some(network) = ktcw_image::outer_network() {
         command.args(["nsenter", &format!("--net={network}"), "--"]);
