@@ -1,9 +1,11 @@
 //! Connects the crate `kube` to a cluster's API servers: by IP address, with a timeout in cluster time, and without hidden retries.
+//! Only a list is repeated, if the server asks for that.
 
 mod addons;
 mod apply;
 mod drain;
 mod labels;
+mod lists;
 mod node_data;
 pub mod objects;
 mod pull_policy;
@@ -35,9 +37,10 @@ use ktcw_model::cluster_time;
 use ktcw_model::plan::{ELECTIONS, Plan};
 use ktcw_model::sanitize::{chain, one_line};
 use ktcw_model::spec::NodeName;
-use kube::api::{ListParams, WatchEvent, WatchParams};
+use kube::api::{WatchEvent, WatchParams};
 use kube::client::Body;
 use kube::core::{NamespaceResourceScope, Resource, Status};
+use lists::Query;
 use serde_json::Value;
 use std::io;
 use std::net::Ipv4Addr;
@@ -80,7 +83,7 @@ pub enum ApiError {
     },
 }
 
-/// The largest accepted response, in bytes. It is far above any expected list, and protects the host's memory from a compromised server.
+/// The largest accepted response, in bytes. It is far above any single object, and protects the host's memory from a compromised server.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// An unused connection is closed after this cluster time.
@@ -95,6 +98,8 @@ type Connector = TimeoutConnector<HttpsConnector<HttpConnector>>;
 /// response exceeded 8 MiB. [`ApiError::Status`]: the server answered with an error; "status 404" in the description of a method means
 /// this variant. [`ApiError::Invalid`]: the response could not be parsed. A write that got no answer, or a status from 500 up, may still
 /// have taken effect.
+///
+/// A list is read in pages, so the limits apply to each page. After status 429, it is repeated for at most the timeout.
 #[derive(Clone)]
 pub struct Api {
     connector: Connector,
@@ -157,15 +162,7 @@ impl Api {
 
     /// Applies the timeout to a request, and converts its error.
     async fn send<T>(&self, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-        let address = self.address;
-        let Ok(answer) = cluster_time::timeout(self.timeout, Box::pin(request)).await else {
-            return Err(ApiError::NoAnswer { address, reason: "timed out".to_owned() });
-        };
-        answer.map_err(|error| match error {
-            kube::Error::Api(status) => ApiError::Status { address, status: status.code, body: error_message(&status) },
-            kube::Error::SerdeError(error) => invalid(&format!("the response of {address}"), error),
-            other => ApiError::NoAnswer { address, reason: chain(&other) },
-        })
+        within(self.address, self.timeout, request).await?.map_err(|error| convert(self.address, error))
     }
 
     /// Reads any path, which starts with `/`. Use it for custom resources, and in code that treats several kinds alike.
@@ -176,10 +173,9 @@ impl Api {
         self.send(self.client().request(get(path)?)).await
     }
 
-    /// Returns the items of the list at any path. There are none if the answer is not a list.
+    /// Returns the items of the list at any path, which may have selectors but no limit. There are none if the answer is not a list.
     pub async fn list(&self, path: &str) -> Result<Vec<Value>, ApiError> {
-        let mut list = self.get_json(path).await?;
-        Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
+        Ok(self.read_list(Query::at(path)).await?.items)
     }
 
     /// The objects of kind `K` in all namespaces that match a field selector, which may be empty.
@@ -187,25 +183,17 @@ impl Api {
     /// # Errors
     /// Status 400 if the kind does not support the selector. Also the [request errors](Api#errors).
     pub async fn list_all<K: Watchable>(&self, fields: &str) -> Result<Vec<K>, ApiError> {
-        let mut parameters = ListParams::default();
-        if !fields.is_empty() {
-            parameters = parameters.fields(fields);
-        }
-        Ok(self.send(self.all().list(&parameters)).await?.items)
+        Ok(self.read_list(Query::of::<K>(None).fields(fields)).await?.items)
     }
 
     /// Like [`Api::list_all`], but returns only the first `limit` objects.
     pub async fn list_at_most<K: Watchable>(&self, limit: u32, fields: &str) -> Result<Vec<K>, ApiError> {
-        let mut parameters = ListParams::default().limit(limit);
-        if !fields.is_empty() {
-            parameters = parameters.fields(fields);
-        }
-        Ok(self.send(self.all().list(&parameters)).await?.items)
+        Ok(self.read_list(Query::of::<K>(None).fields(fields).at_most(limit as usize)).await?.items)
     }
 
     /// The objects of kind `K` in one namespace. The list is empty if the namespace does not exist.
     pub async fn list_in<K: Watchable<Scope = NamespaceResourceScope>>(&self, namespace: &str) -> Result<Vec<K>, ApiError> {
-        Ok(self.send(self.namespaced(namespace).list(&ListParams::default())).await?.items)
+        Ok(self.read_list(Query::of::<K>(Some(namespace))).await?.items)
     }
 
     /// Succeeds if `/readyz` of the server at `address` reports that it is ready.
@@ -227,7 +215,7 @@ impl Api {
 
     /// All registered Nodes, including those that ktcw-vm did not create.
     pub async fn nodes(&self) -> Result<Vec<Node>, ApiError> {
-        Ok(self.send(self.all().list(&ListParams::default())).await?.items)
+        self.list_all("").await
     }
 
     /// The pods of all namespaces that match a field selector, which may be empty.
@@ -235,7 +223,7 @@ impl Api {
     /// # Errors
     /// Status 400 if pods do not support the selector. Also the [request errors](Api#errors).
     pub async fn pods(&self, fields: &str) -> Result<Vec<Pod>, ApiError> {
-        Ok(self.send(self.all().list(&ListParams::default().fields(fields))).await?.items)
+        self.list_all(fields).await
     }
 
     /// Reads one Service. Returns `None` if it does not exist.
@@ -253,7 +241,7 @@ impl Api {
 
     /// The leases of the controller manager and the scheduler, by name. A lease that does not exist is empty.
     pub async fn leases(&self) -> Result<[(&'static str, LeaseSpec); 2], ApiError> {
-        let all = self.send(self.namespaced::<Lease>("kube-system").list(&ListParams::default())).await?;
+        let all = self.list_in::<Lease>("kube-system").await?;
         let find = |name| all.iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec.clone();
         Ok(ELECTIONS.map(|name| (name, find(name).unwrap_or_default())))
     }
@@ -310,6 +298,19 @@ where
         send(request).map_ok(move |response| response.map(|body| Limited::new(body, limit)))
     });
     kube::Client::new(service, "default")
+}
+
+async fn within<T>(address: Ipv4Addr, timeout: Duration, request: impl Future<Output = T>) -> Result<T, ApiError> {
+    let answer = cluster_time::timeout(timeout, Box::pin(request)).await;
+    answer.map_err(|_| ApiError::NoAnswer { address, reason: "timed out".to_owned() })
+}
+
+fn convert(address: Ipv4Addr, error: kube::Error) -> ApiError {
+    match error {
+        kube::Error::Api(status) => ApiError::Status { address, status: status.code, body: error_message(&status) },
+        kube::Error::SerdeError(error) => invalid(&format!("the response of {address}"), error),
+        other => ApiError::NoAnswer { address, reason: chain(&other) },
+    }
 }
 
 fn get(path: &str) -> Result<Request<Vec<u8>>, ApiError> {

@@ -4,7 +4,7 @@ use super::ApiError;
 use crate::kube::Api;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
-use kube::api::{ListParams, PostParams};
+use kube::api::PostParams;
 use std::time::Duration;
 
 /// An approved request without a certificate.
@@ -36,7 +36,7 @@ pub enum Written {
 impl Api {
     /// All approved requests without a certificate, of every signer.
     pub async fn waiting_requests(&self) -> Result<Vec<WaitingRequest>, ApiError> {
-        Ok(self.send(self.all().list(&ListParams::default())).await?.into_iter().filter_map(waiting).collect())
+        Ok(self.list_all("").await?.into_iter().filter_map(waiting).collect())
     }
 
     /// Writes the certificate (PEM) to the request's status, or fails the request for good with a reason.

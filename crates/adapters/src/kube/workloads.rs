@@ -1,16 +1,14 @@
 //! Reads the user's workloads: pods, their logs, Services and events.
 
+use super::lists::Query;
 use super::{Api, ApiError};
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::{Event, Pod, Secret};
 use kube::ResourceExt as _;
-use kube::api::{ListParams, LogParams, WatchEvent, WatchParams};
+use kube::api::{LogParams, WatchEvent, WatchParams};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-
-/// A Secret can have 1 MiB, and a response must fit into our size limit.
-const SECRETS_PER_PAGE: u32 = 10;
 
 /// A built-in kind of object, such as `Pod`.
 pub trait Watchable: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static {}
@@ -39,16 +37,13 @@ impl Api {
     /// # Errors
     /// Status 400 if the selector is invalid. Also the [request errors](Api#errors).
     pub async fn pods_in(&self, namespace: &str, labels: &str) -> Result<Vec<Pod>, ApiError> {
-        Ok(self.send(self.namespaced(namespace).list(&ListParams::default().labels(labels))).await?.items)
+        Ok(self.read_list(Query::of::<Pod>(Some(namespace)).labels(labels)).await?.items)
     }
 
     /// The objects of one kind in all namespaces, and the position from which `watch_all` continues.
-    ///
-    /// # Errors
-    /// The [request errors](Api#errors). The list is read in one response, so it must fit into the size limit.
     pub async fn list_with_position<K: Watchable>(&self) -> Result<(Vec<K>, String), ApiError> {
-        let list = self.send(self.all().list(&ListParams::default())).await?;
-        Ok((list.items, list.metadata.resource_version.unwrap_or_default()))
+        let list = self.read_list(Query::of::<K>(None)).await?;
+        Ok((list.items, list.position))
     }
 
     /// Reports the changes after `position`, and advances it, until the watch ends or is silent for the client's timeout.
@@ -137,28 +132,18 @@ impl Api {
 
     /// Returns the keys and values of all Secrets in a namespace, by the name of the Secret.
     pub async fn secrets_in(&self, namespace: &str) -> Result<BTreeMap<String, BTreeMap<String, Vec<u8>>>, ApiError> {
-        let secrets = self.namespaced::<Secret>(namespace);
-        let mut page = ListParams::default().limit(SECRETS_PER_PAGE);
         let mut values = BTreeMap::new();
-        loop {
-            let list = self.send(secrets.list(&page)).await?;
-            for secret in list.items {
-                values.insert(secret.name_any(), secret.data.into_iter().flatten().map(|(key, value)| (key, value.0)).collect());
-            }
-            match list.metadata.continue_.filter(|token| !token.is_empty()) {
-                Some(token) => page = page.continue_token(&token),
-                None => return Ok(values),
-            }
+        for secret in self.list_in::<Secret>(namespace).await? {
+            values.insert(secret.name_any(), secret.data.into_iter().flatten().map(|(key, value)| (key, value.0)).collect());
         }
+        Ok(values)
     }
 
     /// Calls `on_event` for new and repeated events of all namespaces, until the watch ends or is silent for the client's timeout.
     /// `position` is empty at first. Pass it again to continue without a gap.
     pub async fn watch_events(&self, position: &mut String, mut on_event: impl FnMut(Event)) -> Result<(), ApiError> {
-        let events = self.all::<Event>();
         if position.is_empty() {
-            *position =
-                self.send(events.list(&ListParams::default().limit(1))).await?.metadata.resource_version.unwrap_or_default();
+            *position = self.read_list::<Event>(Query::of::<Event>(None).at_most(1)).await?.position;
         }
         self.watch_all(position, |change| {
             if let Change::Written(event) = change {
