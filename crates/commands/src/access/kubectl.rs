@@ -1,5 +1,6 @@
 //! `ktcw-vm kubectl` and `etcdctl`: run the image's programs on the host. Keys are passed as files, never on a command line.
 
+use ktcw_engine::cluster::isolation::{Isolate as _, KUBERC};
 use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools::{no_proxy_variables, pki_path, program, var};
@@ -22,7 +23,11 @@ pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpEr
     note_if_stopped(session).await;
     let kubeconfig = pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
     let mut command = Command::new(program(session, "kubectl")?);
-    command.env("KUBECONFIG", kubeconfig).envs(no_proxy_variables(&session.plan, var)).args(args);
+    command.isolate(&no_proxy_variables(&session.plan, var)).env("KUBECONFIG", kubeconfig).args(args);
+    // kubectl refuses the option while the variable turns the file off.
+    if has_argument(args, "--kuberc") {
+        command.env(KUBERC, "");
+    }
     Ok(command)
 }
 
@@ -34,6 +39,7 @@ pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpEr
 pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
     let mut command = Command::new(program(session, "etcdctl")?);
+    command.isolate(&no_proxy_variables(&session.plan, var)).args(args);
     // etcdctl refuses a flag and its variable together, so a variable is set only if the user has not passed the flag.
     if !has_argument(args, "--endpoints") {
         command.env("ETCDCTL_ENDPOINTS", session.plan.etcd_endpoints().join(","));
@@ -43,7 +49,7 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
         [("--dial-timeout", "ETCDCTL_DIAL_TIMEOUT", 2), ("--command-timeout", "ETCDCTL_COMMAND_TIMEOUT", 5)]
     {
         // `snapshot save` has no timeout unless one is set.
-        if !has_argument(args, flag) && !has_argument(args, "snapshot") && var(variable).is_none() {
+        if !has_argument(args, flag) && !has_argument(args, "snapshot") {
             command.env(variable, format!("{}s", cluster_time::to_host(Duration::from_secs(seconds)).as_secs()));
         }
     }
@@ -56,7 +62,6 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
             command.env(variable, pki_path(session, &item)?);
         }
     }
-    command.envs(no_proxy_variables(&session.plan, var)).args(args);
     Ok(command)
 }
 

@@ -4,6 +4,7 @@ use crate::history::failure::Failure;
 use crate::network::sandbox::Sandbox;
 use crate::workload::world::{ClientPipes, keep_end};
 use ktcw_engine::caller::Caller;
+use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use nix::sys::signal::{Signal, killpg};
@@ -16,12 +17,15 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
+/// Linux allows one argument 128 KiB, including its final zero.
+const MAX_ARGUMENT_BYTES: usize = (128 << 10) - 1;
+
 /// Where, and as whom, the commands of a drill run.
 #[derive(Debug, Clone)]
 pub struct Shell {
     /// The working directory. A relative path starts at that of this program.
     pub directory: PathBuf,
-    /// Variables in addition to those of this program. A later entry overrides an earlier one.
+    /// Variables in addition to those of this program that concern no other cluster. A later entry overrides an earlier one.
     pub environment: Vec<(OsString, OsString)>,
     /// The user as whom commands run, if that is not the user of this program.
     pub caller: Option<Caller>,
@@ -65,7 +69,7 @@ impl Shell {
     pub fn command(&self) -> std::io::Result<Command> {
         let directory = std::path::absolute(&self.directory)?;
         let mut command = self.sandbox.as_ref().map_or_else(|| Command::new("env"), |sandbox| sandbox.enter(&directory));
-        command.arg("setpriv").current_dir(directory).envs(self.environment.iter().cloned());
+        command.arg("setpriv").current_dir(directory).isolate(&self.environment);
         if let Some(caller) = &self.caller {
             caller.add_setpriv_options(&mut command);
         }
@@ -77,7 +81,7 @@ impl Shell {
     /// Starts a line in a process group of its own, with pipes for all three streams.
     fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
         let mut command = self.command().map_err(Failure::ours)?;
-        command.args(["/bin/sh", "-ec", line]).process_group(0);
+        command.args(["/bin/sh", "-ec"]).args(script_arguments(line)).process_group(0);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(Failure::ours)?;
         let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or_else(|| Failure::ours("it has no pipes"))?;
@@ -154,6 +158,21 @@ impl Shell {
     }
 }
 
+/// The arguments after `sh -c`. A line that is too long for one argument is passed in pieces, which the shell joins again.
+fn script_arguments(line: &str) -> Vec<&str> {
+    if line.len() <= MAX_ARGUMENT_BYTES {
+        return vec![line];
+    }
+    let mut arguments = vec![r#"eval "set --; $(printf %s "$@")""#, "/bin/sh"];
+    let mut rest = line;
+    while !rest.is_empty() {
+        let (piece, after) = rest.split_at(rest.floor_char_boundary(MAX_ARGUMENT_BYTES));
+        arguments.push(piece);
+        rest = after;
+    }
+    arguments
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,5 +202,21 @@ mod tests {
             assert_eq!(shell.run_step(step, minute).await.expect_err(step).blame, blame);
         }
         assert_eq!(blame("sleep 600", Duration::from_millis(10)).await, Some(Blame::User));
+    }
+
+    #[tokio::test]
+    async fn a_line_may_be_longer_than_one_argument() {
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let minute = Duration::from_secs(60);
+        for text in ["ä $a".to_owned(), "ä $a".repeat(60_000)] {
+            assert_eq!(shell.run(&format!("echo $# '{text}'"), minute).await, Ok(format!("0 {text}\n")));
+            assert_eq!(shell.run(&format!(": '{text}'; false; true"), minute).await.map_err(|why| why.blame), Err(Blame::User));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_does_not_use_the_kuberc_of_the_user() {
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        assert_eq!(shell.run("echo $KUBERC", Duration::from_secs(60)).await, Ok("off\n".to_owned()));
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod firewall;
 pub mod fork_namespace;
+pub mod isolation;
 pub mod locked;
 pub mod memory_sharing;
 pub mod preconditions;

@@ -23,7 +23,8 @@ pub fn var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Environment for scripts on the host, so that `kubectl`, `etcdctl` and `ktcw-vm` work with this cluster.
+/// Environment for scripts on the host, so that `kubectl`, `etcdctl` and `ktcw-vm` work with this cluster. Pass it to
+/// [`Isolate::isolate`](super::isolation::Isolate::isolate).
 ///
 /// # Errors
 /// The errors of [`program`] and [`pki_path`]. `Kind::Failed` if a directory for `PATH` contains a colon.

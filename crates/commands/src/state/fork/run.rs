@@ -3,6 +3,7 @@
 use crate::state::fork::create::{self, ForkOptions};
 use ktcw_adapters::netns;
 use ktcw_engine::caller::Caller;
+use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::{fork_namespace, tools};
 use ktcw_engine::env::{Env, Stop};
@@ -82,7 +83,7 @@ fn user_command(fork: &Session, program: &OsStr, args: &[OsString]) -> Result<(C
         let files = credentials.insert(UserFiles::create(fork.dir.path(), Some(caller)).map_err(failed)?);
         files.copy_credentials(&mut environment).map_err(failed)?;
     }
-    command.args(args).envs(environment);
+    command.args(args).isolate(&environment);
     Ok((command, credentials))
 }
 
