@@ -89,7 +89,7 @@ pub(crate) fn a_drill_inside_its_chart_is_no_part_of_it_and_a_line_break_in_a_pa
     command("cp", &["-r", &store_chart(), &chart]).exits(0);
     edit(&format!("{chart}/values.yaml"), "sesame-open", r#""sesame-open\n""#);
     let file = format!("{chart}/db.toml");
-    new_drill(&user, &file, "redis://:${secret:db/password}@db", &format!("--chart {chart}")).exits(0);
+    new_drill(&user, &file, "redis://:${secret:db/password}@db", &format!("--chart {chart} --set stuck=${{IS_STUCK}}")).exits(0);
     try_drill(&user, rig, &file).exits(1).mentions("${secret:db/password} ends in a line break");
     assert_eq!(rig.kubectl("get configmap files -o jsonpath={.data.names}").trim(), "crds/stores.yaml");
 

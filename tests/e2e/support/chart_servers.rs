@@ -44,11 +44,13 @@ impl HelmUser {
         self.home.path().join(name).display().to_string()
     }
 
-    /// Runs a program with this user's settings for Helm.
+    /// Runs a program with this user's settings for Helm, which a setup must ignore where they name a cluster.
     pub(crate) fn run(&self, program: &str, words: &[&str]) -> Finished {
         let homes =
             ["HELM_CONFIG_HOME", "HELM_CACHE_HOME", "HELM_DATA_HOME", "DOCKER_CONFIG"].map(|name| (name, self.path(name)));
-        command_with(program, words, &homes)
+        let others =
+            [("HELM_KUBECONTEXT", "another-cluster"), ("IS_STUCK", "false")].map(|(name, value)| (name, value.to_owned()));
+        command_with(program, words, &[&homes[..], &others].concat())
     }
 
     pub(crate) fn run_beside_helm(&self, words: &[&str]) -> Finished {

@@ -2,6 +2,7 @@
 
 use super::client_url::passwords_in;
 use super::drill::Drill;
+use super::passwords::{self, MIN_LEN, is_keyword};
 use super::references::{Reference, SecretData, SecretKey, expand_in_url};
 use super::steps::Chart;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
@@ -13,8 +14,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-/// Shorter secrets are not masked, because they would match all over a text.
-const MIN_LEN: usize = 4;
 /// Of a longer line, or of a longer value in an encoding, only this much is looked for. The rest of such a line is masked too.
 const MAX_LEN: usize = 4096;
 /// Of a value in base64 with several lines, only this many bytes are looked for. That covers a kubeconfig, but not the archive of
@@ -28,9 +27,6 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// What the ready-made clients call their tables, lists, queues and topics.
 const CLIENT_DATA_NAMES: [&str; 4] = ["ktcw_values", "ktcw:values", "ktcw.values", "ktcw-values"];
 
-/// How the keys of a chart's values end if they hold a password.
-const PASSWORD_ENDINGS: [&str; 5] = ["password", "passwd", "secret", "token", "key"];
-
 /// The texts that no report may show.
 #[derive(Clone, Default)]
 pub struct Secrets {
@@ -41,13 +37,15 @@ pub struct Secrets {
     logins: BTreeSet<String>,
     /// Names and ports that anyone can see. Operators keep them in Secrets too, beside the password.
     public_words: BTreeSet<String>,
+    /// Whether a file with passwords could not be read, so that any text may have one.
+    is_incomplete: bool,
     /// The automaton that finds `texts`, built at its first use. It is `None` if it could not be built.
     matcher: OnceLock<Option<AhoCorasick>>,
 }
 
 impl Secrets {
-    /// Collects what the probes and the client send that may be a password, because servers repeat it in their logs and
-    /// redirects. Reads the environment variables of this process.
+    /// Collects what the probes, the client and the charts send that may be a password, because servers repeat it in their logs
+    /// and redirects. Reads the environment variables of this process, and the files with the charts' values.
     pub fn of(drill: &Drill) -> Secrets {
         let requests = drill
             .probes
@@ -60,9 +58,13 @@ impl Secrets {
             let _ = expand_in_url(text, &|reference| reference.resolve_before_setup(), &mut encoded);
         }
         let mut values: Vec<Vec<u8>> = encoded.iter().map(|value| percent_decode_str(value).collect()).collect();
-        values.extend(drill.charts().flat_map(Chart::assignments).flat_map(|entry| literal_passwords(entry)));
+        values.retain(|value| !is_keyword(&String::from_utf8_lossy(value)));
+        values.extend(drill.charts().flat_map(passwords_in_set));
+        let in_files = drill.passwords_in_values_files();
+        let is_incomplete = in_files.is_err();
+        values.extend(in_files.unwrap_or_default());
         let secrets = Secrets::default().and(requests.flat_map(|request| request.secrets)).and_values(&values);
-        Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), ..secrets }
+        Secrets { logins: secrets.texts.clone(), referenced_keys: drill.secret_keys(), is_incomplete, ..secrets }
             .except(CLIENT_DATA_NAMES.map(str::to_owned))
     }
 
@@ -116,7 +118,7 @@ impl Secrets {
 
     /// Replaces each secret with `***`. Secrets that overlap become one. If they cannot be searched for, masks the whole text.
     pub fn mask(&self, text: &str) -> String {
-        let Some(found) = self.find_in(text) else { return "***".to_owned() };
+        let Some(found) = self.find_in(text).filter(|_| !self.is_incomplete) else { return "***".to_owned() };
         let mut masked = String::new();
         // The text up to this offset has been copied or masked.
         let mut done = 0;
@@ -169,20 +171,11 @@ impl Secrets {
     }
 }
 
-/// The passwords in an entry of a chart's `set`, which has the form `KEY=VALUE,KEY=VALUE`.
-fn literal_passwords(entry: &str) -> Vec<Vec<u8>> {
-    // A comma after a backslash belongs to the value. No command line can have the character that stands for it meanwhile.
-    let entry = entry.replace(r"\,", "\0");
-    let pairs = entry.split(',').filter_map(|pair| pair.split_once('='));
-    let passwords = pairs.filter(|(key, value)| names_password(key) && !["true", "false", "null"].contains(value));
-    passwords.map(|(_, value)| value.replace('\0', ",").into_bytes()).collect()
-}
-
-/// Whether the key of a chart's value looks like `auth.rootPassword` or `secrets.admin`. By convention, `existingSecret` has only
-/// the name of a Secret, which errors must be able to show.
-fn names_password(key: &str) -> bool {
-    let is_password = |part: &str| PASSWORD_ENDINGS.iter().any(|ending| part.trim_end_matches('s').ends_with(ending));
-    key.to_lowercase().split('.').any(|part| is_password(part) && !part.starts_with("existing"))
+/// The passwords among the entries of a chart's `set` and `set_string`.
+fn passwords_in_set(chart: &Chart) -> Vec<Vec<u8>> {
+    // A variable that is not set has stopped the drill before.
+    let arguments = chart.arguments(&|reference| reference.resolve_before_setup()).unwrap_or_default();
+    arguments.private.iter().flat_map(|value| passwords::in_text(&value.key, &value.text)).collect()
 }
 
 /// Returns the start of a long value, and all of a shorter one.
@@ -361,5 +354,18 @@ mod tests {
         let chart = format!("[[setup.install]]\nchart = '.'\nrelease = 'db'\nset = {set}\nset_string = ['API_KEY=12345']");
         let secrets = Secrets::of(&drill(&chart));
         assert_eq!(secrets.mask("hunter22 open,sesame 12345 stable true mine"), "*** *** *** stable true mine");
+    }
+
+    #[test]
+    fn a_password_in_a_file_with_values_is_masked_although_no_secret_has_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        std::fs::write(directory.path().join("mine.yaml"), "auth: {password: shop-rw}\nimage: {tag: stable}").expect("written");
+        std::fs::write(directory.path().join("values.yaml"), "adminToken: sesame").expect("written");
+        let secrets_with = |file: &str| {
+            let drill = drill(&format!("[[setup.install]]\nchart = '.'\nrelease = 'db'\nvalues = ['{file}']"));
+            Secrets::of(&Drill { directory: Some(directory.path().to_owned()), ..drill }).except(["shop-rw".to_owned()])
+        };
+        assert_eq!(secrets_with("mine.yaml").mask("shop-rw sesame stable"), "*** *** stable");
+        assert_eq!(secrets_with("deleted.yaml").mask("shop-rw sesame stable"), "***");
     }
 }

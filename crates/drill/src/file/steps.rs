@@ -1,6 +1,7 @@
 //! The steps of a setup: manifests, Helm charts and commands. The doc comments of `StepKeys` are part of the published JSON schema.
 
-use super::references::{Reference, expand};
+use super::assignments::{self, Arguments, Flag};
+use super::references::{Lookup, Reference, expand};
 use ktcw_fault::model::selector::is_dns_name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -131,6 +132,14 @@ impl Chart {
         self.set.iter().chain(&self.set_string)
     }
 
+    /// What Helm gets for `set` and `set_string`. Fails if `lookup` does.
+    pub(crate) fn arguments(&self, lookup: Lookup) -> Result<Arguments, String> {
+        let mut arguments = Arguments::default();
+        self.set.iter().try_for_each(|entry| arguments.add(Flag::Set, entry, lookup))?;
+        self.set_string.iter().try_for_each(|entry| arguments.add(Flag::SetString, entry, lookup))?;
+        Ok(arguments)
+    }
+
     /// Returns what is wrong with the place that the chart comes from. The text does not quote it.
     pub(crate) fn source_problem(&self) -> Option<&'static str> {
         if [Some(&self.reference), self.repo.as_ref()].into_iter().flatten().any(|address| has_login(address)) {
@@ -175,6 +184,9 @@ fn assignment_problem(assignment: &str) -> Option<String> {
     let Some((key, value)) = assignment.split_once('=') else { return Some("accepted: KEY=VALUE".to_owned()) };
     if key.contains("${") || (value.contains("${") && value.contains(',') && value.contains('=')) {
         return Some("a reference must be in the value of an entry with only one KEY=VALUE".to_owned());
+    }
+    if !value.contains("${") {
+        return assignments::parse(assignment).is_none().then(|| assignments::SYNTAX.to_owned());
     }
     let only_variables = |reference: Reference| match reference {
         Reference::Variable(_) => Ok(Vec::new()),
@@ -232,7 +244,7 @@ mod tests {
     #[test]
     fn a_value_may_refer_only_to_a_variable() {
         assert_eq!(problems("chart = '.'\nset = ['a=1,b={2,3}', 'password=${WORD}']"), "");
-        for entry in ["sesame", "a=${secret:db/sesame}", "a=sesame,b=${WORD}", "a=${sesame"] {
+        for entry in ["sesame", "a=${secret:db/sesame}", "a=sesame,b=${WORD}", "a=${sesame", "a=open,sesame"] {
             let problem = problems(&format!("chart = '.'\nset = ['{entry}']"));
             assert!(problem.starts_with("set: ") && !problem.contains("sesame"), "{entry}");
         }

@@ -8,7 +8,7 @@ use ktcw_model::input_file;
 use ktcw_model::plural::examples;
 use ktcw_model::sanitize::one_line;
 use serde::Deserialize;
-use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
+use serde_saphyr::DuplicateKeyPolicy;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
@@ -19,7 +19,6 @@ const METADATA_FILE: &str = "Chart.yaml";
 /// Charts of API version 1 list their dependencies in this file.
 const REQUIREMENTS_FILE: &str = "requirements.yaml";
 const MAX_METADATA_BYTES: u64 = 1 << 20;
-const MAX_VALUES_BYTES: u64 = 64 << 20;
 
 /// Repositories keep their charts in directories such as `charts/NAME` or `deploy/helm/NAME`.
 const SEARCH_DEPTH: usize = 4;
@@ -70,7 +69,10 @@ impl Metadata {
 
     /// Reads what a chart's directory or archive says. Returns `None` if it is neither.
     fn of_chart(path: &Path) -> Option<Metadata> {
-        Metadata::of_file(&path.join(METADATA_FILE)).or_else(|| Metadata::of_archive(path))
+        if is_chart_directory(path) {
+            return Some(Metadata::of_file(&path.join(METADATA_FILE)).unwrap_or_default());
+        }
+        Metadata::of_archive(path)
     }
 }
 
@@ -170,26 +172,6 @@ fn subcharts(directory: &Path) -> impl Iterator<Item = PathBuf> {
     std::fs::read_dir(directory.join("charts")).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Fails unless a file with values is YAML with keys at its top. An empty file is fine.
-pub(super) fn check_values(file: &Path) -> Result<(), OpError> {
-    #[derive(Deserialize)]
-    struct AnyKeys {}
-
-    let text = input_file::read_text(file, MAX_VALUES_BYTES).map_err(|error| unusable(file, error))?;
-    // A snippet could show a password.
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::FirstWins,
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        budget: None,
-        with_snippet: false,
-    };
-    let documents: Result<Vec<Option<AnyKeys>>, _> = serde_saphyr::from_multiple_with_options(&text, options);
-    documents.map(drop).map_err(|error| {
-        unusable(file, format!("it is not a file with values: {error}"))
-            .hint("correct its YAML, which needs lines such as KEY: VALUE")
-    })
-}
-
 /// Advice for a directory that is no chart, such as the top of a clone.
 fn where_to_look(directory: &Path) -> String {
     let entries = WalkDir::new(directory).max_depth(SEARCH_DEPTH).sort_by_file_name().into_iter().flatten();
@@ -283,16 +265,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_values_must_be_yaml_with_keys() {
-        let check = |text: &str| {
-            let (_directory, root) = tree(&[("values.yaml", text)]);
-            check_values(&root.join("values.yaml"))
-        };
-        for valid in ["", "# nothing", "a: {b: [1]}\n80: http\na: 2"] {
-            check(valid).expect(valid);
-        }
-        for invalid in ["password: [sesame", "a: 1\n  b: 2", "- a"] {
-            assert!(!check(invalid).expect_err(invalid).text().contains("sesame"), "{invalid}");
-        }
+    fn a_subchart_that_we_cannot_read_is_left_to_helm() {
+        let (_directory, root) = tree(&[WITH_DEPENDENCY, ("db/charts/common/Chart.yaml", "")]);
+        std::fs::write(root.join("db/charts/common/Chart.yaml"), b"\xff\xfen\0").expect("written");
+        check_chart(&root.join("db")).expect("accepted");
+    }
+
+    #[test]
+    fn windows_line_ends_change_nothing() {
+        let (_directory, root) =
+            tree(&[("Chart.yaml", "name: db\r\n"), ("requirements.yaml", "dependencies:\r\n- name: common\r\n")]);
+        assert_eq!(declared_name(&root).as_deref(), Some("db"));
+        assert!(check_chart(&root).expect_err("incomplete").message.ends_with("dependencies: common"));
     }
 }

@@ -4,13 +4,12 @@ use super::helm;
 use super::own_files::files_of_chart;
 use crate::file::drill::Drill;
 use crate::file::steps::Chart;
-use ktcw_engine::caller::Caller;
+use crate::user_program::give_to_user;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use std::io;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use walkdir::WalkDir;
 
 /// The charts of a setup, as Helm can install them without a network. Dropping this deletes the downloads and the copies.
 pub(crate) struct Charts(Vec<Prepared>);
@@ -67,12 +66,7 @@ fn copy(source: &Path, target: &Path) -> io::Result<PathBuf> {
         std::fs::create_dir_all(copy.with_file_name(""))?;
         std::fs::copy(&file, &copy)?;
     }
-    if let Some(caller) = Caller::find() {
-        // Each directory goes last, so that the user cannot change it while we still work inside.
-        for entry in WalkDir::new(target).contents_first(true) {
-            caller.give(entry?.path())?;
-        }
-    }
+    give_to_user(target)?;
     Ok(target.to_owned())
 }
 

@@ -2,11 +2,12 @@
 
 use super::chart_files::{Metadata, check_chart};
 use super::inputs::is_offline;
-use crate::file::references::expand;
+use super::manifests::list_item;
+use crate::file::assignments::escape;
+use crate::file::references::Lookup;
 use crate::file::steps::Chart;
-use crate::user_program::user_program;
+use crate::user_program::{give_to_user, user_program};
 use ktcw_adapters::ssh::quote;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_engine::user_files::UserFiles;
 use ktcw_model::host_time;
@@ -72,9 +73,7 @@ fn lacks_tls(error: &OpError) -> bool {
 
 /// Downloads a chart into an empty directory, with the user's own repositories and logins.
 pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download, OpError> {
-    if let Some(caller) = Caller::find() {
-        caller.give(directory).map_err(OpError::failed)?;
-    }
+    give_to_user(directory).map_err(OpError::failed)?;
     let mut helm = user_program("helm");
     helm.current_dir(directory).args(["pull", &chart.reference]);
     helm.args(chart.version.iter().map(|version| format!("--version={version}")));
@@ -127,24 +126,23 @@ fn not_downloaded(chart: &Chart, why: &str) -> OpError {
     OpError::usage(format!("could not download the chart {}: {}", chart.reference, one_line(why))).hint(hint)
 }
 
-/// Returns the shell command that installs a chart from `path`. A value with a reference goes into one of the private `files`,
-/// because other users can read a command line.
-pub(super) fn install_command(chart: &Chart, path: &Path, namespace: &str, files: &UserFiles) -> Result<String, OpError> {
+/// Returns the shell command that installs a chart from `path`. A value that may be a password goes into one of the private
+/// `files`, because other users can read a command line.
+pub(super) fn install_command(
+    chart: &Chart,
+    path: &Path,
+    namespace: &str,
+    files: &UserFiles,
+    lookup: Lookup,
+) -> Result<String, OpError> {
     let mut words = vec!["helm".to_owned(), "install".to_owned(), chart.release.clone(), path.display().to_string()];
     words.push(format!("--namespace={namespace}"));
-    words.extend(chart.values.iter().map(|file| format!("--values={}", file.display())));
-    let typed = chart.set.iter().map(|assignment| ("--set", assignment));
-    let strings = chart.set_string.iter().map(|assignment| ("--set-string", assignment));
-    for (index, (option, assignment)) in typed.chain(strings).enumerate() {
-        match assignment.split_once('=').filter(|(_, value)| value.contains("${")) {
-            None => words.push(format!("{option}={assignment}")),
-            Some((key, value)) => {
-                let value =
-                    expand(value, &|reference| reference.resolve_before_setup(), &mut Vec::new()).map_err(OpError::usage)?;
-                let file = files.write(&format!("value-{index}"), value.as_bytes()).map_err(OpError::failed)?;
-                words.push(format!("--set-file={key}={}", file.display()));
-            }
-        }
+    words.extend(chart.values.iter().map(|file| format!("--values={}", list_item(file))));
+    let arguments = chart.arguments(lookup).map_err(OpError::usage)?;
+    words.extend(arguments.options);
+    for (index, value) in arguments.private.iter().enumerate() {
+        let file = files.write(&format!("value-{index}"), value.text.as_bytes()).map_err(OpError::failed)?;
+        words.push(format!("--set-file={}={}", value.key, escape(&file.to_string_lossy())));
     }
     // This lets another attempt take the place of a failed release that could not be uninstalled.
     words.push("--replace".to_owned());
@@ -174,18 +172,20 @@ pub(super) fn adoption_command(chart: &Chart, release_namespace: &str, adopted: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::file::references::Reference;
 
     #[test]
-    fn a_value_from_a_variable_stays_off_the_command_line() {
+    fn a_password_stays_off_the_command_line_and_a_boolean_keeps_its_type() {
         let place = tempfile::tempdir().expect("a directory");
         let files = UserFiles::create(place.path(), None).expect("created");
-        let set = vec!["replicas=2".to_owned(), "password=${CARGO_PKG_NAME}".to_owned()];
+        let set = ["enabled=${P}", "password=${WORD}"].map(str::to_owned).to_vec();
         let chart = Chart { release: "db".to_owned(), set, ..Chart::default() };
-        let words =
-            shlex::split(&install_command(&chart, Path::new("my chart"), "shop", &files).expect("a command")).expect("words");
-        assert_eq!(words[..6], ["helm", "install", "db", "my chart", "--namespace=shop", "--set=replicas=2"]);
+        let lookup = |reference: Reference| Ok(if reference == Reference::Variable("P") { "false" } else { "sesame" }.into());
+        let command = install_command(&chart, Path::new("my chart"), "shop", &files, &lookup).expect("a command");
+        let words = shlex::split(&command).expect("words");
+        assert_eq!(words[..6], ["helm", "install", "db", "my chart", "--namespace=shop", "--set=enabled=false"]);
         let file = words[6].strip_prefix("--set-file=password=").expect("a file");
-        assert_eq!(std::fs::read_to_string(file).expect("written"), env!("CARGO_PKG_NAME"));
+        assert_eq!(std::fs::read_to_string(file).expect("written"), "sesame");
     }
 
     #[test]
@@ -213,7 +213,8 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let files = UserFiles::create(place.path(), None).expect("created");
         let chart = Chart { set: vec!["a=1".to_owned()], set_string: vec!["b=2".to_owned()], ..Chart::default() };
-        let words = shlex::split(&install_command(&chart, Path::new("db"), "shop", &files).expect("a command")).expect("words");
+        let command = install_command(&chart, Path::new("db"), "shop", &files, &|_| Ok(Vec::new())).expect("a command");
+        let words = shlex::split(&command).expect("words");
         assert_eq!(words[5..7], ["--set=a=1", "--set-string=b=2"]);
     }
 

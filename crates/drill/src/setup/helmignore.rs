@@ -72,4 +72,10 @@ mod tests {
             assert!(!rules.ignores(&root.join(kept)), "{kept}");
         }
     }
+
+    #[test]
+    fn windows_line_ends_change_nothing() {
+        let (_directory, root) = tree(&[(FILE_NAME, "*.bak\r\nbuild/\r\n"), ("build/a", "")]);
+        assert_eq!(["a.bak", "build", "a"].map(|name| Helmignore::of(&root).ignores(&root.join(name))), [true, true, false]);
+    }
 }

@@ -1,8 +1,10 @@
 //! Prepares this computer for a drill. It changes nothing in the cluster, so a mistake shows before the slow setup.
 
 use super::connection::user_shell;
-use super::helm;
+use super::inputs::bases_of;
+use super::manifests::check_syntax;
 use super::python::Interpreter;
+use super::{check_files, helm};
 use crate::file::client_url;
 use crate::file::drill::Drill;
 use crate::file::references::{Reference, expand};
@@ -21,12 +23,28 @@ pub(crate) async fn prepare_host(env: &Env, session: &Session, drill: &Drill) ->
     if drill.charts().next().is_some() {
         helm::check_installed()?;
     }
+    check_setup_files(env, session, drill).await.map_err(|error| error.left("The cluster is unchanged."))?;
     check_first_program(session, drill).await?;
     if drill.client.is_some() || !drill.commands().is_empty() {
         sandbox::check_host().await?;
     }
     let Some(python) = Interpreter::of(drill)? else { return Ok(()) };
     python.prepare(env).await
+}
+
+/// Fails if a file of the setup is missing, or if kubectl or Helm cannot read it.
+async fn check_setup_files(env: &Env, session: &Session, drill: &Drill) -> Result<(), OpError> {
+    let Some(setup) = &drill.setup else { return Ok(()) };
+    check_files(drill)?;
+    drill.passwords_in_values_files()?;
+    let (shell, _files) = user_shell(session, drill.namespace(), drill.directory())?;
+    for manifest in setup.all_manifests() {
+        check_syntax(&shell, &drill.directory().join(manifest)).await?;
+    }
+    for file in bases_of(setup, drill.directory())?.into_iter().filter_map(|bases| bases.unread) {
+        env.status(&format!("setup: it cannot be reused, because {} is not plain YAML in UTF-8", file.display()));
+    }
+    Ok(())
 }
 
 /// Fails if a probe, a chart's value or the client's URL refers to an environment variable that is not set.

@@ -1,10 +1,11 @@
 //! Everything that decides what a setup installs: its files, its steps with their variables, and the images behind its tags.
 //! If one of them were missed, a drill would test an old release.
 
-use super::manifests::{Source, directories_of, sources};
+use super::manifests::{Bases, Source, sources};
 use super::own_files::{application_files, files_of_chart};
 use crate::file::application::Setup;
 use crate::file::drill::Drill;
+use crate::file::references::Reference;
 use crate::file::steps::Chart;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
@@ -17,8 +18,10 @@ use ktcw_model::input_file;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
 use std::collections::BTreeSet;
+use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Variables that the shell or ktcw-vm sets for the command, or that differ from one terminal to the next.
@@ -30,6 +33,9 @@ const SCRIPT_EXTENSIONS: [&str; 10] = ["py", "sh", "js", "ts", "rb", "go", "jar"
 /// Larger files are not searched for the names of variables.
 const MAX_SEARCHED_BYTES: u64 = 1 << 20;
 
+/// Stands for the digest of inputs that we cannot find. It differs for each command, so that no old setup is reused.
+static UNKNOWN_DIGEST: LazyLock<String> = LazyLock::new(|| ktcw_state::random_id().to_string());
+
 /// The first 12 hexadecimal digits of the SHA-256 of a value's JSON.
 pub(crate) fn digest(value: &impl Serialize) -> Result<String, OpError> {
     let json = serde_json::to_vec(value).map_err(OpError::failed)?;
@@ -38,28 +44,33 @@ pub(crate) fn digest(value: &impl Serialize) -> Result<String, OpError> {
 
 /// The relative path and the digest of each file that the steps read, except the files of drills among them.
 pub(crate) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
+    let bases = bases_of(setup, directory)?;
+    let mut roots: Vec<&PathBuf> = setup.all_manifests().chain(&setup.inputs).collect();
+    roots.extend(setup.charts().flat_map(|chart| &chart.values));
+    roots.extend(bases.iter().flat_map(|bases| &bases.directories));
     let mut files = Vec::new();
-    for root in input_roots(setup, directory)? {
-        files.extend(application_files(&directory.join(&root)).map_err(|error| missing_input(&root, &error))?);
+    for root in roots {
+        files.extend(application_files(&directory.join(root)).map_err(|error| missing_input(root, &error))?);
     }
     for chart in setup.charts().filter_map(Chart::local_path) {
         files.extend(files_of_chart(&directory.join(chart)).map_err(|error| missing_input(chart, &error))?);
     }
-    files.iter().map(|file| Ok((file.strip_prefix(directory).unwrap_or(file).to_owned(), file_digest(file)?))).collect()
+    let known = files.iter().map(|file| Ok((file.strip_prefix(directory).unwrap_or(file).to_owned(), file_digest(file)?)));
+    let unknown = bases.into_iter().filter_map(|bases| Some(Ok((bases.unread?, UNKNOWN_DIGEST.clone()))));
+    known.chain(unknown).collect()
 }
 
-/// The manifests, values and inputs of a setup, and the directories that its kustomizations build on.
-fn input_roots(setup: &Setup, directory: &Path) -> Result<Vec<PathBuf>, OpError> {
-    let mut roots: Vec<PathBuf> = setup.all_manifests().chain(&setup.inputs).cloned().collect();
-    roots.extend(setup.charts().flat_map(|chart| &chart.values).cloned());
+/// What each kustomization of a setup builds on.
+pub(super) fn bases_of(setup: &Setup, directory: &Path) -> Result<Vec<Bases>, OpError> {
+    let mut all = Vec::new();
     for manifest in setup.all_manifests() {
         for source in sources(&directory.join(manifest))? {
             if let Source::Kustomization(kustomization) = source {
-                roots.extend(directories_of(&kustomization)?);
+                all.push(Bases::of(&kustomization)?);
             }
         }
     }
-    Ok(roots)
+    Ok(all)
 }
 
 fn missing_input(root: &Path, error: &walkdir::Error) -> OpError {
@@ -105,9 +116,15 @@ pub(crate) fn steps_digest(
     let inputs = setup.inputs.iter().flat_map(|input| application_files(&directory.join(input)).unwrap_or_default());
     let references = setup.charts().flat_map(Chart::assignments).filter(|assignment| assignment.contains("${"));
     let texts: Vec<&str> = commands.iter().chain(references).map(String::as_str).collect();
-    let variables = variables_in(texts.join(" "), inputs.chain(scripts.clone()), variable);
+    let variables = variables_in(texts.join(" "), inputs.chain(scripts.clone()), &variable);
     let place = (!commands.is_empty()).then_some(directory);
-    digest(&(setup.steps(), place, digests(&scripts)?, variables))
+    // The types that Helm gets are a part of the setup too.
+    let lookup = |reference: Reference| match reference {
+        Reference::Variable(name) => Ok(variable(name).unwrap_or_default().into_bytes()),
+        Reference::Secret(..) => reference.resolve_before_setup(),
+    };
+    let options: Vec<String> = setup.charts().flat_map(|chart| chart.arguments(&lookup).unwrap_or_default().options).collect();
+    digest(&(setup.steps(), place, digests(&scripts)?, variables, options))
 }
 
 /// The variables that `text` or the files may read, with their values. Each language has its own syntax for variables, so any
@@ -117,8 +134,7 @@ fn variables_in(
     files: impl IntoIterator<Item = PathBuf>,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Vec<(String, String)> {
-    let texts: Vec<String> =
-        files.into_iter().filter_map(|file| input_file::read_text(&file, MAX_SEARCHED_BYTES).ok()).chain([text]).collect();
+    let texts: Vec<String> = files.into_iter().filter_map(|file| searched_text(&file)).chain([text]).collect();
     let words: BTreeSet<&str> =
         texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
     words
@@ -126,6 +142,13 @@ fn variables_in(
         .filter(|word| !VOLATILE.contains(word))
         .filter_map(|name| Some((name.to_owned(), variable(name)?)))
         .collect()
+}
+
+/// The names of variables are ASCII, so a comment in another encoding must not hide them. In a binary file, they are chance.
+fn searched_text(file: &Path) -> Option<String> {
+    let mut bytes = Vec::new();
+    let length = input_file::open(file).ok()?.take(MAX_SEARCHED_BYTES + 1).read_to_end(&mut bytes).ok()?;
+    (length as u64 <= MAX_SEARCHED_BYTES && !bytes.contains(&0)).then(|| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The tags that these pods have pulled from a registry.
@@ -162,7 +185,7 @@ mod tests {
     fn a_setup_follows_only_the_variables_that_it_uses() {
         let setup: Setup = toml::from_str("command = 'cd $PWD; python3 install.py --set tag=${TAG:-1}'").expect("valid");
         let directory = tempfile::tempdir().expect("a directory");
-        std::fs::write(directory.path().join("install.py"), "os.environ['CHART']").expect("written");
+        std::fs::write(directory.path().join("install.py"), b"# f\xfcr Jan\r\nos.environ['CHART']\r\n").expect("written");
         let with =
             |set: &str| steps_digest(&setup, directory.path(), |name| (name == set).then(|| "2".to_owned())).expect("readable");
         assert_eq!(["TAG", "CHART", "PWD", "EDITOR"].map(|name| with(name) != with("NONE")), [true, true, false, false]);
@@ -237,5 +260,15 @@ mod tests {
     fn a_registry_that_refuses_is_not_offline() {
         assert!(is_offline(r#"failed to do request: Head "https://registry/v2/": dial tcp: lookup registry: no such host"#));
         assert!(!is_offline("pull access denied, repository does not exist or may require authorization"));
+    }
+
+    #[test]
+    fn a_setup_is_never_reused_if_we_cannot_tell_what_its_kustomization_builds_on() {
+        let setup: Setup = toml::from_str("manifests = ['prod']").expect("valid");
+        let (_directory, root) = crate::setup::samples::tree(&[("prod/kustomization.yaml", "resources: []")]);
+        let is_unknown = || file_digests(&setup, &root).expect("accepted").iter().any(|(_, digest)| *digest == *UNKNOWN_DIGEST);
+        assert!(!is_unknown());
+        std::fs::write(root.join("prod/kustomization.yaml"), b"\xff\xfer\0").expect("written");
+        assert!(is_unknown());
     }
 }

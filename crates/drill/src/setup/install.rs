@@ -4,7 +4,7 @@ use super::charts::Charts;
 use super::connection::Connection;
 use super::helm;
 use super::installation::{Installation, InstallationState};
-use super::manifests::{Source, has_duplicate_keys, is_only_about_size, sources};
+use super::manifests::{Source, has_duplicate_keys, has_no_objects, is_only_about_size, sources};
 use super::retry::{Retries, Started, transient_line};
 use super::wait::{Blocked, Next, SetupWait};
 use super::watch::Watch;
@@ -15,6 +15,7 @@ use crate::file::client_url::is_whole_reference;
 use crate::file::steps::{Chart, SetupStep};
 use crate::history::failure::{Blame, Failure};
 use crate::workload::application::await_working;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use ktcw_adapters::kube::retry_read;
 use ktcw_engine::error::OpError;
 use ktcw_model::cluster_time::{Instant, sleep};
@@ -85,12 +86,15 @@ impl Installer<'_> {
     /// Repeats the sources that fail, because one may need a CRD, a namespace or a webhook from itself or from another.
     async fn apply_all(&self, mut sources: Vec<Source>) -> Result<(), Failure> {
         let mut retries = Retries::new(self.timeout, Instant::now());
+        // As in a single call of kubectl, empty files are an error only if there is nothing else.
+        let mut may_be_empty = sources.len().saturating_sub(1);
         loop {
             let mut failed = Vec::new();
             let mut first_error = None;
             for source in sources {
                 match self.apply_once(&source).await {
                     Ok(()) => {}
+                    Err(error) if may_be_empty > 0 && has_no_objects(&error.printed) => may_be_empty -= 1,
                     Err(error) if transient_line(&error.printed).is_some() => {
                         failed.push(source);
                         first_error.get_or_insert(error);
@@ -126,8 +130,8 @@ impl Installer<'_> {
     /// Says why an attempt has failed, and pauses. Returns its failure instead if another attempt would not help.
     async fn await_next_attempt(&self, retries: &mut Retries, error: CommandError) -> Result<(), Failure> {
         let Some(line) = transient_line(&error.printed) else { return Err(error.failure) };
-        let has_no_objects = self.watch.installation().await.is_ok_and(|found| found.uids().is_subset(&self.watch.earlier));
-        let started = if has_no_objects { Started::Nothing } else { Started::Something };
+        let is_empty = self.watch.installation().await.is_ok_and(|found| found.uids().is_subset(&self.watch.earlier));
+        let started = if is_empty { Started::Nothing } else { Started::Something };
         if let Some(reason) = retries.reason_to_stop(line, started, Instant::now()) {
             return Err(error.failure.during(reason));
         }
@@ -142,7 +146,8 @@ impl Installer<'_> {
         if chart.namespace.is_some() {
             self.create_namespace(namespace).await?;
         }
-        let command = helm::install_command(chart, path, namespace, &self.connection.files)?;
+        let command =
+            helm::install_command(chart, path, namespace, &self.connection.files, &|reference| reference.resolve_before_setup())?;
         self.run_step(&format!("Helm could not install {}", chart.reference), self.run_helm(chart, namespace, &command)).await
     }
 
@@ -276,7 +281,7 @@ impl Installer<'_> {
     /// Whether the cluster may have custom resources. Once all pods are ready and all Jobs complete, only an operator will still
     /// create a Service or a Secret that a probe names.
     async fn may_have_operators(&self) -> bool {
-        let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions?limit=1";
-        !self.connection.context.kube.fresh.list(definitions).await.is_ok_and(|list| list.is_empty())
+        let definitions = self.connection.context.kube.fresh.list_at_most::<CustomResourceDefinition>(1, "").await;
+        !definitions.is_ok_and(|list| list.is_empty())
     }
 }

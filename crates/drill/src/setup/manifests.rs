@@ -1,14 +1,16 @@
 //! Turns the manifests of a setup, as projects ship them, into calls of `kubectl apply`.
 
 use super::chart_files::is_chart_directory;
+use crate::access::shell::Shell;
+use crate::file::yaml_errors::without_quotes;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
 use serde::Deserialize;
-use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use walkdir::WalkDir;
 
 /// The names that kustomize looks for.
@@ -17,7 +19,15 @@ const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "K
 /// The endings of the files that kubectl reads from a directory.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
-const MAX_MANIFEST_BYTES: u64 = 256 << 20;
+/// A command line is limited, so one call of kubectl gets files whose paths have about this length together.
+const MAX_PATH_BYTES: usize = 96 << 10;
+
+/// How kubectl words an error about a file that is no manifest.
+const UNREADABLE: [&str; 2] = ["error parsing ", "unable to decode "];
+
+/// The time that kubectl may take to read the files of one call.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
 const MAX_KUSTOMIZATION_BYTES: u64 = 1 << 20;
 
 /// What one call of `kubectl apply` reads.
@@ -31,14 +41,43 @@ impl Source {
     /// kubectl's arguments, quoted for a shell.
     pub(super) fn arguments(&self) -> String {
         match self {
-            Source::Files(files) => files.iter().map(|file| argument("-f", file)).collect::<Vec<_>>().join(" "),
-            Source::Kustomization(directory) => argument("-k", directory),
+            Source::Files(files) => files.iter().map(|file| argument("-f", &list_item(file))).collect::<Vec<_>>().join(" "),
+            Source::Kustomization(directory) => argument("-k", &directory.to_string_lossy()),
         }
     }
 }
 
-fn argument(flag: &str, path: &Path) -> String {
-    format!("{flag} {}", ktcw_adapters::ssh::quote(&path.to_string_lossy()))
+fn argument(flag: &str, value: &str) -> String {
+    format!("{flag} {}", ktcw_adapters::ssh::quote(value))
+}
+
+/// A path for kubectl's `-f` or Helm's `--values`, which read their argument as a line of CSV.
+pub(super) fn list_item(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    if path.contains([',', '"']) { format!("\"{}\"", path.replace('"', "\"\"")) } else { path.into_owned() }
+}
+
+/// Divides files among as few calls as their paths allow, and keeps their order.
+fn batches(files: Vec<PathBuf>) -> Vec<Source> {
+    let mut sources = Vec::new();
+    let mut bytes = 0;
+    for file in files {
+        let length = file.as_os_str().len();
+        bytes += length;
+        match sources.last_mut() {
+            Some(Source::Files(batch)) if bytes <= MAX_PATH_BYTES => batch.push(file),
+            _ => {
+                bytes = length;
+                sources.push(Source::Files(vec![file]));
+            }
+        }
+    }
+    sources
+}
+
+/// Whether an apply has failed only because its files are empty.
+pub(super) fn has_no_objects(errors: &str) -> bool {
+    errors.contains("no objects passed to apply")
 }
 
 /// Whether a server-side apply has refused a list with a repeated key, such as two equal ports.
@@ -73,14 +112,8 @@ pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
         return Ok(vec![source]);
     }
     let Contents { files, kustomizations } = Contents::of(&root).map_err(|error| unreadable(path, error))?;
-    if let Some(shared) = shared_directory(&kustomizations)? {
-        return Err(unreadable(path, format!("several of its kustomizations install {}", shared.display()))
-            .hint("in manifests, name the overlay that you want"));
-    }
-    let mut sources = Vec::new();
-    if !files.is_empty() {
-        sources.push(Source::Files(files));
-    }
+    check_no_alternatives(path, &kustomizations)?;
+    let mut sources = batches(files);
     sources.extend(kustomizations.into_iter().map(Source::Kustomization));
     if sources.is_empty() {
         return Err(unreadable(path, "it has no file that ends with .yaml, .yml or .json"));
@@ -115,57 +148,44 @@ impl Contents {
     }
 }
 
-/// Returns a directory that several of these kustomizations install, as a base and its overlays do.
-fn shared_directory(kustomizations: &[PathBuf]) -> Result<Option<PathBuf>, OpError> {
+/// Fails if several of the kustomizations below `path` install the same directory, as a base and its overlays do, or may do so.
+fn check_no_alternatives(path: &Path, kustomizations: &[PathBuf]) -> Result<(), OpError> {
     let mut used = BTreeSet::new();
     for kustomization in kustomizations {
-        for directory in directories_of(kustomization)? {
-            if !used.insert(directory.clone()) {
-                return Ok(Some(directory));
-            }
+        let Bases { directories, unread } = Bases::of(kustomization)?;
+        if let Some(file) = unread.filter(|_| kustomizations.len() > 1) {
+            let why = format!("its kustomizations may be alternatives, because {} is not plain YAML in UTF-8", file.display());
+            return Err(unreadable(path, why).hint("in manifests, name each kustomization that you want"));
         }
-    }
-    Ok(None)
-}
-
-/// Fails if kubectl would certainly refuse one of the plain files at or below `path`. The error does not quote it: it may be a Secret.
-pub(super) fn check_syntax(path: &Path) -> Result<(), OpError> {
-    if is_chart_directory(path) {
-        return Err(unreadable(path, "it is a Helm chart").hint("pass it with --chart, or as a chart in [[setup.install]]"));
-    }
-    let Some(Source::Files(files)) = sources(path)?.into_iter().next() else { return Ok(()) };
-    for file in &files {
-        let text = input_file::read_text(file, MAX_MANIFEST_BYTES).map_err(|error| unreadable(file, error))?;
-        if let Some(why) = syntax_problem(&text) {
-            return Err(unreadable(file, why));
+        if let Some(shared) = directories.into_iter().find(|directory| !used.insert(directory.clone())) {
+            return Err(unreadable(path, format!("several of its kustomizations install {}", shared.display()))
+                .hint("in manifests, name the overlay that you want"));
         }
     }
     Ok(())
 }
 
-/// Returns why the text is not a stream of Kubernetes objects in YAML or JSON, or `None` if it is one.
-fn syntax_problem(text: &str) -> Option<String> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Head {
-        api_version: Option<String>,
-        kind: Option<String>,
+/// Fails if the path of a manifest is the directory of a Helm chart.
+pub(super) fn check_is_no_chart(path: &Path) -> Result<(), OpError> {
+    if is_chart_directory(path) {
+        return Err(unreadable(path, "it is a Helm chart").hint("pass it with --chart, or as a chart in [[setup.install]]"));
     }
-    // kubectl accepts a stream of JSON objects, repeated keys, files of any size, and a commit ID that looks like a huge number.
-    let as_json: Result<Vec<Option<Head>>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::FirstWins,
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        budget: None,
-        with_snippet: false,
-    };
-    match as_json.or_else(|_| serde_saphyr::from_multiple_with_options(text, options)) {
-        Ok(objects) => {
-            let index = objects.iter().flatten().position(|head| head.api_version.is_none() || head.kind.is_none())?;
-            Some(format!("its document {} needs apiVersion and kind", index + 1))
+    Ok(())
+}
+
+/// Fails if kubectl cannot read one of the plain files at or below `path`. It contacts no cluster, and leaves any other problem
+/// to the apply. The error does not quote the file, which may be a Secret.
+pub(super) async fn check_syntax(shell: &Shell, path: &Path) -> Result<(), OpError> {
+    for source in sources(path)?.iter().filter(|source| matches!(source, Source::Files(_))) {
+        // Unlike a dry run, a local edit needs no server.
+        let line = format!("kubectl label --local --output=name {} unused-", source.arguments());
+        let Err(error) = shell.try_run(&line, CHECK_TIMEOUT).await else { continue };
+        let mut lines = error.printed.lines().map(|line| line.trim_start_matches("error: "));
+        if let Some(why) = lines.find(|line| UNREADABLE.iter().any(|words| line.contains(words))) {
+            return Err(OpError::usage(format!("setup: kubectl cannot read a manifest: {}", without_quotes(why))));
         }
-        Err(error) => Some(format!("it is not a manifest: {error}")),
     }
+    Ok(())
 }
 
 /// The keys of a kustomization that lead to other directories or to Helm.
@@ -179,31 +199,48 @@ struct References {
     charts: Option<Vec<serde::de::IgnoredAny>>,
 }
 
-/// Returns the files, directories and URLs that a kustomization file builds on. Fails if it needs Helm.
-fn references_in(file: &Path) -> Result<Vec<String>, OpError> {
-    let text = input_file::read_text(file, MAX_KUSTOMIZATION_BYTES).map_err(|error| unreadable(file, error))?;
-    let References { resources, bases, components, charts } =
-        serde_saphyr::from_str(&text).map_err(|error| unreadable(file, error))?;
+/// Returns the files, directories and URLs that a kustomization file builds on, or `None` if we cannot read it, although kubectl
+/// may. Fails if it needs Helm.
+fn references_in(file: &Path) -> Result<Option<Vec<String>>, OpError> {
+    let text = input_file::read_text(file, MAX_KUSTOMIZATION_BYTES).ok();
+    let Some(References { resources, bases, components, charts }) = text.and_then(|text| serde_saphyr::from_str(&text).ok())
+    else {
+        return Ok(None);
+    };
     if charts.is_some_and(|charts| !charts.is_empty()) {
         return Err(unreadable(file, "it has helmCharts, and `kubectl apply -k` does not run Helm")
             .hint("write command = \"kubectl kustomize --enable-helm DIRECTORY | kubectl apply -f -\", and list it in inputs"));
     }
-    Ok([resources, bases, components].into_iter().flat_map(Option::unwrap_or_default).collect())
+    Ok(Some([resources, bases, components].into_iter().flat_map(Option::unwrap_or_default).collect()))
 }
 
-/// Returns the directory of a kustomization, and all local ones that it builds on. Fails if one of them needs Helm.
-pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
-    let mut found = BTreeSet::new();
-    let mut to_visit = vec![kustomization.to_owned()];
-    while let Some(directory) = to_visit.pop() {
-        // Other references are files, which must be inside the directory, or URLs.
-        let Some(file) = kustomization_in(&directory) else { continue };
-        let Ok(directory) = directory.canonicalize() else { continue };
-        if found.insert(directory.clone()) {
-            to_visit.extend(references_in(&file)?.iter().map(|reference| directory.join(reference)));
+/// What a kustomization builds on.
+#[derive(Default)]
+pub(super) struct Bases {
+    /// Its own directory, and all local ones that it is known to build on.
+    pub directories: BTreeSet<PathBuf>,
+    /// A kustomization file among them that we cannot read. It may name any other directory.
+    pub unread: Option<PathBuf>,
+}
+
+impl Bases {
+    /// Follows the references of a kustomization. Fails if it or one of its bases needs Helm.
+    pub(super) fn of(kustomization: &Path) -> Result<Bases, OpError> {
+        let mut found = Bases::default();
+        let mut to_visit = vec![kustomization.to_owned()];
+        while let Some(directory) = to_visit.pop() {
+            // Other references are files, which must be inside the directory, or URLs.
+            let Some(file) = kustomization_in(&directory) else { continue };
+            let Ok(directory) = directory.canonicalize() else { continue };
+            if found.directories.insert(directory.clone()) {
+                match references_in(&file)? {
+                    Some(references) => to_visit.extend(references.iter().map(|reference| directory.join(reference))),
+                    None => found.unread = Some(file),
+                }
+            }
         }
+        Ok(found)
     }
-    Ok(found)
 }
 
 #[cfg(test)]
@@ -237,7 +274,7 @@ mod tests {
         assert!(sources(&root).expect_err("ambiguous").message.contains("several of its kustomizations"));
         assert!(sources(&root.join("docs")).expect_err("empty").message.contains("no file"));
         assert_eq!(
-            directories_of(&root.join("overlays/prod")).expect("valid"),
+            Bases::of(&root.join("overlays/prod")).expect("valid").directories,
             [root.join("base"), root.join("overlays/prod")].into()
         );
     }
@@ -250,17 +287,52 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_is_refused_only_if_kubectl_would_refuse_it() {
-        let yaml = "apiVersion: v1\nkind: Pod\n";
-        let json = r#"{"apiVersion": "v1", "kind": "Pod"}"#;
-        for good in
-            [String::new(), format!("---\n# none\n---\n{yaml}---\n{yaml}spec: {{a: &b =, a: *b, 1: 81e7354}}"), json.repeat(2)]
-        {
-            assert_eq!(syntax_problem(&good), None, "{good}");
+    fn a_kustomization_that_we_cannot_read_is_accepted_unless_it_may_be_an_alternative() {
+        let (_directory, root) = tree(&[("base/kustomization.yaml", "resources: []\r\n"), ("prod/kustomization.yaml", "")]);
+        std::fs::write(root.join("prod/kustomization.yaml"), b"\xff\xfer\0").expect("written");
+        for name in ["base", "prod"] {
+            assert_eq!(sources(&root.join(name)).expect(name), [Source::Kustomization(root.join(name))]);
         }
-        for bad in [format!("{yaml}spec: [sesame"), format!("{yaml} spec: sesame"), format!("{yaml}---\nkind: sesame")] {
-            assert!(syntax_problem(&bad).is_some_and(|why| !why.contains("sesame")), "{bad}");
+        assert!(sources(&root).expect_err("ambiguous").message.contains("may be alternatives"));
+    }
+
+    /// A shell in which this script stands in for kubectl.
+    fn shell_with_kubectl(root: &Path, script: &str) -> Shell {
+        std::fs::write(root.join("script"), format!("#!/bin/sh\n{script}")).expect("written");
+        // A file that this process has written may still be open in the child of another test, and could then not be run.
+        let installed = std::process::Command::new("install").current_dir(root).args(["script", "kubectl"]).status();
+        assert!(installed.expect("install").success());
+        let environment = vec![("PATH".into(), format!("{}:/usr/bin:/bin", root.display()).into())];
+        Shell { directory: root.to_owned(), environment, caller: None, sandbox: None }
+    }
+
+    #[tokio::test]
+    async fn only_kubectl_refuses_a_manifest_and_the_error_does_not_quote_it() {
+        let (_directory, root) = tree(&[("a.yaml", "command: [kubectl, apply, -f, -]")]);
+        for script in ["true", "echo 'error: something else' >&2; exit 1"] {
+            check_syntax(&shell_with_kubectl(&root, script), &root).await.expect(script);
         }
+        let refusal = "echo \"error: unable to decode a.yaml: Object 'Kind' is missing in '{sesame}'\" >&2; exit 1";
+        let error = check_syntax(&shell_with_kubectl(&root, refusal), &root).await.expect_err("refused");
+        assert!(error.message.ends_with("unable to decode a.yaml: Object 'Kind' is missing"), "{}", error.message);
+    }
+
+    #[tokio::test]
+    async fn kubectl_gets_each_of_many_files_once_and_in_order() {
+        let names: Vec<String> = (1000..2600).map(|number| format!("{}-{number}.yaml", "configmap".repeat(10))).collect();
+        let (_directory, root) = tree(&Vec::from_iter(names.iter().map(|name| (name.as_str(), ""))));
+        let shell = shell_with_kubectl(&root, "printf '%s\\n' \"$@\" | sed -n 's|.*/||p'");
+        let mut passed = String::new();
+        for source in sources(&root).expect("valid") {
+            assert!(source.arguments().len() < 128 << 10);
+            passed += &shell.run(&format!("kubectl {}", source.arguments()), CHECK_TIMEOUT).await.expect("it starts");
+        }
+        assert_eq!(Vec::from_iter(passed.lines()), names);
+    }
+
+    #[test]
+    fn a_comma_does_not_split_a_path() {
+        assert_eq!(["a b.yaml", "a,\"b\".yaml"].map(|path| list_item(Path::new(path))), ["a b.yaml", r#""a,""b"".yaml""#]);
     }
 
     #[test]

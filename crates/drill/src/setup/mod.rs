@@ -9,7 +9,7 @@
 //! | `installation` | what exists in the cluster at one moment, and what is still missing |
 //! | `diagnosis` | the error message of a setup that has failed |
 //! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files`, and what a `helmignore` names |
-//! | `host`, `python`, `connection` | what the user's programs need on this computer, and their way into the cluster |
+//! | `host`, `python`, `connection` | what the user's programs need on this computer, whether they can read the files, and their way into the cluster |
 
 pub(crate) mod chart_files;
 pub(crate) mod charts;
@@ -31,19 +31,20 @@ mod wait;
 mod watch;
 
 use crate::file::drill::Drill;
-use chart_files::{check_chart, check_values};
+use chart_files::check_chart;
 use inputs::file_digests;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use manifests::check_syntax;
+use manifests::check_is_no_chart;
 use python::Interpreter;
 use std::path::{Path, PathBuf};
 
-/// Checks the files that the drill's setup and client name. Needs no cluster.
+/// Checks the files that the drill's setup and client name. Needs no cluster. What is inside a manifest or a file with
+/// values is for kubectl and Helm to judge.
 ///
 /// # Errors
-/// `Kind::Usage` if a manifest, a chart, an input, an image archive or the script is missing, if a manifest is malformed, a URL or a
-/// Helm chart, if a chart lacks a dependency, or if its values are malformed.
+/// `Kind::Usage` if a manifest, a chart, an input, an image archive or the script is missing, if a manifest is a URL or a
+/// Helm chart, or if a chart lacks a dependency.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };
@@ -57,8 +58,7 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
         check_chart(&drill.directory().join(path))?;
     }
     file_digests(setup, drill.directory())?;
-    setup.charts().flat_map(|chart| &chart.values).try_for_each(|file| check_values(&drill.directory().join(file)))?;
-    setup.all_manifests().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
+    setup.all_manifests().try_for_each(|manifest| check_is_no_chart(&drill.directory().join(manifest)))
 }
 
 /// Fails if a manifest is a URL, whose content could change without a new setup.
@@ -85,5 +85,18 @@ mod tests {
             check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
         };
         assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));
+    }
+
+    #[test]
+    fn the_content_of_manifests_and_values_is_left_to_kubectl_and_helm() {
+        let (_directory, root) = samples::tree(&[("db/Chart.yaml", "name: db")]);
+        let setup = "manifests = ['a.yaml']\ninstall = [{ chart = 'db', release = 'db', values = ['a.yaml'] }]";
+        let drill = crate::file::catalogue::parse(crate::file::TEMPLATE).expect("valid");
+        let drill = Drill { setup: Some(toml::from_str(setup).expect("valid")), directory: Some(root.clone()), ..drill };
+        assert!(check_files(&drill).is_err_and(|error| error.message.contains("a.yaml")));
+        for content in [&b"a: [b, -]"[..], b"a: \"b\"# comment", b"# f\xfcr Jan", b"\xff\xfea\0:\0"] {
+            std::fs::write(root.join("a.yaml"), content).expect("written");
+            check_files(&drill).expect("accepted");
+        }
     }
 }

@@ -8,17 +8,16 @@ use ktcw_model::input_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use walkdir::WalkDir;
 
 /// Directories that change by themselves, and are never part of an application.
 const VOLATILE_DIRECTORIES: [&str; 2] = [".git", "__pycache__"];
 
-/// How a file of `--junit` begins.
-const JUNIT_START: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n";
+/// The first lines of a file of `--junit`.
+const JUNIT_START: [&str; 2] = [r#"<?xml version="1.0" encoding="UTF-8"?>"#, "<testsuites>"];
 
-const MAX_PROGRESS_BYTES: u64 = 64 << 20;
+const MAX_RESULT_BYTES: u64 = 64 << 20;
 
 /// Lists the files at or below `root` in a fixed order, following links. It leaves out drill files, their clients and image
 /// archives, and the results of runs, sweeps and searches. If `root` itself is such a file, it is listed.
@@ -74,8 +73,7 @@ fn files_of_drill(file: &Path) -> Option<Vec<PathBuf>> {
 }
 
 fn is_junit(file: &Path) -> bool {
-    let mut start = [0; JUNIT_START.len()];
-    std::fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == JUNIT_START
+    input_file::read_text(file, MAX_RESULT_BYTES).is_ok_and(|text| text.lines().take(2).eq(JUNIT_START))
 }
 
 /// Whether a file has the progress of a sweep or a search. A chart may have a `search.json` too, such as a dashboard.
@@ -87,7 +85,7 @@ fn is_progress(file: &Path) -> bool {
         #[serde(rename = "search")]
         _search: IgnoredAny,
     }
-    input_file::read_text(file, MAX_PROGRESS_BYTES).is_ok_and(|text| serde_json::from_str::<Progress>(&text).is_ok())
+    input_file::read_text(file, MAX_RESULT_BYTES).is_ok_and(|text| serde_json::from_str::<Progress>(&text).is_ok())
 }
 
 /// The file for which an editor keeps this swap file or backup. Any other file stands for itself.
@@ -123,9 +121,11 @@ mod tests {
     #[test]
     fn results_are_left_out() {
         let progress = r#"{"digest": "1", "search": {}, "cells": []}"#;
-        let junit = String::from_utf8_lossy(JUNIT_START);
-        let results = [("a/search.json", progress), ("a/search.html", ""), ("b/db.sweep.json", progress), ("ci.xml", &junit)];
-        assert_eq!(listed(&results), [""; 0]);
+        for line_end in ["\n", "\r\n"] {
+            let junit = JUNIT_START.map(|line| format!("{line}{line_end}")).concat();
+            let results = [("a/search.json", progress), ("a/search.html", ""), ("b/db.sweep.json", progress), ("ci.xml", &junit)];
+            assert_eq!(listed(&results), [""; 0]);
+        }
     }
 
     #[test]

@@ -1,0 +1,31 @@
+//! Shortens what kubectl and Helm say about a file that they cannot read, because it may quote a password.
+
+use ktcw_model::sanitize::one_line;
+
+/// After these words, their errors go on with text from the file.
+const BEFORE_A_QUOTE: [&str; 6] =
+    ["is missing", "unknown anchor", "yaml: anchor", "cannot decode", "map key", "document separator"];
+
+/// Returns an error of kubectl or Helm up to where it begins to quote the file.
+pub(crate) fn without_quotes(error: &str) -> String {
+    let end = BEFORE_A_QUOTE.iter().filter_map(|words| Some(error.find(words)? + words.len())).min();
+    one_line(&error[..end.unwrap_or(error.len())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_its_cause_and_loses_the_text_of_the_file() {
+        for (cause, quote) in [
+            (r#"unable to decode "a.yaml": Object 'Kind' is missing"#, r#" in '{"stringData":{"password":"sesame"}}'"#),
+            ("yaml: unknown anchor", " 'sesame' referenced"),
+            ("yaml: cannot decode", " !!str `sesame` as a !!int"),
+            ("yaml: invalid map key", r#": map[interface {}]interface {}{"sesame":interface {}(nil)}"#),
+            ("error parsing anchor.yaml: yaml: line 4: did not find expected ',' or ']'", ""),
+        ] {
+            assert_eq!(without_quotes(&format!("{cause}{quote}")), cause);
+        }
+    }
+}
