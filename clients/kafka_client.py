@@ -17,6 +17,8 @@ DEFAULTS = {"acks": "all", "replicas": "-1", "mechanism": "PLAIN", "tls": "false
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+if OPTIONS["tls"].lower() not in ["true", "false"]:
+    sys.exit("tls must be true or false")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TOPIC = "ktcw-values"
@@ -37,7 +39,7 @@ def note_refusal(error):
         refusals.append(error)
 
 
-PROTOCOL = "ssl" if json.loads(OPTIONS["tls"]) or OPTIONS["tls_cert"] else "plaintext"
+PROTOCOL = "ssl" if OPTIONS["tls"].lower() == "true" or OPTIONS["tls_cert"] else "plaintext"
 SETTINGS = {
     "bootstrap.servers": URL.netloc.rpartition("@")[2],
     "security.protocol": f"sasl_{PROTOCOL}" if URL.username else PROTOCOL,

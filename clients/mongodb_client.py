@@ -4,7 +4,8 @@
 """Inserts each value as a document in MongoDB. The driver's retries stay on, because they store a write only once.
 
 mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE], or mongodb+srv:// with the full name of a headless Service.
-tls_cert and tls_key are the PEM files of a client certificate. The driver gets all other parameters, such as w, journal, replicaSet and tls=true.
+tls_cert and tls_key are the PEM files of a client certificate. The driver gets all other parameters, such as w, journal and replicaSet,
+except those about the server's certificate. With tls=true, any certificate is accepted.
 """
 import contextlib, json, os, signal, ssl, sys, tempfile, time, warnings
 from pathlib import Path
@@ -14,14 +15,23 @@ import pymongo
 
 ADDRESS, _, QUERY = os.environ["KTCW_URL"].partition("?")
 DEFAULTS = {"tls_cert": "", "tls_key": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(QUERY))
-DRIVER_QUERY = "&".join(pair for pair in QUERY.split("&") if pair.partition("=")[0] not in DEFAULTS)
+# These say how to check the server's certificate. The driver refuses most of them beside tlsInsecure, and does not know the others.
+CHECKS = {"tlsinsecure", "tlsallowinvalidcertificates", "tlsallowinvalidhostnames", "tlscafile", "tlscrlfile"}
+CHECKS |= {"tlsdisableocspendpointcheck", "tlsdisablecertificaterevocationcheck", "sslinsecure", "sslcertificateauthorityfile"}
+CHECKS |= {"sslinvalidhostnameallowed", "sslverifycertificate", "sslvalidate", "ssl_cert_reqs", "ssl_match_hostname", "ssl_ca_certs"}
+# MongoDB ignores the case of names.
+OPTIONS = DEFAULTS | {name.lower(): value for name, value in parse_qsl(QUERY)}
+WITHHELD = {"tls", "ssl", *DEFAULTS, *CHECKS}
+DRIVER_QUERY = "&".join(pair for pair in QUERY.split("&") if pair.partition("=")[0].lower() not in WITHHELD)
 URL = ADDRESS + (f"?{DRIVER_QUERY}" if DRIVER_QUERY else "")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
-# With mongodb+srv://, TLS is on unless the URL turns it off.
-TLS_SETTING = OPTIONS.get("tls", OPTIONS.get("ssl", "true" if URL.startswith("mongodb+srv:") else "false"))
-TLS = {"tlsInsecure": True} if TLS_SETTING.lower() == "true" else {}
+# With mongodb+srv:// or with any parameter for TLS, it is on unless the URL turns it off.
+IMPLIES_TLS = URL.startswith("mongodb+srv:") or bool(OPTIONS.keys() & {"tlscertificatekeyfile", *CHECKS})
+TLS_SETTING = OPTIONS.get("tls", OPTIONS.get("ssl", str(IMPLIES_TLS))).lower()
+if TLS_SETTING not in ["true", "false"]:
+    sys.exit("tls must be true or false")
+TLS = {"tls": True, "tlsInsecure": True} if TLS_SETTING == "true" else {"tls": False}
 last_arrival = float("-inf")
 # The driver would notice a wrong file only when it connects, and not name the parameter.
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:

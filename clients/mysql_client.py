@@ -13,13 +13,23 @@ from pymysql.constants.ER import NO_SUCH_TABLE
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"tls": "false", "tls_cert": "", "tls_key": ""}
+# Other drivers have these names for `tls`.
+DEFAULTS |= {"ssl": "", "useSSL": "", "ssl-mode": "", "ssl_mode": "", "sslmode": "", "sslMode": ""}
+# With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
+DEFAULTS |= {"ssl-ca": "", "ssl_ca": "", "ssl_verify_cert": "", "ssl_verify_identity": "", "sslaccept": "", "verifyServerCertificate": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BATCH = 1000  # values
-USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
+TLS_ON = {"true", "1", "skip-verify", "require", "required", "verify_ca", "verify-ca", "verify_identity", "verify-full"}
+TLS_OFF = {"", "false", "0", "disable", "disabled", "prefer", "preferred"}
+USES_TLS = bool(OPTIONS["tls_cert"])
+for name in ["tls", "ssl", "useSSL", "ssl-mode", "ssl_mode", "sslmode", "sslMode"]:
+    if OPTIONS[name].lower() not in TLS_ON | TLS_OFF:
+        sys.exit(f"{name} has an unknown value; write tls=true or tls=false instead")
+    USES_TLS |= OPTIONS[name].lower() in TLS_ON
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:

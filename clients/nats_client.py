@@ -18,9 +18,11 @@ DEFAULTS = {"replicas": "1", "tls": "false", "tls_cert": "", "tls_key": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+if OPTIONS["tls"].lower() not in ["true", "false"]:
+    sys.exit("tls must be true or false")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
-USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
+USES_TLS = OPTIONS["tls"].lower() == "true" or bool(OPTIONS["tls_cert"])
 TLS = ssl.create_default_context()
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:

@@ -19,6 +19,16 @@ DEFAULTS = {"synchronous_commit": "default", "standbys": "", "tls_cert": "", "tl
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 # From a database in the encoding SQL_ASCII, psycopg would return text as bytes.
 LIBPQ = {"client_encoding": "utf8"} | {name: value for name, value in OPTIONS.items() if name not in DEFAULTS}
+# Other drivers have these names, and libpq refuses them.
+for name in ["tls", "ssl"]:
+    if name in LIBPQ:
+        mode = {"true": "require", "1": "require", "no-verify": "require", "false": "disable", "0": "disable"}.get(LIBPQ.pop(name).lower())
+        LIBPQ.setdefault("sslmode", mode or sys.exit(f"{name} must be true or false"))
+# A server's certificate can only be checked with that of its authority. Without one, any is accepted.
+if LIBPQ.get("sslmode") in ["no-verify", "verify-ca", "verify-full"]:
+    has_authority = "sslrootcert" in LIBPQ or "PGSSLROOTCERT" in os.environ
+    if LIBPQ["sslmode"] == "no-verify" or not has_authority:
+        LIBPQ["sslmode"] = "require"
 # libpq would connect without a certificate whose file is missing.
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
     try:

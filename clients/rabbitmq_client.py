@@ -13,6 +13,8 @@ import aio_pika
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"queue_type": "classic", "tls_cert": "", "tls_key": ""}
+# With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
+DEFAULTS |= {"verify": "", "cacertfile": "", "server_name_indication": "", "fail_if_no_peer_cert": "", "no_verify_ssl": "", "cafile": ""}
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")

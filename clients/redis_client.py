@@ -15,6 +15,8 @@ import redis
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"wait": "0", "waitaof_local": "0", "waitaof_replicas": "0"}
 DEFAULTS |= {"sentinel_username": "", "sentinel_password": "", "tls_cert": "", "tls_key": ""}
+# With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
+DEFAULTS |= {"ssl_cert_reqs": "", "ssl_check_hostname": "", "ssl_ca_certs": "", "skip_verify": "", "verifyPeer": ""}
 # A password may have bytes that are not UTF-8.
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query, errors="surrogateescape"))
 if unknown := OPTIONS.keys() - DEFAULTS:

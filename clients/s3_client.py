@@ -18,10 +18,12 @@ DEFAULTS = {"region": "us-east-1", "tls": "false", "tls_cert": "", "tls_key": ""
 OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
 if unknown := OPTIONS.keys() - DEFAULTS:
     sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+if OPTIONS["tls"].lower() not in ["true", "false"]:
+    sys.exit("tls must be true or false")
 DILATION = int(os.environ["KTCW_TIME_DILATION"])
 TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BUCKET, PREFIX = URL.path.strip("/"), "ktcw/"
-USES_TLS = json.loads(OPTIONS["tls"]) or bool(OPTIONS["tls_cert"])
+USES_TLS = OPTIONS["tls"].lower() == "true" or bool(OPTIONS["tls_cert"])
 CERTIFICATE = (OPTIONS["tls_cert"], OPTIONS["tls_key"] or None) if OPTIONS["tls_cert"] else None
 # The driver would notice a wrong file only when it connects, and not name the parameter.
 if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:

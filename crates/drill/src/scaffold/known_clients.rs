@@ -54,7 +54,17 @@ const REDIS: KnownClient = KnownClient {
     script: script!("redis"),
     port: 6379,
     parameters: &[("wait", "0"), ("waitaof_local", "0"), ("waitaof_replicas", "0")],
-    other_parameters: Some(&["sentinel_username", "sentinel_password", "tls_cert", "tls_key"]),
+    other_parameters: Some(&[
+        "sentinel_username",
+        "sentinel_password",
+        "tls_cert",
+        "tls_key",
+        "ssl_cert_reqs",
+        "ssl_check_hostname",
+        "ssl_ca_certs",
+        "skip_verify",
+        "verifyPeer",
+    ]),
     ..HTTP
 };
 
@@ -63,7 +73,16 @@ const RABBITMQ: KnownClient = KnownClient {
     script: script!("rabbitmq"),
     port: 5672,
     parameters: &[("queue_type", "classic")],
-    other_parameters: Some(&["tls_cert", "tls_key"]),
+    other_parameters: Some(&[
+        "tls_cert",
+        "tls_key",
+        "verify",
+        "cacertfile",
+        "server_name_indication",
+        "fail_if_no_peer_cert",
+        "no_verify_ssl",
+        "cafile",
+    ]),
     settle_s: 30,
     ..HTTP
 };
@@ -80,7 +99,23 @@ pub(super) const ALL: [KnownClient; 12] = [
         schemes: &["mysql", "mariadb"],
         script: script!("mysql"),
         port: 3306,
-        other_parameters: Some(&["tls", "tls_cert", "tls_key"]),
+        other_parameters: Some(&[
+            "tls",
+            "tls_cert",
+            "tls_key",
+            "ssl",
+            "useSSL",
+            "ssl-mode",
+            "ssl_mode",
+            "sslmode",
+            "sslMode",
+            "ssl-ca",
+            "ssl_ca",
+            "ssl_verify_cert",
+            "ssl_verify_identity",
+            "sslaccept",
+            "verifyServerCertificate",
+        ]),
         path: Some("DATABASE"),
         ..HTTP
     },
