@@ -169,12 +169,23 @@ impl<'a> Entry<'a> {
     /// the pods of a role in turn.
     pub fn next_schedule(self) -> Schedule {
         let Cell { schedule, turns, .. } = self.cell;
-        let earlier_runs = self.runs().count();
-        let steps = match turns.iter().cycle().nth(earlier_runs) {
+        let number = self.next_number();
+        let steps = match turns.iter().cycle().nth(number as usize - 1) {
             Some(target) => schedule.steps.iter().map(|step| step.clone().aimed_at(target.clone())).collect(),
             None => schedule.steps.clone(),
         };
-        Schedule { number: earlier_runs as u64 + 1, steps, ..schedule.clone() }
+        Schedule { number, steps, ..schedule.clone() }
+    }
+
+    /// The lowest number without a run. An invalid run that no longer counts has left a gap, so its seed and its pod get their turn.
+    fn next_number(self) -> u64 {
+        let count = self.runs().count() as u64;
+        (1..=count).find(|number| self.runs().all(|run| run.schedule.number != *number)).unwrap_or(count + 1)
+    }
+
+    /// How often its next run has been invalid before.
+    fn retries(self) -> usize {
+        self.search.retries_of(&self.next_schedule())
     }
 
     fn rank(self) -> Rank {
@@ -186,13 +197,13 @@ impl<'a> Entry<'a> {
 }
 
 /// Returns the entry to run next, or `None` if each has its `wanted` runs. Every one runs once before any runs twice, and
-/// those that can destroy data come first.
+/// those that can destroy data come first. Runs that were invalid come last, so that they cannot use up every budget.
 pub fn next<'a>(entries: &[Entry<'a>], wanted: usize) -> Option<Entry<'a>> {
     entries
         .iter()
         .copied()
         .filter(|entry| entry.runs_left(wanted) > 0)
-        .min_by_key(|entry| (entry.results().count(), entry.rank()))
+        .min_by_key(|entry| (entry.retries(), entry.results().count(), entry.rank()))
 }
 
 #[cfg(test)]

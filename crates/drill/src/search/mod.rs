@@ -15,11 +15,14 @@ pub mod summary;
 use crate::file::drill::{Drill, Expect, MAX_NAME_LEN};
 use crate::search::draw::{Schedule, Space};
 use crate::search::result::{Control, InvalidStreak, RunResult, Stuck};
+use crate::verdict::DrillOutcome;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// How many schedules in a row may be unusable before a search gives up.
 const MAX_DRAWS: u64 = 5000;
+/// A search leaves a schedule alone after this many invalid runs. Otherwise those that can never work would use up its budget.
+const MAX_INVALID_RUNS: usize = 3;
 /// The name of a drill that repeats a failure ends with at most this many characters of the failed check.
 const CHECK_ID_IN_NAME: usize = 10;
 
@@ -67,6 +70,22 @@ pub struct Run {
     pub result: RunResult,
 }
 
+impl Run {
+    /// Whether it has proved nothing, although its schedule applies.
+    fn is_inconclusive(&self) -> bool {
+        self.result.verdict == DrillOutcome::Invalid && self.result.not_applicable.is_none()
+    }
+}
+
+/// Where the schedules of a series come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A search draws them, so it must remember those that should run again.
+    Drawn,
+    /// A sweep sees from its cells which runs are missing.
+    Cells,
+}
+
 /// The progress of a search or a sweep, as it is saved between two runs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
@@ -81,8 +100,17 @@ pub struct Search {
     pub skipped: Option<String>,
     /// The latest control run that has passed.
     pub control: Option<Control>,
-    /// The runs so far, oldest first. A search continues after the schedule of the last one.
+    /// The runs that count, oldest first.
     pub runs: Vec<Run>,
+    /// The invalid runs of earlier calls that no longer count, because their schedules get another run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retried: Vec<Run>,
+    /// The schedules that a search runs again before it draws a new one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) to_repeat: Vec<Schedule>,
+    /// The digest of the build of ktcw-vm that has done the runs. It is empty if that is unknown.
+    #[serde(default)]
+    pub(crate) program: String,
     #[serde(skip)]
     invalid: InvalidStreak,
 }
@@ -90,7 +118,49 @@ pub struct Search {
 impl Search {
     /// A search without any run, not even its control run.
     pub fn new(vocabulary: Vec<String>, seed: u64, shard: Shard) -> Search {
-        Search { seed, shard, vocabulary, skipped: None, control: None, runs: Vec::new(), invalid: InvalidStreak::default() }
+        Search {
+            seed,
+            shard,
+            vocabulary,
+            skipped: None,
+            control: None,
+            runs: Vec::new(),
+            retried: Vec::new(),
+            to_repeat: Vec::new(),
+            program: String::new(),
+            invalid: InvalidStreak::default(),
+        }
+    }
+
+    /// Makes all runs due again, and the control run too, because another build of ktcw-vm may judge them differently. Those that
+    /// have failed come first.
+    pub(crate) fn repeat_all(&mut self, source: Source) {
+        let mut runs = std::mem::take(&mut self.runs);
+        runs.sort_by_key(|run| run.result.verdict != DrillOutcome::Fail);
+        if source == Source::Drawn {
+            self.to_repeat.splice(..0, runs.into_iter().map(|run| run.schedule));
+        }
+        self.retried.clear();
+        self.control = None;
+    }
+
+    /// Makes the invalid runs due again, because their cause may be gone. Returns their number.
+    pub(crate) fn repeat_invalid(&mut self, source: Source) -> usize {
+        let runs = std::mem::take(&mut self.runs);
+        let has_tries_left = |run: &Run| source == Source::Cells || self.retries_of(&run.schedule) + 1 < MAX_INVALID_RUNS;
+        let (due, kept): (Vec<Run>, Vec<Run>) = runs.into_iter().partition(|run| run.is_inconclusive() && has_tries_left(run));
+        self.runs = kept;
+        if source == Source::Drawn {
+            self.to_repeat.extend(due.iter().map(|run| run.schedule.clone()));
+        }
+        let count = due.len();
+        self.retried.extend(due);
+        count
+    }
+
+    /// How many invalid runs of this schedule no longer count.
+    pub(crate) fn retries_of(&self, schedule: &Schedule) -> usize {
+        self.retried.iter().filter(|run| run.schedule.suffix == schedule.suffix && run.schedule.number == schedule.number).count()
     }
 
     /// This shard's usable schedules with a number above `after`.
@@ -100,12 +170,15 @@ impl Search {
         (0..MAX_DRAWS).filter_map(move |nth| space.draw(self.seed, first + nth * u64::from(count)))
     }
 
-    /// This shard's first usable schedule after the last recorded one.
+    /// The first schedule that must run again, or else this shard's first usable one after all that have run.
     ///
     /// # Errors
     /// [`Stuck::NoSchedule`] if no further schedule fits the application.
     pub fn next(&self, space: &Space) -> Result<Schedule, Stuck> {
-        let last_number = self.runs.last().map_or(0, |last| last.schedule.number);
+        if let Some(schedule) = self.to_repeat.first() {
+            return Ok(schedule.clone());
+        }
+        let last_number = self.runs.iter().map(|run| run.schedule.number).max().unwrap_or(0);
         self.schedules(space, last_number).next().ok_or(Stuck::NoSchedule)
     }
 
@@ -114,7 +187,11 @@ impl Search {
     /// # Errors
     /// [`Stuck::Invalid`] if this run and those before it were all invalid. It is recorded all the same.
     pub fn record(&mut self, schedule: Schedule, result: RunResult) -> Result<(), Stuck> {
-        self.invalid.record(&result);
+        // A schedule that is invalid once more does not show that the others would be.
+        if result.verdict != DrillOutcome::Invalid || self.retries_of(&schedule) == 0 {
+            self.invalid.record(&result);
+        }
+        self.to_repeat.retain(|due| due.number != schedule.number);
         self.runs.push(Run { schedule, result });
         self.invalid.check()
     }

@@ -165,7 +165,7 @@ impl Summary {
             runs,
             not_applicable,
             pods: Coverage::together(results.clone().flat_map(|result| &result.coverage)),
-            limits: limits(results).into_iter().chain(search.skipped.clone()).collect(),
+            limits: limits(results).into_iter().chain(search.skipped.clone()).chain(still_to_repeat(search)).collect(),
         }
     }
 
@@ -291,6 +291,12 @@ fn add_failure(groups: &mut Vec<FailureGroup>, check: &FailedCheck, row: &RunRow
     if row.steps.len() < group.smallest.steps.len() {
         group.smallest = row.clone();
     }
+}
+
+/// Says how many earlier results are left out until their schedules have run again, if any.
+fn still_to_repeat(search: &Search) -> Option<String> {
+    let count = search.to_repeat.len();
+    (count > 0).then(|| format!("{} from earlier calls must still run again", counted(count, "schedule")))
 }
 
 fn headline(runs: &[RunRow]) -> String {

@@ -5,19 +5,23 @@ use super::files::{read_progress, write, write_drill};
 use crate::file::drill::Drill;
 use crate::runner::Runner;
 use crate::runner::control::{ControlOutcome, ControlRequest, ControlState};
-use crate::search::Search;
 use crate::search::draw::Schedule;
 use crate::search::result::{RunResult, Stuck};
 use crate::search::summary::{describe, failure_file};
+use crate::search::{Search, Source};
+use crate::setup::inputs::digest;
 use crate::sweep::Cell;
 use crate::verdict::DrillOutcome;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
+use ktcw_model::digest::sha256;
+use ktcw_model::plural::counted;
 use serde::{Deserialize, Serialize};
+use std::fs::File;
 use std::path::PathBuf;
 
 /// The content of the progress file.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Saved {
     /// The digest of the drill and the application. When it changes, the results no longer apply.
     pub digest: String,
@@ -36,6 +40,36 @@ pub struct Progress {
     /// What the file has. It is `None` while nothing is planned.
     pub saved: Option<Saved>,
     control: ControlState,
+    /// The digest of this build of ktcw-vm.
+    program: String,
+    /// Which earlier results no longer count. It is `None` once the user has been told.
+    withdrawn: Option<Withdrawn>,
+}
+
+/// The results of earlier calls that must run again.
+enum Withdrawn {
+    /// Another build of ktcw-vm has done the runs. This is the content of its progress file.
+    All(Box<Saved>),
+    /// So many runs were invalid.
+    Invalid(usize),
+}
+
+impl Saved {
+    /// Takes out the results that must not stand in for a new run by this `program`.
+    fn withdraw_results(&mut self, program: &str) -> Option<Withdrawn> {
+        let source = if self.cells.is_empty() { Source::Drawn } else { Source::Cells };
+        if self.search.program == program {
+            return Some(self.search.repeat_invalid(source)).filter(|count| *count > 0).map(Withdrawn::Invalid);
+        }
+        let earlier = Box::new(self.clone());
+        self.search.repeat_all(source);
+        (!earlier.search.runs.is_empty() || !earlier.search.retried.is_empty()).then_some(Withdrawn::All(earlier))
+    }
+}
+
+/// The digest of the running program. Its version number would not do, because that stays the same between builds.
+fn program_digest() -> Result<String, OpError> {
+    File::open("/proc/self/exe").and_then(sha256).map_err(|error| OpError::failed(format!("/proc/self/exe: {error}")))
 }
 
 /// Explains that a series cannot go on.
@@ -52,15 +86,22 @@ pub fn explain_interruption(error: OpError) -> OpError {
 }
 
 impl Progress {
-    /// Reads `file` if it exists. It needs no cluster. `verb` is the name of the command.
+    /// Reads `file` if it exists, and leaves out the results that must run again. It needs no cluster, and writes nothing. `verb` is
+    /// the name of the command.
     pub fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
-        Ok(Progress { drill, saved: read_progress(&file)?, file, control: ControlState::default() })
+        Progress::open_as(program_digest()?, drill, file)
     }
 
-    /// The saved progress, if any schedule has run. Otherwise there is nothing to lose.
+    fn open_as(program: String, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
+        let mut saved: Option<Saved> = read_progress(&file)?;
+        let withdrawn = saved.as_mut().and_then(|saved| saved.withdraw_results(&program));
+        Ok(Progress { drill, saved, file, control: ControlState::default(), program, withdrawn })
+    }
+
+    /// The saved progress, if it has a result or a schedule to repeat. Otherwise there is nothing to lose.
     pub fn begun(&self) -> Option<&Saved> {
-        self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty())
+        self.saved.as_ref().filter(|saved| !saved.search.runs.is_empty() || !saved.search.to_repeat.is_empty())
     }
 
     /// The pod that took the writes in the control run, if one has passed and has found it.
@@ -86,6 +127,9 @@ impl Progress {
         start: &Name,
         next: Option<&Schedule>,
     ) -> Result<(), OpError> {
+        if let Some(notice) = self.set_aside_withdrawn()? {
+            runner.env.status(&notice);
+        }
         // A directory that cannot be written should show before the run.
         self.save()?;
         let Some(Saved { search, .. }) = &mut self.saved else { return Ok(()) };
@@ -134,8 +178,33 @@ impl Progress {
         recorded.map_err(stuck)
     }
 
-    fn save(&self) -> Result<(), OpError> {
-        let Some(saved) = &self.saved else { return Ok(()) };
+    /// Copies the results of another build to a file of their own, before the first `save` replaces them. Returns a sentence that
+    /// says what runs again, if anything does.
+    fn set_aside_withdrawn(&mut self) -> Result<Option<String>, OpError> {
+        let name = &self.drill.name;
+        let notice = match &self.withdrawn {
+            None => return Ok(None),
+            // The series has started again meanwhile.
+            Some(Withdrawn::Invalid(_)) if self.saved.as_ref().is_none_or(|saved| saved.search.retried.is_empty()) => {
+                return Ok(None);
+            }
+            Some(Withdrawn::Invalid(count)) => format!("repeating {} of {name}", counted(*count, "invalid run")),
+            Some(Withdrawn::All(earlier)) => {
+                let copy = self.file.with_extension(format!("old-{}.json", digest(earlier)?));
+                write(&copy, &serde_json::to_string(earlier).map_err(OpError::failed)?)?;
+                format!("ktcw-vm has changed, so all runs of {name} are repeated; the earlier results are in {}", copy.display())
+            }
+        };
+        self.withdrawn = None;
+        Ok(Some(notice))
+    }
+
+    fn save(&mut self) -> Result<(), OpError> {
+        let Some(saved) = &mut self.saved else { return Ok(()) };
+        saved.search.program.clone_from(&self.program);
         write(&self.file, &serde_json::to_string(saved).map_err(OpError::failed)?)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,7 +13,7 @@ use crate::search::layout::Layout;
 use crate::search::result::{RunResult, Stuck};
 use crate::search::shrink::Shrinker;
 use crate::search::summary::{Summary, describe};
-use crate::search::{Search, Shard};
+use crate::search::{Search, Shard, Source};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::model::fault::Fault;
@@ -77,6 +77,20 @@ async fn first_failure(space: &Space, defects: &[Defect], seed: u64, within: usi
         repetitions.min_by_key(|drill| drill.then.len()).unwrap_or_else(|| panic!("{defects:?} is not found with seed {seed}"));
     assert_eq!(parse(&toml::to_string(&repetition).expect("TOML")).as_ref(), Ok(&repetition), "an ordinary drill file");
     (search, repetition)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_that_continues_repeats_its_invalid_run_and_then_draws_a_new_schedule() {
+    let space = space(&drill("", ""), &["kill-pod"]);
+    let mut search = Search::new(space.vocabulary(), 1, Shard::ALL);
+    let first = search.next(&space).expect("a schedule");
+    search.record(first.clone(), RunResult::invalid("the host was overloaded")).expect("it goes on");
+    search_on(&mut search, &space, &[], 2, false).await.expect("it goes on");
+    let third = search.next(&space).expect("a schedule");
+    assert_eq!(search.repeat_invalid(Source::Drawn), 1);
+    assert_eq!(search.next(&space), Ok(first));
+    search_on(&mut search, &space, &[], 2, false).await.expect("it goes on");
+    assert_eq!(search.next(&space), Ok(third));
 }
 
 /// `defects`: those of the run with this number.
