@@ -1,32 +1,23 @@
 //! Fetches a page from a Service or a pod, and follows its redirects like a browser.
 
+use super::http_connection::{HttpConnection, Page};
+use super::kept_connections::{KeptConnections, Offer};
 use super::pods::owner;
 use crate::file::probe::Address;
 use crate::file::request::ProbeRequest;
 use crate::history::failure::{Blame, Failure};
 use crate::network::host;
 use crate::network::names::{Destination, Names, pod_ip};
-use crate::network::router::{Router, Stream};
+use crate::network::router::Router;
 use http::HeaderMap;
-use http::header::{HOST, LOCATION};
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::rt::TokioIo;
+use http::header::HOST;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_adapters::tls::connect_unverified;
-use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
-use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
 
 const MAX_REDIRECTS: usize = 5;
-const MAX_BODY_BYTES: usize = 16 << 20;
-
-/// The end of a GET request.
-enum Page {
-    Body(String),
-    Redirect(String),
-}
 
 /// What a server belongs to: its name, and its pod's owner, label `app` and Services, each with the port. Two servers that share one
 /// of these are replicas of each other.
@@ -37,16 +28,26 @@ pub(super) struct HttpProbe {
     router: Arc<Router>,
     /// Where the first successful attempt has ended, which was before the fault.
     usual_end: OnceLock<(Address, Groups)>,
+    /// It is offered the connection of each attempt that succeeds.
+    kept: Arc<KeptConnections>,
+    /// It is cancelled when a probe with another login replaces this one.
+    outdated: CancellationToken,
 }
 
 impl HttpProbe {
-    pub(crate) fn new(request: ProbeRequest, router: Arc<Router>) -> HttpProbe {
-        HttpProbe { request, router, usual_end: OnceLock::new() }
+    pub(crate) fn new(request: ProbeRequest, router: Arc<Router>, kept: Arc<KeptConnections>) -> HttpProbe {
+        HttpProbe { request, router, usual_end: OnceLock::new(), kept, outdated: CancellationToken::new() }
     }
 
-    /// The same probe with another login. It must still end on the same page.
+    /// The same probe with the current login. It must still end on the same page. Connections with an old login are not kept.
     pub(crate) fn with_request(&self, request: ProbeRequest) -> HttpProbe {
-        HttpProbe { request, router: self.router.clone(), usual_end: self.usual_end.clone() }
+        let outdated = if request.address == self.request.address && request.headers == self.request.headers {
+            self.outdated.clone()
+        } else {
+            self.outdated.cancel();
+            CancellationToken::new()
+        };
+        HttpProbe { request, router: self.router.clone(), usual_end: self.usual_end.clone(), kept: self.kept.clone(), outdated }
     }
 
     /// Opens a connection and closes it again. `turn` is the number of the attempt.
@@ -68,9 +69,14 @@ impl HttpProbe {
             // The login is only meant for the probed server and its replicas.
             let is_trusted = address.host == self.request.address.host || !current_groups.is_disjoint(&first_groups);
             let headers = if is_trusted { self.request.headers.clone() } else { HeaderMap::new() };
-            let page = get(self.router.connect(server).await?, &address, headers).await;
-            let location = match page.map_err(|why| Failure::application(one_line(&why.to_string())))? {
-                Page::Body(body) => return self.check_end(&address, &current_groups).map(|()| body),
+            let moved = self.router.closing(server);
+            let mut connection = HttpConnection::open(self.router.connect(server).await?, address.clone(), headers).await?;
+            let location = match connection.get().await? {
+                Page::Body(body) => {
+                    self.check_end(&address, &current_groups)?;
+                    self.kept.offer(Offer { connection, moved, outdated: self.outdated.clone() }, &body);
+                    return Ok(body);
+                }
                 Page::Redirect(location) => location,
             };
             address = address.join(&location).ok_or_else(|| self.out_of_reach("a page that is neither HTTP nor HTTPS"))?;
@@ -143,38 +149,6 @@ fn program_of(pod: &Pod) -> Option<String> {
     Some(format!("{name}/{:?}", labels.get("app.kubernetes.io/component")))
 }
 
-/// Sends one GET request over an open connection, with TLS if the address asks for it. Any status other than a success or a redirect
-/// is an error.
-async fn get(
-    connection: Box<dyn Stream>,
-    address: &Address,
-    headers: HeaderMap,
-) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
-    let connection = if address.is_tls {
-        Either::Left(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?)
-    } else {
-        Either::Right(connection)
-    };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    let exchange = async move {
-        let default_port = if address.is_tls { 443 } else { 80 };
-        let host = if address.port == default_port { address.host.clone() } else { format!("{}:{}", address.host, address.port) };
-        let mut request = http::Request::get(&address.path).header(HOST, host).body(String::new())?;
-        request.headers_mut().extend(headers);
-        let response = sender.send_request(request).await?;
-        match (response.status(), response.headers().get(LOCATION)) {
-            (status, Some(location)) if status.is_redirection() => Ok(Page::Redirect(location.to_str()?.to_owned())),
-            (status, _) if status.is_success() => {
-                let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await?.to_bytes();
-                Ok(Page::Body(String::from_utf8_lossy(&body).into_owned()))
-            }
-            (status, _) => Err(format!("HTTP {status} for {}", address.without_query()).into()),
-        }
-    };
-    // The connection ends when the exchange has dropped `sender`.
-    tokio::join!(exchange, connection).0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,7 +162,7 @@ mod tests {
             let nodes = Arc::new(Nodes::default());
             let probe = toml::from_str::<Probe>(&format!("http = '{url}'")).expect("a probe");
             let request = probe.request(&|_| Err("unused".to_owned())).expect("valid").expect("a request");
-            Test(nodes.clone(), HttpProbe::new(request, Arc::new(router(&nodes, names()))))
+            Test(nodes.clone(), HttpProbe::new(request, Arc::new(router(&nodes, names())), Arc::new(KeptConnections::new(None))))
         }
 
         /// `special`: the start of a request to db-0 → its status and location. All other pages repeat their request.

@@ -6,7 +6,9 @@ pub mod cluster_network;
 mod conditions;
 pub(crate) mod custom_resources;
 mod endings;
+mod http_connection;
 mod http_probe;
+mod kept_connections;
 mod logs;
 mod managers;
 pub mod masking;
@@ -38,7 +40,7 @@ use crate::history::pods::{Exit, Frame, PodState};
 use crate::network::outside::Outside;
 use crate::network::router::Router;
 use crate::workload::lock;
-use crate::workload::world::{Application, ClientPipes};
+use crate::workload::world::{Application, ClientPipes, OnLostRequest};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -58,6 +60,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// How old the list of workloads and nodes in a frame may be. They rarely change, and each request costs an emulated API server.
 const WORKLOADS_MAX_AGE: Duration = Duration::from_secs(2);
@@ -164,9 +167,16 @@ impl Access {
     /// `Blame::User` if the probe names a Secret that is missing, or nothing that has ever existed. `Blame::KtcwVm` if the gateway or
     /// the API does not answer.
     pub async fn attempt(&self, probe: &Probe, timeout: Duration) -> Result<String, Failure> {
-        let prober = self.probers.iter().find(|prober| prober.probe == *probe).ok_or_else(|| Failure::ours("unknown probe"))?;
-        let answer = prober.attempt(timeout).await;
-        answer.map_err(|failure| Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure })
+        let prober = self.prober(probe).ok_or_else(|| Failure::ours("unknown probe"))?;
+        prober.attempt(timeout).await.map_err(|failure| self.masked(failure))
+    }
+
+    fn prober(&self, probe: &Probe) -> Option<&Prober> {
+        self.probers.iter().find(|prober| prober.probe == *probe)
+    }
+
+    fn masked(&self, failure: Failure) -> Failure {
+        Failure { message: self.mask(&failure.message), output: self.mask(&failure.output), ..failure }
     }
 
     /// Fails if the client's `url` is a reference whose value leads to a namespace that the drill does not test.
@@ -246,6 +256,20 @@ impl Access {
 impl Application for Access {
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
         self.attempt(probe, timeout).map(|answer| answer.map(drop)).boxed()
+    }
+
+    fn keep_connections<'a>(
+        &'a self,
+        probe: &'a Probe,
+        timeout: Duration,
+        stop: &'a CancellationToken,
+        on_lost: OnLostRequest<'a>,
+    ) -> BoxFuture<'a, ()> {
+        async move {
+            let Some(prober) = self.prober(probe) else { return };
+            prober.kept.keep_busy(timeout, stop, &|took, failure| on_lost(took, self.masked(failure))).await;
+        }
+        .boxed()
     }
 
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure> {

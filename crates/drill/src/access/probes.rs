@@ -3,6 +3,7 @@
 use super::cluster_network::ClusterNetwork;
 use super::conditions::holds;
 use super::http_probe::HttpProbe;
+use super::kept_connections::{KeptConnections, check_contains};
 use super::shell::Shell;
 use crate::file::application::Probe;
 use crate::file::references::{SecretData, line_break_remark};
@@ -26,6 +27,8 @@ pub(super) struct Prober {
     shell: Shell,
     /// The client of an `http` or `tcp` probe. It is an error while a reference in the probe has no value.
     http: Mutex<Result<Option<Arc<HttpProbe>>, Failure>>,
+    /// Only an `http` probe ever has any.
+    pub kept: Arc<KeptConnections>,
     /// What may keep the probe from logging in, although its references are right.
     login_remark: Mutex<Option<String>>,
     turns: AtomicUsize,
@@ -47,6 +50,7 @@ impl Prober {
             router,
             shell,
             http,
+            kept: Arc::new(KeptConnections::new(probe.contains.clone())),
             login_remark: Mutex::default(),
             turns: AtomicUsize::new(0),
             has_passed: AtomicBool::new(false),
@@ -63,7 +67,7 @@ impl Prober {
         *http = match self.probe.request(&|reference| reference.resolve(secrets)) {
             Ok(Some(request)) => Ok(Some(Arc::new(match earlier {
                 Some(earlier) => earlier.with_request(request),
-                None => HttpProbe::new(request, self.router.clone()),
+                None => HttpProbe::new(request, self.router.clone(), self.kept.clone()),
             }))),
             Ok(None) => Ok(None),
             Err(why) => Err(Failure::user(why)),
@@ -79,9 +83,7 @@ impl Prober {
             }
             _ => self.with_login_remark(failure),
         })?;
-        if let Some(text) = self.probe.contains.as_ref().filter(|text| !output.contains(*text)) {
-            return Err(Failure::application(format!("the answer does not contain {text:?}")).with_output(output.as_bytes()));
-        }
+        check_contains(self.probe.contains.as_deref(), &output)?;
         self.has_passed.store(true, Relaxed);
         Ok(output)
     }

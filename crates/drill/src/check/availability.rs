@@ -13,7 +13,7 @@ use crate::history::host::{HostHistory, merged, overlap};
 use crate::history::record::Record;
 use crate::history::step::StepRecord;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::clock::{At, Gap, human};
+use ktcw_fault::model::clock::{At, Gap, human, micros};
 use ktcw_fault::model::time_bounds::DurationExpr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,9 @@ pub struct Availability {
     pub name: String,
     /// The longest time between two successes, shortened by the time in which our own connection was down.
     pub outage: Gap,
+    /// How much of `outage` an overloaded host can explain, in microseconds of cluster time. Only if that is a large part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_delay_us: Option<u64>,
     /// From the end of a fault until it kept working. `None`: it never did.
     pub(crate) recovery: Option<Gap>,
     /// Without a fault: in the control run, and before the first fault.
@@ -289,12 +292,19 @@ impl<'a> Series<'a> {
         stalls.any(|stall| (stall.from..stall.to).contains(&attempt.ended)) || self.excused_from(attempt.time()).is_some()
     }
 
+    /// The attempts and the requests that were lost on kept connections, in the order of time.
+    fn with_lost_requests(&self) -> Vec<&'a Attempt> {
+        let mut all: Vec<&Attempt> = self.attempts.iter().copied().chain(self.application.lost_by(self.index)).collect();
+        all.sort_by_key(|attempt| attempt.sent);
+        all
+    }
+
     /// Checks `max_failures` for one round. Every failure from the first step on counts, even a single hiccup, unless a correct
     /// program may fail at that time.
     fn failures(&self, max_failures: usize, round: Gap) -> Check {
         let period = Gap { from: self.judged_from().max(round.from), to: self.record.marks.measured().to.min(round.to) };
         let attempts: Vec<&Attempt> =
-            self.attempts.iter().copied().filter(|attempt| (period.from..round.to).contains(&attempt.ended)).collect();
+            self.with_lost_requests().into_iter().filter(|attempt| (period.from..round.to).contains(&attempt.ended)).collect();
         let failed: Vec<&Attempt> =
             attempts.iter().copied().filter(|attempt| !attempt.is_ok() && !self.may_fail(attempt)).collect();
 
@@ -322,13 +332,16 @@ impl<'a> Series<'a> {
         let recoveries = self.recoveries(observation.to).filter(|_| is_back).unwrap_or_default();
         let first_fault = self.record.first_fault();
         let recovered = recoveries.last().map_or(observation.to, |last| last.to).max(first_fault);
+        let outage = self.outage(observation);
+        let requests = self.with_lost_requests();
         Availability {
             name: self.limits.name.clone(),
-            outage: self.outage(observation),
+            outage,
+            host_delay_us: self.record.host.explained_part(outage).map(micros),
             recovery: recoveries.into_iter().max_by_key(|recovery| recovery.length()),
             usual: self.usual,
-            during: Tally::of(within(&self.attempts, Gap { from: first_fault, to: recovered })),
-            after: Tally::of(within(&self.attempts, Gap { from: recovered, to: observation.to })),
+            during: Tally::of(within(&requests, Gap { from: first_fault, to: recovered })),
+            after: Tally::of(within(&requests, Gap { from: recovered, to: observation.to })),
         }
     }
 }

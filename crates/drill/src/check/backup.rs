@@ -11,7 +11,7 @@ use crate::check::result::{Check, Question, Weight};
 use crate::file::backup::Backup;
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::{is_worse, recovered_at};
-use crate::history::backup::BackupHistory;
+use crate::history::backup::{BackupHistory, LossProof};
 use crate::history::failure::Blame;
 use crate::history::ops::Outcome;
 use crate::history::record::Record;
@@ -95,10 +95,11 @@ impl<'a> BackupRun<'a> {
         witnesses.map(|(value, _)| value).collect()
     }
 
-    /// How many of the witnesses were read after the loss, although no restore should have brought them back.
+    /// How many writes were read after the loss, although no restore should have brought them back. These are witnesses, or for a
+    /// continuous backup, any writes that were read before the restore.
     fn survivors(&self) -> usize {
         if self.backup.continuous {
-            return 0;
+            return self.history.loss_proof.as_ref().map_or(0, |proof| proof.survivors);
         }
         let in_final_reads = self.application.writes.reads.iter().flat_map(|read| read.replicas.values().flatten());
         let stored: BTreeSet<&u64> = in_final_reads.chain(&self.history.values_after_failure).collect();
@@ -116,7 +117,8 @@ impl<'a> BackupRun<'a> {
     /// Checks that the backup had something to save, and that only the restore can have brought it back.
     /// Returns `None` if the run ended before the loss.
     fn premise(&self) -> Option<Check> {
-        let spared = self.spared_pods(self.history.lost?);
+        let mut spared = self.spared_pods(self.history.lost?);
+        spared.extend(self.history.lost_again.into_iter().flat_map(|lost| self.spared_pods(lost)));
         let earlier = self.acknowledged().filter(|(_, add)| !self.application.writes.is_after_backup(add));
         let saved = earlier.filter(|(_, add)| add.sent < self.history.taken.from).count();
         let witnesses = self.witnesses().len();
@@ -129,6 +131,8 @@ impl<'a> BackupRun<'a> {
             question.unknown(format!("the loss has spared the claims of {}", examples(&spared)))
         } else if witnesses == 0 {
             question.unknown("no write was acknowledged between the backup and the loss, so nothing shows that the data was lost")
+        } else if let Some(doubt) = self.doubt_about_continuous_loss() {
+            question.unknown(doubt)
         } else if survivors > 0 {
             question.unknown(format!(
                 "the application still has {survivors} of the {} from after the end of the backup. Either its data has survived \
@@ -143,6 +147,26 @@ impl<'a> BackupRun<'a> {
         Some(check.weighing(Weight::Premise).blaming(Blame::User))
     }
 
+    /// Says why the reads before a continuous restore do not prove the loss. Returns `None` if they do, or if the witnesses must.
+    fn doubt_about_continuous_loss(&self) -> Option<String> {
+        if !self.backup.continuous {
+            return None;
+        }
+        match &self.history.loss_proof {
+            None => Some("nothing was read between the loss and the restore".to_owned()),
+            Some(LossProof { survivors: survivors @ 1.., .. }) => Some(format!(
+                "the application still had {} of this run before the restore. Either its data has survived outside the claims, or \
+                 it restores itself, which cannot be told from that",
+                counted(*survivors, "write")
+            )),
+            Some(LossProof { failure: Some(failure), .. }) => Some(format!(
+                "nothing shows that the data was lost, because the empty servers could not be read ({failure}). If they cannot \
+                 answer before the restore, restore only up to the end of the backup, and remove backup.continuous"
+            )),
+            Some(_) => None,
+        }
+    }
+
     /// Judges the command `restore`. Its failure is the application's, unless the host or our connection explains it.
     fn restore(&self) -> Check {
         let question = Question::new(CheckId::Restore, "restore of the backup");
@@ -155,9 +179,10 @@ impl<'a> BackupRun<'a> {
         question.fail(seen).unless_explained(excuse)
     }
 
-    /// The period from the loss until the last of the probes and clients works again. Returns `None` if one of them does not.
+    /// The period from the last loss until the last of the probes and clients works again. Returns `None` if one of them does not.
     fn rto(&self) -> Option<Gap> {
         let mut rto = self.history.without_data()?;
+        rto.from = self.history.lost_again.unwrap_or(rto.from);
         for series in 0..self.application.attempts.len() {
             rto.to = rto.to.max(self.works_again(series)?);
         }

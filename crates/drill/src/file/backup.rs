@@ -31,8 +31,8 @@ pub struct Backup {
     /// Whether the restore waits until the empty pods are ready. Turn it off if they become ready only through the restore.
     #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
     pub(crate) wait_for_pods: bool,
-    /// The restore also brings back writes from after the backup, as from an archive of logs. Otherwise such writes show that
-    /// the data has survived the loss, which makes the run INVALID.
+    /// The restore also brings back writes from after the backup, as from an archive of logs. The client must then find the
+    /// servers empty before the restore. Otherwise such writes show that the data has survived the loss, which makes the run INVALID.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) continuous: bool,
 }

@@ -21,7 +21,10 @@ use std::fmt;
 pub struct ApplicationHistory {
     /// The attempts of each probe of the drill, and then the writes of each client.
     pub(crate) attempts: Vec<Vec<Attempt>>,
-    /// The same series in the control run. Empty in the control run itself, and in a run that has needed none.
+    /// The requests that HTTP probes have lost on the connections that they keep open, beside their attempts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost_requests: Vec<LostRequest>,
+    /// The series of `attempts` in the control run. Empty in the control run itself, and in a run that has needed none.
     pub(crate) control: Vec<Tally>,
     /// Why the control run that followed this run has not passed. `None`: it has passed, or none has followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,6 +82,15 @@ pub struct ApplicationHistory {
     /// `None`: the run has taken no backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<BackupHistory>,
+}
+
+/// A request that has failed on a kept connection. It counts as a failure, but not for an outage or a recovery: its client opens a
+/// new connection, and the attempts show whether that works. A dead connection may also time out long after the recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LostRequest {
+    /// The position of its probe in the drill.
+    pub probe: usize,
+    pub attempt: Attempt,
 }
 
 /// A new value in a Secret. The history has neither the old value nor the new one.
@@ -142,6 +154,12 @@ impl ApplicationHistory {
         let all = self.all_attempts(series);
         let later = all[all.partition_point(|attempt| attempt.sent < period.from)..].iter();
         later.take_while(|attempt| attempt.sent < period.to).filter(|attempt| !self.is_spoiled(attempt)).collect()
+    }
+
+    /// The requests that one series has lost on kept connections, without those for which we are to blame.
+    pub(crate) fn lost_by(&self, series: usize) -> impl Iterator<Item = &Attempt> {
+        let of_series = self.lost_requests.iter().filter(move |lost| lost.probe == series);
+        of_series.map(|lost| &lost.attempt).filter(|attempt| !self.is_spoiled(attempt))
     }
 
     /// How often a series fails without a fault: in the control run, and in this run until `first_fault`.

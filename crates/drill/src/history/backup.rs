@@ -1,6 +1,7 @@
 //! What a run has seen of the user's backup and its restore.
 
 use crate::history::attempts::Attempt;
+use crate::history::failure::Failure;
 use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,12 @@ pub(crate) struct BackupHistory {
     pub taken: Gap,
     /// When the loss of the volumes began. `None`: the run has not got that far.
     pub lost: Option<At>,
+    /// What the client has read between the loss and the restore. Only with `backup.continuous`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_proof: Option<LossProof>,
+    /// When the volumes were lost again, to undo what those reads have created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_again: Option<At>,
     /// Set if the pods were not ready when the restore began, although the run had waited for them. It has the time of that wait.
     pub waited_in_vain: Option<Gap>,
     /// The command `restore`. `None`: it has not run, or could not be started.
@@ -20,9 +27,35 @@ pub(crate) struct BackupHistory {
     pub values_after_failure: Vec<u64>,
 }
 
+/// The reads that show whether the data is gone without a restore.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LossProof {
+    /// How many reads have succeeded.
+    pub reads: usize,
+    /// The most values of this run that one of them has found.
+    pub survivors: usize,
+    /// Why not all reads were done.
+    pub failure: Option<Failure>,
+}
+
+impl LossProof {
+    /// Whether the client has reached a server without the data, where it may have created its table.
+    pub(crate) fn has_touched_empty_server(&self) -> bool {
+        self.reads > 0 && self.survivors == 0
+    }
+}
+
 impl BackupHistory {
     pub(crate) fn new(taken: Gap) -> BackupHistory {
-        BackupHistory { taken, lost: None, waited_in_vain: None, restore: None, values_after_failure: Vec::new() }
+        BackupHistory {
+            taken,
+            lost: None,
+            loss_proof: None,
+            lost_again: None,
+            waited_in_vain: None,
+            restore: None,
+            values_after_failure: Vec::new(),
+        }
     }
 
     /// When the restore ended. Returns `None` unless it has succeeded.

@@ -5,6 +5,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The words after an outage that the host can explain.
+pub(crate) const ON_A_BUSY_HOST: &str = "on a busy host";
+/// A shorter delay is within what two runs differ by anyway.
+const NOTABLE_DELAY: Duration = Duration::from_secs(1);
+
 /// When the host was too busy to give a run its full speed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostHistory {
@@ -32,6 +37,12 @@ impl HostHistory {
     /// The part of `delay` that the application cannot have caused. Only this part can excuse an application that never recovers.
     pub(crate) fn foreign_delay(&self, period: Gap) -> Duration {
         self.sum(period, |overload| overload.waiting_percent.saturating_sub(overload.workers_percent))
+    }
+
+    /// How much of an outage other work on the host can explain. Returns `None` unless that is at least a quarter. The workers do not
+    /// count, because a boot keeps them busy on any host.
+    pub(crate) fn explained_part(&self, outage: Gap) -> Option<Duration> {
+        Some(self.foreign_delay(outage)).filter(|delay| *delay >= NOTABLE_DELAY.max(outage.length() / 4))
     }
 
     /// Adds up the stalls in `period`, and the given percentage of each overload in it.
@@ -84,5 +95,18 @@ mod tests {
         assert_eq!(host.foreign_delay(ms(100, 700)), Duration::from_millis(150 + 100 + 50));
         assert_eq!(host.delay(ms(250, 300)), Duration::ZERO);
         assert!(host.was_starved(ms(100, 700)) && !host.was_starved(ms(400, 1000)));
+    }
+
+    #[test]
+    fn only_a_large_and_foreign_overload_during_an_outage_explains_it() {
+        let seconds = |from: u64, to: u64| Gap { from: At(from * 1_000_000), to: At(to * 1_000_000) };
+        let explained = |outage, waiting_percent, workers_percent| {
+            let overload = vec![Overload { time: seconds(0, 100), waiting_percent, workers_percent }];
+            HostHistory { stalls: Vec::new(), overload }.explained_part(outage).map(|delay| delay.as_secs())
+        };
+        assert_eq!(explained(seconds(0, 112), 70, 10), Some(60));
+        assert_eq!(explained(seconds(0, 52), 60, 45), None, "the workers boot");
+        assert_eq!(explained(seconds(95, 147), 70, 10), None, "the overload is over");
+        assert_eq!(explained(seconds(0, 1), 70, 10), None, "a slow attempt");
     }
 }

@@ -49,7 +49,7 @@ def pod_of(kernel, connection):
     return socket.inet_ntoa(find(find(find(reply[HEADER_BYTES:], TUPLE_REPLY), TUPLE_IP), IP_V4_SRC))
 
 
-# Probes connect to the same Service, but only for a moment.
+# Probes connect to the same Service, mostly for a moment. A connection that one keeps can only add a pod, and leave the question open.
 earlier = open_connections()
 time.sleep(0.1)
 kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)

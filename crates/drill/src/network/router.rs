@@ -279,7 +279,7 @@ impl Router {
     }
 
     /// Returns a token that is cancelled when a connection to `to` that begins now must be closed.
-    pub(super) fn closing(&self, to: SocketAddr) -> CancellationToken {
+    pub(crate) fn closing(&self, to: SocketAddr) -> CancellationToken {
         if self.is_internal(to.ip()) && !self.is_name_server(to) { self.gateway.moved() } else { CancellationToken::new() }
     }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 /// Connections to this port get no answer.
 const SILENT_PORT: u16 = 9;
@@ -77,7 +77,7 @@ impl Names {
     }
 }
 
-type Server = Arc<dyn Fn(&str) -> String + Send + Sync>;
+type Server = Arc<dyn Fn(DuplexStream) + Send + Sync>;
 
 /// Nodes that only open tunnels.
 #[derive(Default)]
@@ -91,7 +91,20 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Answers one request on each connection to `IP:PORT`.
     pub(crate) fn serve(&self, address: &str, answer: impl Fn(&str) -> String + Send + Sync + 'static) {
-        lock(&self.servers).insert(address.to_owned(), Arc::new(answer));
+        let answer = Arc::new(answer);
+        self.accept(address, move |mut stream| {
+            let answer = answer.clone();
+            tokio::spawn(async move {
+                let mut request = Vec::with_capacity(4096);
+                stream.read_buf(&mut request).await?;
+                stream.write_all(answer(&String::from_utf8_lossy(&request)).as_bytes()).await
+            });
+        });
+    }
+
+    /// Gives each connection to `IP:PORT` to a function.
+    pub(crate) fn accept(&self, address: &str, server: impl Fn(DuplexStream) + Send + Sync + 'static) {
+        lock(&self.servers).insert(address.to_owned(), Arc::new(server));
     }
 }
 
@@ -102,13 +115,9 @@ impl Guest for Nodes {
         }
         let refused = GuestError::TunnelFailed { node: node.clone(), to: to.to_string(), reason: "refused".to_owned() };
         let is_open = !lock(&self.closed).contains(&(node.clone(), to));
-        let tunnel = lock(&self.servers).get(&to.to_string()).filter(|_| is_open).cloned().map(|answer| {
-            let (ours, mut theirs) = tokio::io::duplex(4096);
-            tokio::spawn(async move {
-                let mut request = Vec::with_capacity(4096);
-                theirs.read_buf(&mut request).await?;
-                theirs.write_all(answer(&String::from_utf8_lossy(&request)).as_bytes()).await
-            });
+        let tunnel = lock(&self.servers).get(&to.to_string()).filter(|_| is_open).cloned().map(|server| {
+            let (ours, theirs) = tokio::io::duplex(4096);
+            server(theirs);
             Tunnel::of(ours)
         });
         async { tunnel.ok_or(refused) }.boxed()

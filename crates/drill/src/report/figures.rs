@@ -1,11 +1,13 @@
 //! The figures of a report as rows of formatted values, which the text, the HTML page and the comparison share.
 
 use super::data::Report;
+use crate::check::availability::Availability;
 use crate::check::etcd::api_windows::ApiWindow;
 use crate::check::etcd::figures::Figures;
 use crate::check::id::CheckId;
 use crate::check::result::Check;
 use crate::history::etcd::Baseline;
+use crate::history::host::ON_A_BUSY_HOST;
 use crate::history::record::Record;
 use ktcw_fault::kube::ApiEndpoint;
 use ktcw_fault::model::clock::human;
@@ -71,6 +73,12 @@ pub(super) fn describe_baseline(baseline: &Baseline) -> String {
     format!("{acked} of {writes} writes succeeded, median {p50}, 99 % within {p99}; each client writes every {interval}")
 }
 
+/// The longest outage of a series, with a mark if the host can explain it.
+pub(super) fn outage(series: &Availability) -> String {
+    let length = human(series.outage.length());
+    if series.host_delay_us.is_some() { format!("{length} {ON_A_BUSY_HOST}") } else { length }
+}
+
 /// Returns a heading, and a row for each probe and for the client's writes. Without such rows, there is no heading either.
 pub(super) fn availability_rows(report: &Report) -> Vec<[String; 6]> {
     if report.judgement.availability.is_empty() {
@@ -81,7 +89,7 @@ pub(super) fn availability_rows(report: &Report) -> Vec<[String; 6]> {
     for series in &report.judgement.availability {
         let recovery = series.recovery.map_or(never.to_owned(), |took| human(took.length()));
         let [usual, during, after] = [series.usual, series.during, series.after].map(|tally| tally.to_string());
-        rows.push([series.name.clone(), human(series.outage.length()), recovery, usual, during, after]);
+        rows.push([series.name.clone(), outage(series), recovery, usual, during, after]);
     }
     rows
 }
@@ -92,7 +100,7 @@ pub(super) fn key_figures(report: &Report) -> Vec<KeyFigure> {
     if let Some(series) = report.judgement.longest_outage() {
         let limits = report.record.drill.series().into_iter().find(|limits| limits.name == series.name);
         let limit = limits.and_then(|limits| limits.max_gap).map_or(NO_VALUE.to_owned(), |bound| format!("≤ {bound}"));
-        rows.push(KeyFigure::new("longest outage", human(series.outage.length()), limit));
+        rows.push(KeyFigure::new("longest outage", outage(series), limit));
     }
     if let (Some(findings), Some(application)) = (&report.judgement.data, &report.record.application) {
         let name = if findings.intermittent.is_empty() { "the client's lost writes" } else { "writes missing from reads" };

@@ -83,8 +83,10 @@ fn step_row(step: &StepRecord) -> Option<Row> {
 /// Returns the rows for the probes and clients, for lost writes and stale reads, and for pods, logs and events.
 fn application_rows(Report { record, judgement, .. }: &Report, application: &ApplicationHistory) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (limits, attempts) in record.drill.series().iter().zip(&application.attempts) {
+    for (index, (limits, attempts)) in record.drill.series().iter().zip(&application.attempts).enumerate() {
         rows.push(row(&limits.name, attempt_bars(attempts)));
+        let lost: Vec<Bar> = application.lost_by(index).flat_map(|lost| attempt_bars(std::slice::from_ref(lost))).collect();
+        rows.extend((!lost.is_empty()).then(|| row("its kept connections", lost)));
     }
     if let Some(findings) = &judgement.data {
         let lost = findings.missing().filter_map(|value| application.writes.add_of(value));

@@ -2,6 +2,7 @@
 
 use super::data::Report;
 use crate::check::coverage::Coverage;
+use crate::check::excuse::OVERLOADED;
 use crate::check::id::CheckId;
 use crate::check::incidents::{has_lost_a_whole_pause, may_reach_further};
 use crate::history::pods::evictions;
@@ -14,9 +15,10 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::human;
 use ktcw_fault::model::disk::DataDisk;
 use ktcw_model::event::Verdict;
-use ktcw_model::plural::examples;
+use ktcw_model::plural::{counted, examples};
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The circumstances of a run that affect what its result means, one sentence each. Rounds do not repeat them.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
@@ -33,6 +35,8 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         administrator_note(report),
     ];
     let mut notes: Vec<String> = of_run.into_iter().flatten().collect();
+    notes.extend(busy_host_notes(report));
+    notes.extend(lost_request_notes(record));
     notes.extend(backup_notes(record));
     notes.extend(accepted_loss_notes(report));
     for step in &record.steps {
@@ -47,6 +51,28 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
     let mut seen = BTreeSet::new();
     notes.retain(|note| seen.insert(note.clone()));
     notes
+}
+
+/// Says how much of each outage the host can explain.
+fn busy_host_notes(Report { judgement, .. }: &Report) -> Vec<String> {
+    let of_series = judgement.availability.iter().map(|series| (format!("outage of {}", series.name), series.host_delay_us));
+    let of_etcd = judgement.etcd.iter().map(|etcd| ("write gap".to_owned(), etcd.figures.host_delay_us));
+    let notes = of_series.chain(of_etcd).filter_map(|(what, delay_us)| {
+        let delay = human(Duration::from_micros(delay_us?));
+        Some(format!("{OVERLOADED}, which explains up to {delay} of the longest {what}"))
+    });
+    notes.collect()
+}
+
+/// Counts the requests that each probe has lost on kept connections, because its outage does not show them.
+fn lost_request_notes(record: &Record) -> Vec<String> {
+    let Some(application) = &record.application else { return Vec::new() };
+    let notes = record.drill.series().into_iter().enumerate().filter_map(|(index, limits)| {
+        let first = application.lost_by(index).min_by_key(|lost| lost.sent)?;
+        let lost = counted(application.lost_by(index).count(), "request");
+        Some(format!("{} has lost {lost}, first at {:.1} s {}", limits.name, first.sent.seconds(), first.failure.as_ref()?))
+    });
+    notes.collect()
 }
 
 /// Wrong data is a FAIL even if the control run has not passed. But the fault may then not be its cause.
@@ -238,11 +264,13 @@ fn backup_notes(record: &Record) -> Vec<String> {
             "the client paused from the loss until the end of the restore; its time to recover counts from there".to_owned(),
         );
     }
-    if backup.continuous {
+    if history.lost_again.is_some() {
         notes.push(
-            "with backup.continuous, the drill cannot tell restored data from data that has survived outside the claims"
+            "the volumes were lost twice, because the reads that prove the first loss may create tables; the RTO counts from the second"
                 .to_owned(),
         );
+    } else if backup.continuous && history.restored().is_some() && history.loss_proof.is_none() {
+        notes.push("this run cannot tell restored data from data that has survived outside the claims".to_owned());
     }
     if let Some(wait) = history.waited_in_vain {
         notes.push(format!(

@@ -3,6 +3,7 @@
 use crate::check::coverage::Coverage;
 use crate::check::etcd::figures::Figures;
 use crate::check::etcd::gaps::percentile;
+use crate::check::excuse::OVERLOADED;
 use crate::check::recovery_point::Loss;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement};
@@ -48,6 +49,9 @@ pub enum RunSummary {
         /// The longest outage of a probe or of the client, in microseconds of cluster time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outage_us: Option<u64>,
+        /// How much of that outage an overloaded host can explain, in microseconds of cluster time. Only if that is a large part.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        host_delay_us: Option<u64>,
         /// The client's writes that are missing. Only if there are any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         loss: Option<Box<Loss>>,
@@ -80,6 +84,7 @@ impl RunSummary {
             result: judgement.result,
             reasons: judgement.reasons.clone(),
             outage_us: judgement.longest_outage().map(|series| micros(series.outage.length())),
+            host_delay_us: judgement.longest_outage().and_then(|series| series.host_delay_us),
             loss: judgement.loss.map(Box::new),
             coverage: judgement.coverage.clone(),
             figures: judgement.etcd.as_ref().map(|etcd| Box::new(etcd.figures.clone())),
@@ -135,6 +140,9 @@ pub struct Series {
     pub(crate) passed: usize,
     pub(crate) failed: usize,
     pub(crate) invalid: usize,
+    /// The valid runs whose longest outage or write gap an overloaded host can explain. Only if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) on_a_busy_host: Option<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outage: Option<Spread>,
     pub(crate) write_gap: Option<Spread>,
@@ -147,15 +155,18 @@ impl Series {
     pub fn of(name: &str, runs: &[RunSummary]) -> Series {
         let mut results = Vec::new();
         let mut outages_us = Vec::new();
+        let mut on_a_busy_host = 0;
         let mut all_figures: Vec<&Figures> = Vec::new();
         for run in runs {
-            if let RunSummary::Judged { drill, result, outage_us, figures, .. } = run
+            if let RunSummary::Judged { drill, result, outage_us, host_delay_us, figures, .. } = run
                 && drill == name
             {
                 results.push(*result);
                 if *result != DrillOutcome::Invalid {
                     outages_us.extend(*outage_us);
                     all_figures.extend(figures.as_deref());
+                    let delay_of_etcd = figures.as_ref().and_then(|figures| figures.host_delay_us);
+                    on_a_busy_host += usize::from(host_delay_us.or(delay_of_etcd).is_some());
                 }
             }
         }
@@ -165,6 +176,7 @@ impl Series {
             passed: count(DrillOutcome::Pass),
             failed: count(DrillOutcome::Fail),
             invalid: count(DrillOutcome::Invalid),
+            on_a_busy_host: (on_a_busy_host > 0).then_some(on_a_busy_host),
             outage: Spread::of_micros(outages_us),
             write_gap: Spread::of(all_figures.iter().map(|figures| figures.longest_write_gap.length()).collect()),
             new_leader: Spread::of_micros(all_figures.iter().filter_map(|figures| figures.time_to_new_leader_us)),
@@ -188,6 +200,9 @@ impl fmt::Display for Series {
             // Runs in which it never happened have no value. Say so, because they would be the worst ones.
             let coverage = if spread.runs < valid { format!(" ({} of {valid} runs)", spread.runs) } else { String::new() };
             writeln!(f, "  {name:24} {spread}{coverage}")?;
+        }
+        if let Some(busy) = self.on_a_busy_host {
+            writeln!(f, "  in {busy} of {valid} runs, {OVERLOADED}, which can explain these times")?;
         }
         Ok(())
     }
@@ -224,6 +239,7 @@ mod tests {
             passed: 2,
             failed: 1,
             invalid: 4,
+            on_a_busy_host: None,
             write_gap: spread([1200, 1300, 9000]),
             new_leader: spread((0..new_leaders).map(|_| 1000)),
             full_membership: None,

@@ -3,7 +3,7 @@
 use super::causes;
 use super::data::Report;
 use super::figures::{
-    ApiRow, KeyFigure, api_rows, availability_rows, describe_baseline, latency, table_figures, targets, upgrade_tables,
+    ApiRow, KeyFigure, api_rows, availability_rows, describe_baseline, latency, outage, table_figures, targets, upgrade_tables,
 };
 use super::notes::notes;
 use super::table_layout::table;
@@ -249,7 +249,7 @@ pub fn headline(report: &Report) -> String {
                 judgement.backup.as_ref().and_then(|backup| backup.later_writes_missing).filter(|count| *count > 0);
             let restore = later_writes.map(|count| format!(" without {} from after the backup", counted(count, "write")));
             let restore = restore.unwrap_or_default();
-            format!("PASS{loss}{restore}{caveat} · longest outage: {} ({})", human(series.outage.length()), series.name)
+            format!("PASS{loss}{restore}{caveat} · longest outage: {} ({})", outage(series), series.name)
         }
         (result, _) => result.as_str().to_owned(),
     }

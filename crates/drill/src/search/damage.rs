@@ -1,6 +1,7 @@
 //! What a run has cost the application: how long it was down, and what it has lost.
 
 use crate::check::id::CheckId;
+use crate::history::host::ON_A_BUSY_HOST;
 use crate::history::record::Record;
 use crate::history::writes::{Findings, Writes};
 use crate::report::Report;
@@ -29,6 +30,9 @@ pub struct Outage {
     pub is_unfinished: bool,
     /// In microseconds of cluster time.
     pub length_us: u64,
+    /// How much of it an overloaded host can explain, in microseconds of cluster time. Only if that is a large part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_delay_us: Option<u64>,
 }
 
 /// What the final reads have shown. The worse of two is the greater.
@@ -59,9 +63,11 @@ impl Damage {
     /// Returns `None` for an invalid run, whose figures say nothing about the application.
     pub(super) fn of(report: &Report) -> Option<Damage> {
         let series = &report.judgement.availability;
-        let outages = series
-            .iter()
-            .map(|series| Outage { is_unfinished: series.recovery.is_none(), length_us: micros(series.outage.length()) });
+        let outages = series.iter().map(|series| Outage {
+            is_unfinished: series.recovery.is_none(),
+            length_us: micros(series.outage.length()),
+            host_delay_us: series.host_delay_us,
+        });
         (report.judgement.result != DrillOutcome::Invalid).then(|| Damage { outage: outages.max(), lost: LostWrites::of(report) })
     }
 
@@ -95,15 +101,16 @@ fn has_lost_everything(record: &Record, writes: &Writes, findings: &Findings) ->
 }
 
 /// Rounds to two or three digits, because two runs differ by more than that.
-fn rounded(microseconds: u64) -> String {
+pub(crate) fn rounded(microseconds: u64) -> String {
     let seconds = Duration::from_micros(microseconds).as_secs_f64();
     if seconds < 9.95 { format!("{seconds:.1} s") } else { format!("{seconds:.0} s") }
 }
 
-/// Prints `18 s`, or `over 75 s` if it has not ended.
+/// Prints `18 s`, `over 75 s` if it has not ended, or `112 s on a busy host`.
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.is_unfinished { "over " } else { "" }, rounded(self.length_us))
+        write!(f, "{}{}", if self.is_unfinished { "over " } else { "" }, rounded(self.length_us))?;
+        self.host_delay_us.map_or(Ok(()), |_| write!(f, " {ON_A_BUSY_HOST}"))
     }
 }
 

@@ -22,6 +22,7 @@ const FILE: &str = "name = 'db'\nload.interval_ms = 100\nrecovery.pods = '40 s'
 backup.take = 'take --password=sesame'\nbackup.restore = 'restore --password=sesame'";
 const CLIENT: &str = "client.command = 'client'\nclient.recover = '10 s'\nclient.settle = '4 s'";
 const TCP_PROBE: &str = "probe = [{ tcp = 'db:5432', recover = '10 s' }]";
+const CONTINUOUS: &str = "backup.continuous = true";
 
 fn drill(keys: &str) -> Drill {
     parse(&format!("{FILE}\n{CLIENT}\n{keys}")).expect("a valid drill")
@@ -122,9 +123,45 @@ async fn data_that_survives_the_loss_makes_the_run_invalid_whatever_the_restore_
 #[tokio::test(start_paused = true)]
 async fn only_a_continuous_backup_may_bring_back_later_writes() {
     expect(&[RestoreReplaysAnArchive], "", Invalid, &["backup"]).await;
-    let report = passes(&[RestoreReplaysAnArchive], "backup.continuous = true").await;
+    let report = passes(&[RestoreReplaysAnArchive], CONTINUOUS).await;
     assert_eq!(figures(&report).later_writes_missing, Some(0));
-    assert!(text(&report).contains("cannot tell restored data"));
+    assert!(text(&report).contains("the volumes were lost twice"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_continuous_backup_does_not_pass_if_the_data_has_survived_the_loss() {
+    for survival in [KeepsDataElsewhere, IsRefilledByAReplica] {
+        for keys in [CONTINUOUS, "backup.continuous = true\nbackup.wait_for_pods = false"] {
+            let report = expect(&[survival, RestoreDoesNothing], keys, Invalid, &["backup"]).await;
+            assert!(report.judgement.reasons[0].contains("survived outside the claims"), "{}", text(&report));
+        }
+        expect(&[survival, RestoreReplaysAnArchive, RestoreAppends], CONTINUOUS, Invalid, &["backup"]).await;
+        expect(&[survival, RestoreReplaysAnArchive], CONTINUOUS, Invalid, &["backup"]).await;
+    }
+    expect(&[RestoreDoesNothing], CONTINUOUS, Fail, &["lost"]).await;
+    expect(&[RestoreFails], CONTINUOUS, Fail, &["restore"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn values_that_an_empty_server_loads_by_itself_have_not_survived() {
+    passes(&[LoadsSeedValues, RestoreReplaysAnArchive], CONTINUOUS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_continuous_backup_does_not_pass_if_the_empty_server_cannot_be_read_but_is_restored() {
+    let database = Database::new(&[NeedsRestoreToStart, RestoreReplaysAnArchive]);
+    let report = run_on(&database, &drill(CONTINUOUS), &options_for(&database)).await;
+    assert_eq!((report.judgement.result, report.judgement.deciding_ids()), (Invalid, vec!["backup"]), "{}", full_text(&report));
+    assert!(report.judgement.reasons[0].contains("remove backup.continuous") && lost(&report).is_empty());
+    assert_eq!(database.losses(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_proof_of_the_loss_counts_for_no_limit() {
+    let limits = "backup.rto = '30 s'\nrecovery.max_restarts = 0\nclient.max_gap = '2 s'\nclient.max_failures = 0
+        probe = [{ tcp = 'db:5432', max_gap = '2 s', max_failures = 0, recover = '10 s' }]";
+    passes(&[RestoreReplaysAnArchive], &format!("{CONTINUOUS}\n{limits}")).await;
+    expect(&[RestoreReplaysAnArchive], &format!("{CONTINUOUS}\nbackup.rto = '24 s'"), Fail, &["rto"]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,11 @@
 //! Failures that no probe shows: of rollouts, operators and single replicas, and steps that the application makes impossible.
 
 use super::world::Trait::*;
-use super::{ANY, CLIENT, COMMAND, DELETE, KILL, PARTITION, PAUSE, RESTARTS, SERVICE, Scenario, assert_right_verdicts, simulate};
-use crate::report::{html, text};
+use super::{
+    ANY, CLIENT, COMMAND, DELETE, KILL, PARTITION, PAUSE, POWER, REPLICA, RESTARTS, SERVICE, Scenario, assert_right_verdicts,
+    simulate,
+};
+use crate::report::{RunSummary, Series, compare, headline, html, text};
 use crate::search::draw::Schedule;
 use crate::search::result::RunResult;
 use crate::search::summary::Summary;
@@ -22,6 +25,9 @@ const ONE_WAY: &str = "fault = { type = 'partition', from = 'peers', direction =
 const NO_RESTARTS: &str = "hold = '2 s'\nrecovery.max_restarts = 0\nprobe = [{ http = 'http://db/' }]";
 const MAY_LEAVE: &str = "hold = '2 s'\nclient = { command = 'client', may_leave = ['db-1'] }";
 const ROLLOUT: &str = "probe = [{ http = 'http://db/', max_failures = 0 }]\nthen = [{ at = '0 s', command = 'roll' }]";
+/// The timeout ends after the observation.
+const ROLLOUT_WITH_LONG_TIMEOUT: &str =
+    "probe = [{ http = 'http://db/', max_failures = 0, timeout = '60 s' }]\nthen = [{ at = '0 s', command = 'roll' }]";
 const ROLLOUT_WITH_WRITES: &str = "client = { command = 'client', max_failures = 0 }\nthen = [{ at = '0 s', command = 'roll' }]";
 const PATIENT_ROLLOUT: &str =
     "probe = [{ http = 'http://db/', max_failures = 1 }]\nthen = [{ at = '0 s', command = 'roll', timeout = '3m30s' }]";
@@ -90,6 +96,10 @@ pub(super) const STEPS: &[Scenario] = &[
     Scenario(&[], NO_FAULT, ROLLOUT, Pass, ""),
     Scenario(&[], NO_FAULT, ROLLOUT_WITH_WRITES, Pass, ""),
     Scenario(&[DropsARequest], NO_FAULT, ROLLOUT, Fail, "failed attempts of http://db/: 1 of"),
+    Scenario(&[DropsAKeptRequest], NO_FAULT, ROLLOUT, Fail, "on a kept connection: connection closed"),
+    Scenario(&[DropsAKeptRequest], NO_FAULT, PATIENT_ROLLOUT, Pass, ""),
+    Scenario(&[KeptConnectionHangs], NO_FAULT, ROLLOUT_WITH_LONG_TIMEOUT, Fail, "on a kept connection: no answer"),
+    Scenario(&[], NO_FAULT, ROLLOUT_WITH_LONG_TIMEOUT, Pass, ""),
     Scenario(&[DropsARequest], NO_FAULT, ROLLOUT_WITH_WRITES, Fail, "failed attempts of the client's writes"),
     Scenario(&[DropsARequest, TimesOut, HostIsStarved], NO_FAULT, ROLLOUT, Invalid, "the host was overloaded"),
     Scenario(&[InterimPodDropsARequest], NO_FAULT, ROLLOUT, Fail, "failed attempts of http://db/: 1 of"),
@@ -124,5 +134,43 @@ fn a_restart_that_no_fault_caused_is_listed_even_in_a_run_that_passes() {
     let summary = Summary::of(&search, &report.record.drill, Path::new(""));
     for output in [text(&report), html(&report).expect("a page"), summary.text(""), summary.html().expect("a page")] {
         assert!(output.contains("db-0 exited with code 2") && output.contains("panic: the peer is gone"), "{output}");
+    }
+}
+
+#[test]
+fn a_dead_kept_connection_is_reported_but_changes_neither_the_outage_nor_the_recovery() {
+    const STRICT: &str = "hold = '2 s'\nprobe = [{ http = 'http://db/', timeout = '20 s', max_gap = '1 s', recover = '1 s' }]";
+    for seed in 0..2 {
+        let [twin, report] = [&[][..], &[KeptConnectionHangs]]
+            .map(|traits| simulate(&Scenario(traits, &[POWER, PARTITION], STRICT, Pass, ""), seed));
+        assert_eq!((twin.judgement.result, report.judgement.result), (Pass, Pass), "{}", text(&report));
+        let [of_twin, figures] = [&twin, &report].map(|report| &report.judgement.availability[0]);
+        assert_eq!((figures.outage, figures.recovery), (of_twin.outage, of_twin.recovery));
+        assert_eq!(figures.during.failures, of_twin.during.failures + 1);
+        assert!(text(&report).contains("http://db/ has lost 1 request") && !text(&twin).contains("kept connection"));
+        assert!(html(&report).expect("a page").contains("its kept connections"));
+    }
+}
+
+#[test]
+fn every_form_of_a_report_marks_an_outage_that_the_host_can_explain() {
+    for (traits, is_marked) in [(&[HostIsStarved][..], true), (&[], false), (&[WorkersAreBusy], false)] {
+        let report = simulate(&Scenario(traits, &[POWER], REPLICA, Pass, ""), 0);
+        assert_eq!(report.judgement.result, Pass, "{}", text(&report));
+        let runs = [RunSummary::of(&report.record, &report.judgement, None)];
+        let series = Series::of("db", &runs);
+        let outage = RunResult::of(&report).damage.and_then(|damage| damage.outage).expect("an outage");
+        for (form, mark) in [
+            (headline(&report), "on a busy host"),
+            (text(&report), "which explains up to"),
+            (html(&report).expect("a page"), "on a busy host"),
+            (compare(&report, &report), "on a busy host"),
+            (report.to_json().expect("JSON"), "host_delay_us"),
+            (serde_json::json!(runs).to_string(), "host_delay_us"),
+            (series.to_string(), "in 1 of 1 runs, the host was overloaded"),
+            (outage.to_string(), "on a busy host"),
+        ] {
+            assert_eq!(form.contains(mark), is_marked, "{traits:?}: {form}");
+        }
     }
 }

@@ -133,6 +133,10 @@ pub(crate) enum Trait {
     PeerCrashes,
     /// One request fails during the user's command.
     DropsARequest,
+    /// A second after the first step, the probe's kept connection closes in the middle of a request.
+    DropsAKeptRequest,
+    /// From the first step on, the probe's kept connection is dead, and its request times out.
+    KeptConnectionHangs,
     /// The user's command takes three minutes.
     CommandIsSlow,
     /// The shell does not find the program of the user's command.

@@ -10,7 +10,7 @@ use crate::history::failure::Failure;
 use crate::history::log::LogLine;
 use crate::history::pods::{Exit, Frame, PodState};
 use crate::workload::host::Contention;
-use crate::workload::world::{Application, ClientPipes};
+use crate::workload::world::{Application, ClientPipes, OnLostRequest};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::Act;
@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 const NEVER: At = At::NEVER;
 
@@ -510,6 +511,29 @@ impl Application for World {
         sleep(took)
             .map(move |()| problem.map_or(Ok(()), |problem| Err(Failure::application(problem).with_output(output))))
             .boxed()
+    }
+    fn keep_connections<'a>(
+        &'a self,
+        _probe: &'a Probe,
+        timeout: Duration,
+        stop: &'a CancellationToken,
+        on_lost: OnLostRequest<'a>,
+    ) -> BoxFuture<'a, ()> {
+        async move {
+            let (took, why) = match () {
+                () if self.has(Trait::DropsAKeptRequest) => (Duration::from_secs(1), "on a kept connection: connection closed"),
+                () if self.has(Trait::KeptConnectionHangs) => (timeout, "on a kept connection: no answer"),
+                () => return,
+            };
+            while self.state().first_fault == NEVER {
+                if stop.run_until_cancelled(sleep(Duration::from_millis(100))).await.is_none() {
+                    return;
+                }
+            }
+            sleep(took).await;
+            on_lost(took, Failure::application(why));
+        }
+        .boxed()
     }
     fn start_client(&self, command: &str, _: u8) -> Result<ClientPipes, Failure> {
         let (ours, its) = tokio::io::duplex(1 << 16);

@@ -4,13 +4,16 @@
 use super::score::Score;
 use super::summary::summary;
 use super::{Entry, WRITE_POD};
+use crate::check::excuse::OVERLOADED;
 use crate::check::restarts;
 use crate::report::ReportError;
 use crate::report::table_layout::table;
+use crate::search::damage::rounded;
 use crate::search::result::{RunResult, limits};
 use crate::search::summary::failure_file;
 use crate::verdict::DrillOutcome;
 use askama::Template;
+use ktcw_model::plural::counted;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -91,10 +94,20 @@ impl Column {
         Some(Column {
             drill: wanted.first()?.drill.name.clone(),
             summary: summary(wanted, left_out, *failed_control),
-            limits: limits(runs.into_iter()),
+            limits: limits(runs.into_iter()).into_iter().chain(busy_host(wanted)).collect(),
             not_applicable: faults_by_reason.iter().map(|(why, faults)| format!("{}: {why}", faults.join(", "))).collect(),
         })
     }
+}
+
+/// Explains the mark on outages that the host can explain. Returns `None` if no row has it.
+fn busy_host(entries: &[Entry]) -> Option<String> {
+    let delays_us: Vec<u64> = entries.iter().filter_map(|entry| Score::of(*entry)?.damage?.outage?.host_delay_us).collect();
+    let longest = rounded(*delays_us.iter().max()?);
+    let rows = counted(delays_us.len(), "row");
+    Some(format!(
+        "{OVERLOADED} in {rows}, which explains up to {longest} of an outage; on an idle host, it may be that much shorter"
+    ))
 }
 
 impl Row {

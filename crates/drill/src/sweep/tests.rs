@@ -67,7 +67,7 @@ fn column<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> DrillC
 }
 
 fn run_with(result: DrillOutcome, outage_s: u64, lost: LostWrites) -> RunResult {
-    let outage = Some(Outage { is_unfinished: false, length_us: outage_s * 1_000_000 });
+    let outage = Some(Outage { is_unfinished: false, length_us: outage_s * 1_000_000, host_delay_us: None });
     let reasons = Vec::from_iter((result == Fail).then(|| "it printed <b>|x".to_owned()));
     RunResult { run: format!("run-{outage_s}"), reasons, damage: Some(Damage { outage, lost }), ..run(result) }
 }
@@ -182,6 +182,25 @@ fn a_scorecard_compares_two_drills_with_the_failures_first() {
     insta::assert_snapshot!(format!("{}\n{}", scorecard.text(" -c lab"), scorecard.markdown()));
     let page = scorecard.html().expect("a page");
     assert!(page.contains(r#"<a href="runs/run-18.html">FAIL</a>"#) && page.contains("all 624 writes") && !page.contains("<b>"));
+}
+
+#[test]
+fn every_form_of_a_scorecard_marks_an_outage_that_the_host_can_explain() {
+    let drill = with_client("db");
+    let cells = cells(&drill, &replicas(), &cluster(), Some("db-1"));
+    for host_delay_us in [Some(60_000_000), None] {
+        let outage = Some(Outage { is_unfinished: false, length_us: 112_000_000, host_delay_us });
+        let result = RunResult { damage: Some(Damage { outage, lost: LostWrites::Nothing }), ..run(Pass) };
+        let mut search = Search::new(Vec::new(), 0, Shard::ALL);
+        search.record(next(&entries(&drill, &cells, &search), 1).expect("a cell").next_schedule(), result).expect("valid");
+        let scorecard = Scorecard::of(&[column(&drill, &cells, &search)], Path::new("sweep"));
+        for form in [scorecard.text(""), scorecard.markdown(), scorecard.html().expect("a page")] {
+            let marks = (form.matches("112 s on a busy host").count(), form.contains("explains up to 60 s"));
+            assert_eq!(marks, if host_delay_us.is_some() { (2, true) } else { (0, false) }, "{form}");
+        }
+        let score = entries(&drill, &cells, &search).into_iter().find_map(Score::of);
+        assert_eq!(json!(score)["damage"]["outage"]["host_delay_us"], json!(host_delay_us));
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::client;
 use super::client::signals::Signals;
 use super::context::{LoadContext, Show};
 use crate::file::drill::Drill;
-use crate::history::application::{ApplicationHistory, Note, SecretChange};
+use crate::history::application::{ApplicationHistory, LostRequest, Note, SecretChange};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::{Exit, Frame, NewExit, PodHistory, new_exits};
@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 /// The pause between two attempts of a probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
@@ -39,7 +40,8 @@ pub(crate) struct ApplicationLoad {
     context: Arc<LoadContext>,
     signals: Signals,
     observers: JoinSet<()>,
-    client: JoinSet<()>,
+    /// The client and the kept connections. They end by themselves after the signal `stop`.
+    users: JoinSet<()>,
 }
 
 impl ApplicationLoad {
@@ -67,9 +69,12 @@ impl ApplicationLoad {
         observers.spawn(context.clone().follow_secrets());
         observers.spawn(context.clone().keep_connected());
         let signals = Signals::default();
-        let mut client = JoinSet::new();
-        client.spawn(client::run(context.clone(), signals.clone()));
-        ApplicationLoad { context, signals, observers, client }
+        let mut users = JoinSet::new();
+        users.spawn(client::run(context.clone(), signals.clone()));
+        for index in 0..drill.probes.len() {
+            users.spawn(context.clone().keep_connections(index, signals.stop.clone()));
+        }
+        ApplicationLoad { context, signals, observers, users }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
@@ -110,6 +115,12 @@ impl ApplicationLoad {
         self.history().writes.failure.clone().map_or(Ok(()), |failure| Err(failure.during("the client")))
     }
 
+    /// Lets a paused client look for data that has survived the loss, and waits until it is idle again. Each read has a timeout.
+    pub(crate) async fn prove_loss(&self) {
+        self.signals.prove_loss.cancel();
+        self.signals.has_read.cancelled().await;
+    }
+
     /// Lets a paused client go on with new processes. Without this call, it does no final reads.
     pub(crate) fn resume_client(&self) {
         self.signals.resume.cancel();
@@ -119,7 +130,7 @@ impl ApplicationLoad {
     pub(crate) async fn conclude(&mut self) {
         self.reload_secrets().await;
         self.signals.stop.cancel();
-        self.client.join_next().await;
+        while self.users.join_next().await.is_some() {}
         self.history().contacts = self.context.application.client_contacts();
         self.context.run_final_check().await;
         // The checker reports what is missing.
@@ -186,6 +197,17 @@ impl LoadContext {
             let is_frequent = probe.address().is_some() || (observation.is_some() && probe.command.is_some());
             sleep(if is_frequent { PROBE_PAUSE } else { PROCESS_PAUSE }).await;
         }
+    }
+
+    /// Records the requests that one probe loses on the connections that it keeps open.
+    async fn keep_connections(self: Arc<Self>, index: usize, stop: CancellationToken) {
+        let probe = &self.drill.probes[index];
+        let on_lost = |took, failure| {
+            let ended = self.clock.now();
+            let attempt = Attempt { sent: ended.minus(took), ended, failure: Some(failure) };
+            self.history().lost_requests.push(LostRequest { probe: index, attempt });
+        };
+        self.application.keep_connections(probe, probe.timeout.of(&self.timing), &stop, &on_lost).await;
     }
 
     /// Asks the API for the pods, and adds them to the history if they have changed.

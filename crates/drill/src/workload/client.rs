@@ -70,6 +70,7 @@ enum Ending {
 /// Runs all copies of the client. Notes in the history that they have finished, or why they could not.
 pub(super) async fn run(context: Arc<LoadContext>, signals: Signals) {
     let _idle_at_the_end = signals.is_idle.clone().drop_guard();
+    let _no_reads_after_the_end = signals.has_read.clone().drop_guard();
     let Some(client) = &context.drill.client else { return };
     let copy_count = client.count + u8::from(client.reads.is_some());
     let started: Result<Vec<_>, _> = (0..copy_count).map(|number| Conversation::start(&context, client, number)).collect();
@@ -102,7 +103,16 @@ async fn converse(copies: &mut [Conversation<'_>], signals: &Signals) -> Result<
         // A driver may reconnect in the background and create its tables or queues again, so no process stays.
         copies.iter_mut().for_each(|copy| copy.process = None);
         signals.is_idle.cancel();
-        signals.stop.run_until_cancelled(signals.resume.cancelled()).await;
+        let end_of_pause = || signals.stop.run_until_cancelled(signals.resume.cancelled());
+        tokio::select! {
+            biased;
+            _ = end_of_pause() => {}
+            () = signals.prove_loss.cancelled() => {
+                copies[0].prove_loss().await;
+                signals.has_read.cancel();
+                end_of_pause().await;
+            }
+        }
         if !signals.resume.is_cancelled() {
             copies[0].read_after_failed_restore().await;
             return Ok(Ending::InPause);

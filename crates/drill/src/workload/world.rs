@@ -21,6 +21,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+/// Is told how long a request has taken that has just failed, and why.
+pub type OnLostRequest<'a> = &'a (dyn Fn(Duration, Failure) + Sync);
 
 /// The pipes of a running client. Dropping `process` ends it.
 pub struct ClientPipes {
@@ -34,6 +38,17 @@ pub struct ClientPipes {
 pub trait Application: Send + Sync {
     /// Makes one attempt of a probe.
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
+    /// Repeats the request of an HTTP probe on connections that stay open, beside its attempts. After `stop`, it waits for the open
+    /// requests.
+    fn keep_connections<'a>(
+        &'a self,
+        _probe: &'a Probe,
+        _timeout: Duration,
+        _stop: &'a CancellationToken,
+        _on_lost: OnLostRequest<'a>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
     /// Starts one copy of the user's client. `number` counts the copies from 0.
     ///
     /// # Errors

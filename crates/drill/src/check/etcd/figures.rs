@@ -19,6 +19,9 @@ use std::time::Duration;
 pub struct Figures {
     /// The longest time in which no client got a write acknowledged, from the fault to the end of the load.
     pub longest_write_gap: Gap,
+    /// How much of that gap an overloaded host can explain, in microseconds of cluster time. Only if that is a large part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host_delay_us: Option<u64>,
     /// Longest gap of the client that switches members when one fails.
     pub client_gap: Gap,
     /// Number of gaps longer than five times the 99th percentile of write latency before the fault.
@@ -64,8 +67,10 @@ impl Figures {
         let mut latencies_after: Vec<Duration> = after_recovery.map(|op| op.latency()).collect();
         let leader = new_leader(&record.samples, old_leader(record), fault.from);
         let gaps = long_gaps(record);
+        let longest_write_gap = longest_gap(&acks, fault.from, end);
         Figures {
-            longest_write_gap: longest_gap(&acks, fault.from, end),
+            longest_write_gap,
+            host_delay_us: record.host.explained_part(longest_write_gap).map(micros),
             client_gap: longest_gap(&client_acks, fault.from, end),
             gaps: gaps.len(),
             gap_total_us: micros(gaps.iter().map(|gap| gap.length()).sum()),

@@ -4,7 +4,7 @@ use super::steps::Milestone;
 use super::{Stop, Timeline};
 use crate::file::backup::Backup;
 use crate::history::attempts::Attempt;
-use crate::history::backup::BackupHistory;
+use crate::history::backup::{BackupHistory, LossProof};
 use crate::history::failure::{Blame, Failure};
 use crate::history::step::StepRecord;
 use crate::workload::application::ApplicationLoad;
@@ -26,6 +26,9 @@ impl Timeline<'_> {
             return Ok(());
         }
         self.lose_volumes(backup, load, taken).await?;
+        if backup.continuous {
+            self.prove_loss(backup, load).await?;
+        }
         if backup.wait_for_pods {
             let waited_in_vain = self.state.await_empty_servers(load, &self.record_so_far()).await.err();
             update(load, |history| history.waited_in_vain = waited_in_vain);
@@ -56,7 +59,28 @@ impl Timeline<'_> {
         let now = self.state.clock.now();
         load.history().writes.after_backup = Some(Gap { from: taken.from, to: now });
         update(load, |history| history.lost = Some(now));
-        let step = self.steps.add(StepRecord { write_pod, ..planned });
+        self.inject_loss(StepRecord { write_pod, ..planned }).await
+    }
+
+    /// A continuous restore brings back every write, so afterwards nothing would show that they were ever gone. So the client looks
+    /// for them first. That may create its table, with which a correct restore would collide, so the volumes are then lost again.
+    async fn prove_loss(&self, backup: &Backup, load: &ApplicationLoad) -> Result<(), Stop> {
+        // Servers that are not ready may answer all the same.
+        let _ = self.state.await_empty_servers(load, &self.record_so_far()).await;
+        self.state.report_progress("reading before the restore, to prove that the data is gone");
+        load.prove_loss().await;
+        let proof = load.history().backup.as_ref().and_then(|history| history.loss_proof.clone());
+        if !proof.as_ref().is_some_and(LossProof::has_touched_empty_server) {
+            return Ok(());
+        }
+        let (fault, target) = backup.loss();
+        let planned = self.state.plan_now(fault, target, Duration::ZERO).await?;
+        update(load, |history| history.lost_again = Some(self.state.clock.now()));
+        self.inject_loss(planned).await
+    }
+
+    async fn inject_loss(&self, planned: StepRecord) -> Result<(), Stop> {
+        let step = self.steps.add(planned);
         let hold = DurationExpr::seconds(0.0);
         self.inject(step, &hold).await?;
         self.hold_and_repair(step, &hold).await;

@@ -65,6 +65,10 @@ pub(super) enum Quirk {
     ReadOnlyAfterRestore,
     /// The table is in an `emptyDir` or on a replica without a claim, and survives the loss.
     KeepsDataElsewhere,
+    /// The server starts empty, and five seconds later gets the data from a replica without a claim.
+    IsRefilledByAReplica,
+    /// The server loads the values from before the run at its first start, and the restore replaces them.
+    LoadsSeedValues,
     /// The node cannot prove that the volume is empty.
     LossIsUnproven,
     /// The server starts only when the restore has filled its volume.
@@ -83,10 +87,11 @@ pub(super) enum Quirk {
 struct State {
     table: Option<Vec<u64>>,
     backup: Vec<u64>,
-    /// The values at the moment of the loss.
+    /// The values at the moment of the first loss.
     archive: Vec<u64>,
     serves_from: At,
     lost: At,
+    losses: usize,
     is_restored: bool,
     is_read_only: bool,
 }
@@ -106,6 +111,7 @@ impl Database {
             archive: Vec::new(),
             serves_from: At::ZERO,
             lost: At::NEVER,
+            losses: 0,
             is_restored: false,
             is_read_only: false,
         };
@@ -113,7 +119,11 @@ impl Database {
     }
 
     pub(super) fn has_lost_its_volume(&self) -> bool {
-        lock(&self.state).lost != At::NEVER
+        self.losses() > 0
+    }
+
+    pub(super) fn losses(&self) -> usize {
+        lock(&self.state).losses
     }
 
     fn has(&self, quirk: Quirk) -> bool {
@@ -166,6 +176,7 @@ impl Database {
             return Ok(());
         }
         let state = &mut *lock(&self.state);
+        state.table.take_if(|_| self.has(Quirk::LoadsSeedValues));
         if state.table.is_some() && !self.has(Quirk::RestoreAppends) {
             return Err(Failure::application("exit status: 3"));
         }
@@ -181,9 +192,12 @@ impl Database {
     fn lose_volume(&self) {
         let state = &mut *lock(&self.state);
         state.lost = self.clock.now();
-        state.archive = state.table.clone().unwrap_or_default();
+        state.losses += 1;
+        if state.losses == 1 {
+            state.archive = state.table.clone().unwrap_or_default();
+        }
         if !self.has(Quirk::KeepsDataElsewhere) {
-            state.table = None;
+            state.table = self.has(Quirk::LoadsSeedValues).then(|| OLD_VALUES.to_vec());
         }
         state.serves_from = if self.has(Quirk::NeedsRestoreToStart) { At::NEVER } else { self.clock.now().plus(START) };
     }
@@ -195,6 +209,10 @@ impl Database {
         }
         let state = &mut *lock(&self.state);
         let table = state.table.get_or_insert_default();
+        let is_refill_due = state.losses > 0 && self.clock.now().since(state.serves_from) > Duration::from_secs(5);
+        if self.has(Quirk::IsRefilledByAReplica) && is_refill_due && table.is_empty() {
+            table.clone_from(&state.archive);
+        }
         match value {
             None => return json!({ "result": "ok", "values": table }),
             Some(_) if state.is_read_only => return json!({ "result": "failed", "error": "read-only" }),
@@ -222,7 +240,7 @@ impl Database {
     }
 
     fn pod(&self) -> PodState {
-        let generation = u8::from(self.has_lost_its_volume());
+        let generation = self.losses();
         let since_loss = self.clock.now().since(lock(&self.state).lost).as_secs();
         let has_exited =
             (self.has(Quirk::ExitsWhileEmpty) && since_loss >= 5) || (self.has(Quirk::ExitsAfterRestore) && since_loss >= 35);

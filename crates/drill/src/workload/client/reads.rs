@@ -2,7 +2,7 @@
 
 use super::Conversation;
 use super::protocol::{Reply, Request, too_many_values};
-use crate::history::backup::BackupHistory;
+use crate::history::backup::{BackupHistory, LossProof};
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
@@ -10,6 +10,7 @@ use crate::history::writes::{Read, ReplicaValues};
 use crate::workload::context::LoadContext;
 use ktcw_fault::model::clock::{Gap, human};
 use ktcw_model::cluster_time::{self, sleep};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A plain read may reach any replica. This many miss one of three replicas in fewer than one of 10,000 runs.
@@ -50,6 +51,50 @@ impl Conversation<'_> {
             cluster_time::sleep_until(settled_at).await;
             self.final_reads(Replicas::Settled).await?;
         }
+        Ok(())
+    }
+
+    /// Looks for the values of this run between the loss and the restore, records what it finds, and ends the process again.
+    pub(super) async fn prove_loss(&mut self) {
+        let mut proof = LossProof::default();
+        proof.failure = self.look_for_survivors(&mut proof).await.err();
+        self.process = None;
+        let mut history = self.context.history();
+        // These reads may fail without making the client fail.
+        history.writes.failed_read = None;
+        if let Some(backup) = &mut history.backup {
+            backup.loss_proof = Some(proof);
+        }
+    }
+
+    /// Reads wherever the final reads would, and gives the replicas as much time. One that has kept the data may refill the others.
+    async fn look_for_survivors(&mut self, proof: &mut LossProof) -> Result<(), Failure> {
+        let LoadContext { application, timing, .. } = self.context;
+        self.restart()?;
+        self.count_survivors(proof).await?;
+        sleep(self.client.settle.of(timing)).await;
+        for _ in 0..MIN_FINAL_READS {
+            self.count_survivors(proof).await?;
+        }
+        let endpoints = self.hidden_endpoints().len().max(self.endpoints_of_url().len());
+        for turn in 0..if self.client.read_each_endpoint { endpoints } else { 0 } {
+            application.steer(Some(turn));
+            self.restart()?;
+            let counted = self.count_survivors(proof).await;
+            application.steer(None);
+            counted?;
+        }
+        Ok(())
+    }
+
+    /// Adds one read to the proof. Older values do not count, because a server may load them at its first start.
+    async fn count_survivors(&mut self, proof: &mut LossProof) -> Result<(), Failure> {
+        let answer = self.read("proving", self.client.start_timeout(&self.context.timing)).await?;
+        let writes = &self.context.history().writes;
+        let survivors: BTreeSet<&u64> =
+            answer.replicas.values().flatten().filter(|value| writes.add_of(**value).is_some()).collect();
+        proof.reads += 1;
+        proof.survivors = proof.survivors.max(survivors.len());
         Ok(())
     }
 
@@ -140,7 +185,7 @@ impl Conversation<'_> {
         if must_wait { ReadProgress::MustWait } else { ReadProgress::Done }
     }
 
-    /// Repeats a read until it succeeds, for at most `timeout`. `which` is "first" or "final", for error messages.
+    /// Repeats a read until it succeeds, for at most `timeout`. `which` is a word such as "final", for error messages.
     ///
     /// A read that keeps failing is the application's failure, but a client that does not answer is the user's.
     pub(super) async fn read(&mut self, which: &str, timeout: Duration) -> Result<ReadAnswer, Failure> {

@@ -11,6 +11,10 @@ pub(crate) struct Signals {
     pub pause: CancellationToken,
     /// The client's answer: it has paused, or it has ended.
     pub is_idle: CancellationToken,
+    /// The paused client reads, to show that the data is gone.
+    pub prove_loss: CancellationToken,
+    /// The client's answer: it has done those reads and is idle again, or it has ended.
+    pub has_read: CancellationToken,
     /// The client goes on with new processes.
     pub resume: CancellationToken,
 }
@@ -18,6 +22,13 @@ pub(crate) struct Signals {
 impl Default for Signals {
     fn default() -> Signals {
         let stop = CancellationToken::new();
-        Signals { pause: stop.child_token(), stop, is_idle: CancellationToken::new(), resume: CancellationToken::new() }
+        Signals {
+            pause: stop.child_token(),
+            stop,
+            is_idle: CancellationToken::new(),
+            prove_loss: CancellationToken::new(),
+            has_read: CancellationToken::new(),
+            resume: CancellationToken::new(),
+        }
     }
 }
