@@ -131,7 +131,7 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
         ));
     };
     golden::ensure_restorable(&opened.vms, &opened.host, &record).await?;
-    let taken = golden::taken(&record);
+    let taken = ktcw_engine::snapshot::lookup::shown_time(record.taken);
     let also_lost = golden::Discarded::of(&opened.session.dir)?;
     if env.frontend.assumes_yes() {
         env.status(&format!("shutting down cluster {name} and discarding its changes since {taken}{also_lost}"));

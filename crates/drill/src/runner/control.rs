@@ -3,7 +3,6 @@
 //! Most verdicts do not depend on one. So if the runs start from a snapshot, a control run follows only when a run has left a doubt.
 //! `report/doubts.rs` has those rules.
 
-use super::snapshots::snapshot_name;
 use super::{Purpose, Runner};
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
@@ -13,10 +12,12 @@ use crate::search::result::{Control, RunResult};
 use crate::verdict::DrillOutcome;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::snapshot::lookup::free_name;
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::model::target::NoTarget;
 
-/// The snapshot that keeps what a failed run has left, while its control run uses the cluster.
+/// The snapshot that keeps what a failed run has left, while its control run uses the cluster. If the user has a snapshot of this
+/// name, ours gets a number.
 const FAILED_RUN: &str = "failed-run";
 
 /// What a command knows about its application without a fault. The default is that no control run has happened.
@@ -206,9 +207,10 @@ impl Runner<'_> {
 
     /// Saves the cluster as a failed run has left it. Returns `None` if that is impossible, which must not prevent the verdict.
     async fn save_failed_state(&mut self) -> Result<Option<Name>, OpError> {
-        let name = snapshot_name(FAILED_RUN)?;
-        self.delete(&name).await?;
-        match self.save(&name, "the state after a failed run, until its control run has ended", Checks::Skip).await {
+        let note = "the state after a failed run, until its control run has ended";
+        self.delete_outdated(note).await?;
+        let name = free_name(&self.cluster.session.dir, FAILED_RUN)?;
+        match self.save(&name, note, Checks::Skip).await {
             Ok(()) => Ok(Some(name)),
             Err(error) if error.kind == Kind::Interrupted => Err(error),
             Err(error) => {

@@ -27,7 +27,7 @@ use ktcw_engine::images::containers;
 use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::images::pull_policy;
 use ktcw_engine::images::sources::read_source;
-use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
+use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::may_restore;
 use ktcw_engine::snapshot::save::Checks;
@@ -165,11 +165,12 @@ impl Runner<'_> {
         self.save(name, &note, Checks::Skip).await
     }
 
-    /// Returns when the base was taken. Saves it if there is none, or none that still fits the cluster.
+    /// Returns when the base was taken. Saves it if there is none, or if ours no longer fits the cluster.
     async fn ensure_base(&mut self, drill: &Drill, base: &Name) -> Result<Timestamp, OpError> {
         if self.has_snapshot(base)? {
+            let is_ours = lookup::named(&self.cluster.session.dir, base)?.is_ours();
             match may_restore(&self.cluster, base).await {
-                Err(misfit) if misfit.reason == Some(Reason::Incompatible) => self.offer_new_base(drill, misfit).await?,
+                Err(misfit) if is_ours && misfit.reason == Some(Reason::Incompatible) => self.offer_new_base(drill, misfit).await?,
                 record => return Ok(record?.taken),
             }
             self.delete(base).await?;
@@ -304,16 +305,5 @@ impl Runner<'_> {
             pull_policy::ensure(&context.kube.fresh, plan, ImageSet::Setup, images).await?;
         }
         install(&Connection::open(&self.cluster.session, &context, drill)?, setup, charts).await
-    }
-
-    /// Deletes the snapshots that have this note, except those that this series uses.
-    async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
-        for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
-        {
-            if old.note.as_deref() == Some(note) && !self.snapshots.in_use.contains(&old.name) {
-                self.delete(&old.name).await?;
-            }
-        }
-        Ok(())
     }
 }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::records::snapshot::{Keeper, Name, SnapshotRecord};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
@@ -59,11 +59,22 @@ impl Runner<'_> {
         }
     }
 
-    /// Deletes a snapshot, unless the user has already done so.
+    /// Deletes a snapshot if it exists and is ours.
     pub(crate) async fn delete(&self, name: &Name) -> Result<(), OpError> {
         if self.has_snapshot(name)? {
             let (journal, _) = self.cluster.journal("snapshot")?;
-            snapshot::remove(&lookup::context(&self.cluster, &journal, &|_| ()), name).await?;
+            snapshot::remove_if_ours(&lookup::context(&self.cluster, &journal, &|_| ()), name).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes our snapshots that have this note, except those that this series uses.
+    pub(super) async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
+        for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
+        {
+            if old.note.as_deref() == Some(note) && !self.snapshots.in_use.contains(&old.name) {
+                self.delete(&old.name).await?;
+            }
         }
         Ok(())
     }
@@ -82,7 +93,8 @@ impl Runner<'_> {
         try_join_all(session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", SYNC_TIMEOUT)))).await?;
 
         self.env.status(&format!("saving snapshot {name}: {note}"));
-        Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), checks })).await?;
+        let request = SaveRequest { name: name.clone(), note: Some(note.to_owned()), keeper: Keeper::Program, checks };
+        Box::pin(save_opened(&self.cluster, &request)).await?;
         self.snapshots.saved.push(name.clone());
         self.snapshots.current = Some(name.clone());
         Ok(())

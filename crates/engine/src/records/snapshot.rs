@@ -75,6 +75,16 @@ pub enum State {
     Removing,
 }
 
+/// Whose snapshot it is. Names and notes do not tell, because the user can choose any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Keeper {
+    /// It has the user's work, and stays until the user deletes it.
+    User,
+    /// ktcw-vm has made it for itself, and deletes or replaces it when that is due.
+    Program,
+}
+
 /// What must be the same for a restore, because saved VM memory works only with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compatibility {
@@ -170,6 +180,9 @@ pub struct SnapshotRecord {
     pub state: State,
     /// A free-text description, if one was given.
     pub note: Option<String>,
+    /// Whose snapshot it is, if that was recorded. See [`SnapshotRecord::is_ours`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeper: Option<Keeper>,
     /// This computer's time just before the VMs were suspended.
     pub taken: Timestamp,
     /// The snapshot that was saved or restored last before this one.
@@ -191,6 +204,14 @@ pub struct SnapshotRecord {
 }
 
 impl SnapshotRecord {
+    /// Whether ktcw-vm has made the snapshot for itself, and so may delete or replace it.
+    pub fn is_ours(&self) -> bool {
+        match self.keeper {
+            Some(keeper) => keeper == Keeper::Program,
+            None => self.note.as_ref().is_some_and(|note| is_our_wording(self.name.as_str(), note)),
+        }
+    }
+
     /// The cluster's plan after a restore.
     pub fn restored_plan(&self, current: &Plan) -> Plan {
         current.with_versions(self.fits.versions.clone())
@@ -207,6 +228,7 @@ impl SnapshotRecord {
             name,
             state: State::Making,
             note: None,
+            keeper: None,
             taken,
             parent: None,
             fits,
@@ -220,10 +242,26 @@ impl SnapshotRecord {
     }
 }
 
+/// Whether a name and a note are a pair that ktcw-vm writes. Only that identifies our snapshot if its record names no keeper.
+fn is_our_wording(name: &str, note: &str) -> bool {
+    match name {
+        "golden" => note == "as up left it",
+        "before-drills" => note == "the setups of drills start here",
+        "failed-run" => note == "the state after a failed run, until its control run has ended",
+        _ if let Some(lab) = name.strip_prefix("lab-") => note.strip_prefix("before lab ") == Some(lab),
+        _ if let Some(digest) = name.strip_prefix("drill-") => {
+            let is_setup = note.starts_with("drill ") && note.ends_with(" starts here");
+            digest.chars().all(|c| c.is_ascii_hexdigit()) && (is_setup || note == "before-drills with your loaded images")
+        }
+        _ => name.starts_with("upgrade-from-") && note.starts_with("before the upgrade to Kubernetes "),
+    }
+}
+
 /// Warns that the existing snapshots cannot be restored after nodes are added or removed. Returns `None` if there are none.
-/// `except` names a snapshot that is renewed automatically.
+/// `except` names a snapshot that is renewed automatically, if it is ours.
 pub(crate) fn invalidation_warning(records: &[SnapshotRecord], except: Option<&str>) -> Option<String> {
-    let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
+    let is_renewed = |record: &SnapshotRecord| record.is_ours() && Some(record.name.as_str()) == except;
+    let complete = records.iter().filter(|record| record.state == State::Complete && !is_renewed(record));
     let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();
     match names.as_slice() {
         [] => None,

@@ -3,7 +3,7 @@
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::records::golden_record;
+use crate::records::{etcd_snapshot, golden_record};
 use crate::records::snapshot::{Name, SnapshotRecord, chosen, invalidation_warning};
 use crate::snapshot::vms::SnapshotContext;
 use jiff::Timestamp;
@@ -46,6 +46,45 @@ pub fn named(dir: &ClusterDir, name: &Name) -> Result<SnapshotRecord, OpError> {
     }
     let hint = format!("ktcw-vm snapshot list -c {}", dir.name());
     chosen(&records, name).cloned().map_err(|message| OpError::usage(message).reason(Reason::NotFound).hint(hint))
+}
+
+/// Whether a snapshot of the VMs or of etcd has this name, even if its record is incomplete or unreadable.
+pub(crate) fn is_in_use(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
+    Ok(dir.load_snapshots::<SnapshotRecord>()?.iter().any(|(known, _)| known == name) || etcd_snapshot::exists(dir, name)?)
+}
+
+/// The name `wanted` or, if that is in use, the first free one of `wanted-2`, `wanted-3` and so on.
+///
+/// # Errors
+/// `Kind::Failed` if the snapshots cannot be listed, or the name is not valid.
+pub fn free_name(dir: &ClusterDir, wanted: &str) -> Result<Name, OpError> {
+    let mut name = wanted.to_owned();
+    let mut number = 1;
+    while is_in_use(dir, &name)? {
+        number += 1;
+        name = format!("{wanted}-{number}");
+    }
+    Name::parse(&name).map_err(OpError::failed)
+}
+
+/// Says how far back a time is, as in `2025-03-01 14:05:09 UTC (44 min ago)`.
+pub fn how_far_back(then: Timestamp, now: Timestamp) -> String {
+    format!("{} ({} ago)", shown_time(then), shown_age(seconds_since(now, then)))
+}
+
+/// The whole seconds from `then` to `now`, or 0 if `then` is later.
+pub fn seconds_since(now: Timestamp, then: Timestamp) -> i64 {
+    now.as_second().saturating_sub(then.as_second()).max(0)
+}
+
+/// An age in a readable unit, such as `40 s`, `12 min`, `5 h` or `3 days`.
+pub fn shown_age(seconds: i64) -> String {
+    match seconds {
+        0..=119 => format!("{seconds} s"),
+        120..=7199 => format!("{} min", seconds / 60),
+        7200..=172_799 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
 }
 
 /// Formats a time as in `2025-03-01 14:05:09 UTC`.

@@ -13,7 +13,7 @@ pub mod vms;
 
 pub use error::SnapshotError;
 pub use parts::{Parts, complete, parts};
-pub use vms::{SnapshotContext, remove, remove_incomplete};
+pub use vms::{SnapshotContext, remove, remove_if_ours, remove_incomplete};
 pub(crate) use vms::{restore, save, unfinished};
 
 #[cfg(test)]

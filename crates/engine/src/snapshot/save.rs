@@ -10,8 +10,9 @@ use crate::power::Vms;
 use crate::power::clocks::fractional_millis;
 use crate::preflight::snapshot_space::check_disk_space;
 use crate::records::etcd_snapshot;
-use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
+use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord};
 use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
+use crate::snapshot::parts::{Parts, parts};
 use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
 use crate::snapshot::vms::{self, remove_incomplete};
 use jiff::Timestamp;
@@ -45,6 +46,8 @@ pub struct SaveRequest {
     pub name: Name,
     /// A free-text description to store in the record.
     pub note: Option<String>,
+    /// Whose snapshot it becomes.
+    pub keeper: Keeper,
     /// How healthy the cluster must be.
     pub checks: Checks,
 }
@@ -77,7 +80,7 @@ pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Resul
     let context = context(opened, &journal, &on_progress);
     opened.check_vms(Command::SaveSnapshot, &opened.vms.power().await?)?;
     remove_incomplete(&context).await?;
-    ensure_name_is_free(dir, name, cluster)?;
+    ensure_name_is_free(dir, request, &parts(&opened.vms).await?)?;
     let fits = Compatibility::of(plan, &ensure_disk_space(&opened.vms, &opened.host).await?);
 
     let guests = opened.session.guests()?;
@@ -85,20 +88,20 @@ pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Resul
     let accepted = or_interrupted(&opened.stop, "No changes were made.", verifying).await??;
     let may_be_unhealthy = request.checks == Checks::MayFail;
     if !may_be_unhealthy && !accepted.is_empty() {
-        return Err(unhealthy(cluster, &accepted.join(", ")));
+        return Err(unhealthy(cluster, request.keeper, &accepted.join(", ")));
     }
     let parent = dir.current_snapshot()?.and_then(|name| Name::parse(&name).ok());
     let (answering, silent) = members(plan, keyring, &*guests).await;
     for (node, why) in &silent {
         let problem = format!("{node}: etcd does not answer: {why}");
         if !may_be_unhealthy {
-            return Err(unhealthy(cluster, &problem));
+            return Err(unhealthy(cluster, request.keeper, &problem));
         }
         env.status(&problem);
     }
 
     let begun = SnapshotRecord::begun(name.clone(), fits, answering, Timestamp::now());
-    let record = SnapshotRecord { note: request.note.clone(), parent, accepted, ..begun };
+    let record = SnapshotRecord { note: request.note.clone(), keeper: Some(request.keeper), parent, accepted, ..begun };
     let record = vms::save(&context, record).await.map_err(|error| {
         OpError::from(error)
             .left(format!("{}; VMs may be paused.", failed_save_leftovers(dir, name)))
@@ -110,17 +113,25 @@ pub async fn save_opened(opened: &LockedCluster, request: &SaveRequest) -> Resul
 }
 
 /// Refuses a name that a snapshot of the VMs or of etcd already has.
-fn ensure_name_is_free(dir: &ClusterDir, name: &Name, cluster: &ClusterName) -> Result<(), OpError> {
+fn ensure_name_is_free(dir: &ClusterDir, request: &SaveRequest, parts: &Parts) -> Result<(), OpError> {
+    let name = &request.name;
+    let mut way_out = format!("ktcw-vm snapshot delete {name} -c {}", dir.name());
     let existing = dir.load_snapshots::<SnapshotRecord>()?.into_iter().find(|(known, _)| known == name.as_str());
     let message = match existing {
         Some((_, Ok(record))) => format!("snapshot {name} already exists, taken {}", shown_time(record.taken)),
         Some((_, Err(error))) => format!("snapshot {name} already exists, {error}"),
         None if etcd_snapshot::named(dir, name)?.is_some() => format!("etcd snapshot {name} already exists"),
+        None if parts.names().contains(name.as_str()) => {
+            way_out = "delete it with virsh".to_owned();
+            format!("a VM already has a snapshot {name}, which ktcw-vm has not made")
+        }
         None => return Ok(()),
     };
-    Err(OpError::usage(message)
-        .reason(Reason::AlreadyExists)
-        .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")))
+    let hint = match request.keeper {
+        Keeper::User => format!("choose another name, or {way_out}"),
+        Keeper::Program => format!("this command needs that name; if you can do without the snapshot: {way_out}"),
+    };
+    Err(OpError::usage(message).reason(Reason::AlreadyExists).hint(hint))
 }
 
 /// Runs the health checks as `checks` asks, and returns those that did not pass, each as its ID and node.
@@ -146,10 +157,12 @@ async fn failed_checks(session: &Session, guests: &dyn Guest, checks: Checks) ->
     Ok(failed)
 }
 
-fn unhealthy(cluster: &ClusterName, problem: &str) -> OpError {
+fn unhealthy(cluster: &ClusterName, keeper: Keeper, problem: &str) -> OpError {
+    // Only `snapshot save` has that option.
+    let force = if keeper == Keeper::User { "; --force saves it anyway and records the failed checks" } else { "" };
     OpError::new(Kind::CheckFailed, format!("cluster {cluster} is not healthy: {problem}"))
         .reason(Reason::Unhealthy)
-        .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
+        .hint(format!("ktcw-vm verify -c {cluster} shows details{force}"))
 }
 
 impl Saved {
@@ -193,6 +206,29 @@ mod tests {
     use crate::records::snapshot::State;
     use ktcw_state::ClusterDir;
     use std::collections::BTreeMap;
+
+    #[test]
+    fn only_the_users_own_save_suggests_force() {
+        let cluster = ClusterName::parse("class").expect("a name");
+        let hint = |keeper| unhealthy(&cluster, keeper, "etcd").hint.expect("a hint");
+        assert!(hint(Keeper::User).contains("--force"));
+        assert_eq!(hint(Keeper::Program), "ktcw-vm verify -c class shows details");
+    }
+
+    /// libvirt would take the existing snapshot for a part of the new one.
+    #[test]
+    fn a_name_that_only_a_vm_has_is_in_use() {
+        let place = tempfile::tempdir().expect("a directory");
+        let (dir, _lock) = crate::samples::with_open_lab(place.path());
+        let parts = Parts::from_iter([(ktcw_model::spec::NodeName::worker(0), ["by-hand".to_owned()].into())]);
+        let refusal = |name| {
+            let name = Name::parse(name).expect("a name");
+            let request = SaveRequest { name, note: None, keeper: Keeper::User, checks: Checks::Skip };
+            ensure_name_is_free(&dir, &request, &parts).err().and_then(|error| error.reason)
+        };
+        assert_eq!(refusal("by-hand"), Some(Reason::AlreadyExists));
+        assert_eq!(refusal("other"), None);
+    }
 
     /// The record is marked complete before the first VM resumes.
     #[test]

@@ -228,7 +228,20 @@ async fn host_call<T: Send + 'static>(
     Ok(blocking(move || call(&*host, &owner)).await?)
 }
 
-/// Deletes a complete or partial snapshot. Its children get its parent.
+/// Deletes a snapshot that ktcw-vm has made for itself, or one that is incomplete. It keeps the user's, and one whose record cannot be
+/// read. Every deletion that the user has not asked for goes through here.
+///
+/// # Errors
+/// The errors of [`remove`].
+pub async fn remove_if_ours(context: &SnapshotContext<'_>, name: &Name) -> Result<(), SnapshotError> {
+    let record = context.records()?.into_iter().find(|record| record.name == *name);
+    if record.is_some_and(|record| record.is_ours() || record.state != State::Complete) {
+        remove(context, name).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a complete or partial snapshot, whoever has made it. Its children get its parent.
 ///
 /// # Errors
 /// [`SnapshotError::Power`] if a VM's part cannot be deleted; `Store` or `Journal` if the cluster's directory is unusable. The record is
@@ -255,7 +268,7 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
     Ok(())
 }
 
-/// Deletes snapshots that an interrupted save or deletion left incomplete, and those without a record. Returns their names.
+/// Deletes snapshots that an interrupted save or deletion left incomplete, and ours that have lost their record. Returns their names.
 ///
 /// # Errors
 /// The errors of [`parts()`] and [`remove`]. Complete snapshots are kept, and another call continues the cleanup.
@@ -278,21 +291,35 @@ pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name
     Ok(incomplete.into_iter().collect())
 }
 
-/// Finds the snapshots whose record is not complete, and those that VMs have without a record.
+/// Finds the snapshots whose record is not complete, and those that we have saved and that only the VMs still have.
 async fn find_incomplete(context: &SnapshotContext<'_>) -> Result<BTreeSet<Name>, SnapshotError> {
     let listed = context.dir.load_snapshots::<SnapshotRecord>()?;
     let readable = listed.iter().filter_map(|(_, record)| record.as_ref().ok());
     let mut incomplete: BTreeSet<Name> =
         readable.filter(|record| record.state != State::Complete).map(|record| record.name.clone()).collect();
+    let history = context.dir.history()?;
     for name in parts(context.vms).await?.names() {
         // An unreadable record may be of a complete snapshot, so keep that.
         if !listed.iter().any(|(file, _)| file == name)
             && let Ok(name) = Name::parse(name)
+            && was_saved_here(&history, &name)
         {
             incomplete.insert(name);
         }
     }
     Ok(incomplete)
+}
+
+/// Whether the journal has a save under this name, and no finished deletion after it. Otherwise the user has made it, as with `virsh`.
+fn was_saved_here(history: &History, name: &Name) -> bool {
+    let saving = save_step(name);
+    let removal = NamedStep::RemoveSnapshot.of(name.as_str());
+    let last = history.records.iter().rev().find_map(|record| match &record.entry {
+        Entry::Step { step, phase: Phase::Begin, .. } if *step == saving => Some(step),
+        Entry::Step { step, phase: Phase::Done, .. } if *step == removal => Some(step),
+        _ => None,
+    });
+    last == Some(&saving)
 }
 
 /// The step of a journal record, if `remove_incomplete` finishes it.

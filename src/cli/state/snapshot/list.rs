@@ -5,6 +5,7 @@ use crate::cli::{exit, render};
 use jiff::Timestamp;
 use ktcw_commands::state::snapshot::list::{self, Listing};
 use ktcw_engine::records::snapshot::{Name, State, tree};
+use ktcw_engine::snapshot::lookup::{seconds_since, shown_age};
 use ktcw_engine::{Env, OpError};
 use serde_json::{Value, json};
 
@@ -67,20 +68,6 @@ fn table(listing: &Listing, now: Timestamp) -> comfy_table::Table {
 
 fn is_current(listing: &Listing, name: &Name) -> bool {
     listing.current.as_deref() == Some(name.as_str())
-}
-
-fn seconds_since(now: Timestamp, then: Timestamp) -> i64 {
-    now.as_second().saturating_sub(then.as_second()).max(0)
-}
-
-/// An age in a readable unit, such as `40 s`, `12 min`, `5 h` or `3 days`.
-fn shown_age(seconds: i64) -> String {
-    match seconds {
-        0..=119 => format!("{seconds} s"),
-        120..=7199 => format!("{} min", seconds / 60),
-        7200..=172_799 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }
 
 #[cfg(test)]

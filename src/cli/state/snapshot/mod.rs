@@ -10,6 +10,7 @@ use ktcw_commands::state::snapshot::restore::{self, find_etcd_snapshot};
 use ktcw_commands::state::snapshot::{etcd_only, save};
 use ktcw_engine::power::clocks::fractional_millis;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
+use ktcw_engine::records::snapshot::Keeper;
 use ktcw_engine::snapshot::lookup::{millis, shown_time};
 use ktcw_engine::snapshot::restore::{Restored, Verification};
 use ktcw_engine::snapshot::restore_etcd;
@@ -26,7 +27,7 @@ pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8
         SnapshotCommand::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
         SnapshotCommand::Save(args) => {
             let checks = if args.force { Checks::MayFail } else { Checks::MustPass };
-            let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), checks };
+            let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), keeper: Keeper::User, checks };
             let saved = save::save(&env, &request).await?;
             print_saved(global, &env, &saved);
             Ok(exit::of_checks(saved.after.is_healthy()))

@@ -15,6 +15,7 @@ use ktcw_engine::cluster::preconditions::{Command, unfinished_upgrade_hint};
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_engine::records::snapshot::Keeper;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::{context, named};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
@@ -95,9 +96,10 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
     let env = &cluster.session.env;
     if named(&cluster.session.dir, &name).is_ok() {
         let (journal, _) = cluster.journal(Command::Upgrade.words())?;
-        snapshot::remove(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
+        snapshot::remove_if_ours(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
     }
-    let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), checks: Checks::MayFail };
+    let note = Some(format!("before the upgrade to {}", upgrade.to));
+    let request = SaveRequest { name, note, keeper: Keeper::Program, checks: Checks::MayFail };
     let saved = save_opened(cluster, &request).await?;
     env.status(&saved.line());
     Ok(saved.record.stood_ms / u64::from(cluster.session.plan.resolved.dilation.factor()))

@@ -75,7 +75,7 @@ pub async fn reset(env: &Env, keep: bool, verification: Verification) -> Result<
     update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Closing)?;
     let (journal, history) = opened.journal("lab")?;
     if has_snapshot {
-        let removed = snapshot::remove(&context(&opened, &journal, &|text| env.status(text)), &name).await;
+        let removed = snapshot::remove_if_ours(&context(&opened, &journal, &|text| env.status(text)), &name).await;
         removed.map_err(|error| {
             OpError::from(error)
                 .left("The lab's snapshot is partly deleted.")

@@ -18,7 +18,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::power;
 use ktcw_engine::power::clocks::Memory;
 use ktcw_engine::records::lab::{LabRecords, Open, Phase, StartFrom, load_lab_records};
-use ktcw_engine::records::snapshot::{SnapshotRecord, State};
+use ktcw_engine::records::snapshot::{Keeper, SnapshotRecord, State};
 use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
 use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
@@ -132,7 +132,7 @@ async fn save_snapshot(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
         opened.session.dir.save_labs(&opened.lock, lab_records)?;
     }
     let note = Some(format!("before lab {}", lab.name));
-    let args = SaveRequest { name: snapshot_of(lab)?, note, checks: Checks::MustPass };
+    let args = SaveRequest { name: snapshot_of(lab)?, note, keeper: Keeper::Program, checks: Checks::MustPass };
     save_opened(opened, &args).await
 }
 

@@ -12,11 +12,11 @@ use crate::power::state::ClusterPower;
 use crate::records;
 use crate::records::golden_record::{NAME, record};
 use crate::records::lab::{LabRecords, close_with_its_cluster};
-use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
+use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord};
 use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::error::SnapshotError;
-use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
+use crate::snapshot::lookup::{failed_save_leftovers, is_in_use, shown_time};
 use crate::snapshot::parts::Parts;
 use crate::snapshot::post_resume::{clock_sync_hint, sync_and_compare};
 use crate::snapshot::save::ensure_disk_space;
@@ -34,11 +34,6 @@ use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
 use std::fmt;
 use std::sync::Arc;
-
-/// The time of the snapshot, as it is shown to the user.
-pub fn taken(record: &SnapshotRecord) -> String {
-    shown_time(record.taken)
-}
 
 /// Result of `keep`.
 #[derive(Debug)]
@@ -77,6 +72,14 @@ pub(crate) async fn keep(
     {
         return Ok(SaveOutcome::Skipped);
     }
+    if !may_replace(context, existing.as_ref()).await? {
+        let cluster = &plan.cluster;
+        events.note(format!(
+            "no golden snapshot was saved, because the existing one may be yours; to get a new one: \
+             ktcw-vm snapshot delete {NAME} -c {cluster}, then ktcw-vm up -c {cluster}"
+        ));
+        return Ok(SaveOutcome::Skipped);
+    }
     if let Err(error) = ensure_disk_space(context.vms, host).await {
         events.note(format!("no golden snapshot was saved: {}", error.message));
         return Ok(SaveOutcome::Skipped);
@@ -87,12 +90,9 @@ pub(crate) async fn keep(
         return Ok(SaveOutcome::Skipped);
     }
     let name = Name::parse(NAME).map_err(OpError::failed)?;
-    // The old one is also deleted if only the VMs have it, because the new record must not include an old part.
-    if existing.is_some() || parts.names().contains(NAME) {
-        snapshot::remove(context, &name).await?;
-    }
+    snapshot::remove_if_ours(context, &name).await?;
     let begun = SnapshotRecord::begun(name.clone(), fits, answering.clone(), Timestamp::now());
-    let record = SnapshotRecord { note: Some("as up left it".to_owned()), ..begun };
+    let record = SnapshotRecord { note: Some("as up left it".to_owned()), keeper: Some(Keeper::Program), ..begun };
     let saved = match snapshot::save(context, record).await {
         Ok(record) => Some(Box::new(record)),
         Err(error) if context.vms.power().await?.summary() == ClusterPower::Running => {
@@ -111,6 +111,16 @@ pub(crate) async fn keep(
         after.lines().into_iter().for_each(|line| events.note(line));
     }
     Ok(SaveOutcome::Attempted { saved, healthy: after.is_healthy() })
+}
+
+/// Whether the name is free, or belongs to a snapshot of ours. `existing` is the record of that name, if it is complete and readable.
+async fn may_replace(context: &SnapshotContext<'_>, existing: Option<&SnapshotRecord>) -> Result<bool, OpError> {
+    if let Some(record) = existing {
+        return Ok(record.is_ours());
+    }
+    // The new record must not include a part of an interrupted save.
+    snapshot::remove_incomplete(context).await?;
+    Ok(!is_in_use(context.dir, NAME)? && !snapshot::parts(context.vms).await?.names().contains(NAME))
 }
 
 /// What `down --keep-golden` deletes besides all later changes: every other snapshot of the VMs, and the open lab.

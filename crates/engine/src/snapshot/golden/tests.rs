@@ -237,3 +237,22 @@ fn a_shutdown_killed_at_any_journal_record_can_be_finished_and_restored() {
         assert_eq!((kept.is_down(), kept.summary()), (false, ClusterPower::Running), "point {number}");
     }
 }
+
+#[test]
+fn up_replaces_only_a_golden_snapshot_of_its_own() {
+    let kept = Kept::new();
+    let is_replaceable = || {
+        let existing = record(&kept.dir).unwrap_or_default();
+        kept.run(async |context| may_replace(context, existing.as_ref()).await).expect("asked")
+    };
+    let whole = record(&kept.dir).expect("readable").expect("kept");
+    let store = |record| kept.dir.save_snapshot(&kept.dir.lock("test").expect("free"), NAME, &record).expect("saved");
+    store(SnapshotRecord { keeper: Some(Keeper::Program), ..whole.clone() });
+    assert!(is_replaceable());
+    store(SnapshotRecord { keeper: Some(Keeper::User), ..whole.clone() });
+    assert!(!is_replaceable());
+    std::fs::write(kept.dir.path().join("snapshots/golden.json"), "{").expect("written");
+    assert!(!is_replaceable(), "an unreadable record may be the user's");
+    store(SnapshotRecord { state: State::Making, ..whole });
+    assert!(is_replaceable(), "an interrupted save has left it");
+}

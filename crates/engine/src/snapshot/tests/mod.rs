@@ -2,13 +2,14 @@
 
 mod found;
 mod full;
+mod keepers;
 mod killed;
 mod records;
 
 use super::*;
 use crate::power::{self, Vms};
 use crate::records::restore::open_restore;
-use crate::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
+use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord, State};
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::fake::{FailurePoint, FakeHost};
 use ktcw_adapters::libvirt::{Domains, Host, Networks, Snapshots, Volumes};
@@ -52,6 +53,7 @@ fn record(text: &str, parent: Option<&str>) -> SnapshotRecord {
         name: name(text),
         state: State::Making,
         note: None,
+        keeper: None,
         taken: at(0),
         parent: parent.map(name),
         fits,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::preflight::snapshot_space::check_disk_space;
-use crate::records::snapshot::{Compatibility, Name, SnapshotRecord, State, chosen, invalidation_warning, tree};
+use crate::records::snapshot::{Compatibility, Keeper, Name, SnapshotRecord, State, chosen, invalidation_warning, tree};
 use crate::snapshot::compare::compare;
 use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
@@ -42,8 +42,10 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
 
 #[test]
 fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
-    let whole = |text: &str| SnapshotRecord { state: State::Complete, ..record(text, None) };
+    let whole = |text: &str| SnapshotRecord { state: State::Complete, keeper: Some(Keeper::Program), ..record(text, None) };
     let golden = [whole("golden")];
+    let of_the_user = [SnapshotRecord { keeper: Some(Keeper::User), ..whole("golden") }];
+    assert_eq!(invalidation_warning(&of_the_user, Some("golden")), invalidation_warning(&golden, None));
     let both = [whole("golden"), whole("one"), record("half", None)];
     assert_eq!(invalidation_warning(&golden, Some("golden")), None);
     let warnings =

@@ -63,7 +63,7 @@ pub(super) async fn end_restore_and_lab(env: &Env) -> Result<(), OpError> {
     let (journal, history) = cluster.journal("host remove")?;
     if let Some(open) = lab::load_lab_records(&dir)?.open {
         let name = Name::parse(&open.lab.snapshot()).map_err(OpError::failed)?;
-        snapshot::remove(&lookup::context(&cluster, &journal, &|text| env.status(text)), &name).await?;
+        snapshot::remove_if_ours(&lookup::context(&cluster, &journal, &|text| env.status(text)), &name).await?;
         lab::close_fault_step(&journal, &history, &open.lab)?;
         lab::close_with_its_cluster(&dir, &cluster.lock)?;
     }
