@@ -57,10 +57,10 @@ shell: ## open a shell with ktcw-vm and access to the cluster
 	@PATH="$(CURDIR)/bin:$$PATH" no_proxy="$${no_proxy:-$${NO_PROXY:-}},127.0.0.1" $(ktcw) libvirt exec -- sh -c '"$${SHELL:-bash}" || [ -t 0 ]'
 
 .PHONY: down
-down: ## delete the cluster
+down: ## delete the cluster; on a terminal, it asks first
 	@[ -x $(program) ] || $(MAKE) build
 	@setup/libvirt.sh ensure
-	@$(ktcw) down --yes $(ARGS)
+	@$(ktcw) down $$([ -t 0 ] || echo --yes) $(ARGS)
 	@$(ktcw) libvirt stop
 
 ##@ Build

@@ -40,7 +40,7 @@ kill "$proxy"
 wait "$proxy" || true
 grep -q '"code": 403' "$dir/proxy.answer" || die 1 "unexpected answer from the proxy: $(cat "$dir/proxy.answer")"
 bin/ktcw-vm libvirt exec -- "$@"
-make down
+make down </dev/null
 [ ! -e "/run/netns/$KTCW_NETNS" ] || die 1 "make down left namespace $KTCW_NETNS"
 [ ! -e "$KTCW_LIBVIRT_DIR" ] || die 1 "make down left $(find "$KTCW_LIBVIRT_DIR" | head -n 5 | paste -sd ' ')"
 left=$(find "$XDG_STATE_HOME" -type f 2>/dev/null | head -n 5 | paste -sd ' ')

@@ -52,6 +52,13 @@ pub trait Frontend: Send + Sync {
     fn approves(&self, question: &str) -> Result<bool, OpError> {
         Ok(self.assumes_yes() || self.confirm(question)?)
     }
+    /// Like `approves`, for what a script may do without `--yes`: without a terminal, the answer is yes.
+    ///
+    /// # Errors
+    /// The answer cannot be read from the terminal.
+    fn approves_if_present(&self, question: &str) -> Result<bool, OpError> {
+        Ok(self.can_ask(question).is_err() || self.approves(question)?)
+    }
     /// Subscribes to Ctrl-C. While the caller keeps the receiver, it must react to the signal itself: see [`Stop`].
     fn interrupted(&self) -> Stop;
     /// Sets the message for a second Ctrl-C, which ends the program at once. With `None`, nothing is printed.

@@ -10,6 +10,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::provision::teardown::remove;
 use ktcw_engine::records::adoptions::ensure_not_adopted;
 use ktcw_engine::records::{etcd_snapshot, golden_record};
+use ktcw_engine::snapshot::lookup::how_far_back;
 use ktcw_engine::snapshot::{self, golden};
 use ktcw_model::host::{ObservedHost, Owner};
 use ktcw_model::spec::ClusterName;
@@ -73,7 +74,9 @@ pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
         return remove_orphans(env).await;
     }
     let (dir, lock) = lock_after_repairs(env).await?;
-    if !env.frontend.approves(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd_snapshot::count_suffix(&dir)))? {
+    let parts = format!("VMs, disks{} and keys", etcd_snapshot::count_suffix(&dir));
+    let created = how_far_back(dir.created(), env.systems.now());
+    if !env.frontend.approves(&format!("delete cluster {name} ({parts}), with all work and snapshots since {created}?"))? {
         return Err(declined(name));
     }
     Ok(DownOutcome::Cluster(remove_confirmed(env, dir, lock).await?))
@@ -131,7 +134,7 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
         ));
     };
     golden::ensure_restorable(&opened.vms, &opened.host, &record).await?;
-    let taken = ktcw_engine::snapshot::lookup::shown_time(record.taken);
+    let taken = how_far_back(record.taken, env.systems.now());
     let also_lost = golden::Discarded::of(&opened.session.dir)?;
     if env.frontend.assumes_yes() {
         env.status(&format!("shutting down cluster {name} and discarding its changes since {taken}{also_lost}"));

@@ -12,7 +12,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::snapshot::{Keeper, Name, SnapshotRecord};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
-use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Verification, discard_question, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, RepairScope};
 use std::time::Duration;
@@ -152,8 +152,7 @@ impl Runner<'_> {
             return Ok(());
         }
         let cluster = &self.env.cluster;
-        let since = lookup::shown_time(taken);
-        let question = format!("restore snapshot {name}, and discard all changes to cluster {cluster} since {since}?");
+        let question = discard_question(self.env, &format!("restore snapshot {name}"), taken);
         if !self.env.frontend.approves(&question)? {
             let hint = format!("to keep your work: ktcw-vm snapshot save NAME -c {cluster}");
             return Err(OpError::failed("the drill was not run").hint(hint));

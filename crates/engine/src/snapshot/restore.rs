@@ -3,6 +3,7 @@
 use crate::apply;
 use crate::cluster::locked::{LockedCluster, or_interrupted};
 use crate::cluster::session::Session;
+use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::images::reload::reload;
@@ -14,7 +15,7 @@ use crate::records::snapshot::{Compatibility, Name, SnapshotRecord};
 use crate::records::unfinished;
 use crate::records::upgrade::{Upgrade, abandon};
 use crate::snapshot::error::SnapshotError;
-use crate::snapshot::lookup::{context, named, shown_time};
+use crate::snapshot::lookup::{context, how_far_back, named, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
 use crate::snapshot::vms;
 use jiff::Timestamp;
@@ -111,6 +112,24 @@ fn ensure_compatible(record: &SnapshotRecord, now: &Compatibility, cluster: &str
         .hint(hint))
 }
 
+/// The question before a restore, which says how far back it goes. `action` is such as `restore snapshot one`.
+pub fn discard_question(env: &Env, action: &str, taken: Timestamp) -> String {
+    format!("{action}, and discard all changes to cluster {} since {}?", env.cluster, how_far_back(taken, env.systems.now()))
+}
+
+/// Asks a user at a terminal whether `action` may discard all work since `taken`. A script is not asked.
+///
+/// # Errors
+/// `Kind::Failed` if the user declines.
+pub fn confirm_discard(env: &Env, action: &str, taken: Timestamp) -> Result<(), OpError> {
+    if env.frontend.approves_if_present(&discard_question(env, action, taken))? {
+        return Ok(());
+    }
+    Err(OpError::failed("the cluster was not restored")
+        .left("No changes were made.")
+        .hint(format!("to keep your work first: ktcw-vm snapshot save NAME -c {}", env.cluster)))
+}
+
 /// Restores a record that `may_restore` returned.
 /// If the snapshot has other versions than the cluster, this also rewrites the seeds and the stored plan, before any revert.
 ///
@@ -195,5 +214,35 @@ impl Restored {
             self.back.as_secs_f64(),
             self.took.as_secs_f64()
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{self, Silent};
+    use jiff::SignedDuration;
+    use ktcw_model::spec::ClusterName;
+
+    fn env(frontend: Silent) -> Env {
+        let cluster = ClusterName::parse("class").expect("a name");
+        Env { frontend: Arc::new(frontend), ..samples::env("/nonexistent".as_ref(), &cluster) }
+    }
+
+    #[test]
+    fn only_a_user_at_a_terminal_is_asked_before_a_restore() {
+        let proceeds = |frontend| confirm_discard(&env(frontend), "restore snapshot one", Timestamp::now()).is_ok();
+        assert!(!proceeds(Silent::answering(false).on_a_terminal()));
+        assert!(proceeds(Silent::answering(true).on_a_terminal()), "with --yes");
+        assert!(proceeds(Silent::answering(false)), "a script");
+    }
+
+    #[test]
+    fn the_question_says_how_far_back_a_restore_goes() {
+        let taken = Timestamp::now() - SignedDuration::from_mins(44);
+        assert_eq!(
+            discard_question(&env(Silent::answering(false)), "restore snapshot one", taken),
+            format!("restore snapshot one, and discard all changes to cluster class since {} (44 min ago)?", shown_time(taken))
+        );
     }
 }

@@ -13,7 +13,6 @@ use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::snapshot::Keeper;
 use ktcw_engine::snapshot::lookup::{millis, shown_time};
 use ktcw_engine::snapshot::restore::{Restored, Verification};
-use ktcw_engine::snapshot::restore_etcd;
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved};
 use ktcw_engine::{Env, OpError};
 use ktcw_model::event::Verdict;
@@ -109,7 +108,7 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
 async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verification: Verification) -> Result<u8, OpError> {
     let begin = host_time::now();
     let cluster = &env.cluster;
-    let report = restore_etcd::restore(env, snapshot, verification).await?;
+    let report = restore::restore_etcd_only(env, snapshot, verification).await?;
     match global.format {
         Format::Json => {
             let mut value = json!({ "cluster": cluster, "etcd_snapshot": snapshot, "elapsed_ms": millis(begin.elapsed()) });

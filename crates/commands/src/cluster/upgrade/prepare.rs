@@ -15,8 +15,7 @@ use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_engine::snapshot::lookup::shown_time;
-use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, discard_question, may_restore, restore_record};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_state::journal::History;
@@ -155,7 +154,8 @@ async fn inspect(
     Ok((leaders, obstacles))
 }
 
-/// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
+/// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first on a terminal. A script needs `--yes` if that
+/// upgrade is finished, because it may be old.
 ///
 /// # Errors
 /// `Reason::NotFound` if there is no upgrade to undo, `Reason::Incompatible` if another version of ktcw-vm began it, `Kind::Failed` if the
@@ -171,13 +171,11 @@ pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
         format!("to return to the old versions without the snapshot: ktcw-vm upgrade --back --keep-data -c {}", plan.cluster);
     let record = may_restore(&cluster, &name).await.map_err(|error| error.hint(keep_data))?;
     let is_midway = Upgrade::unfinished(&history).is_some() || open_restore(&history).is_some();
-    if !is_midway && !env.frontend.assumes_yes() {
-        let versions = record.restored_plan(plan).releases();
-        let taken = shown_time(record.taken);
-        if !env.frontend.confirm(&format!("return to {versions} and discard everything written since {taken}?"))? {
-            return Err(OpError::failed("the upgrade was not undone")
-                .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
-        }
+    let question = discard_question(env, &format!("return to {}", record.restored_plan(plan).releases()), record.taken);
+    let is_approved = if is_midway { env.frontend.approves_if_present(&question)? } else { env.frontend.approves(&question)? };
+    if !is_approved {
+        return Err(OpError::failed("the upgrade was not undone")
+            .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
     }
     restore_record(&cluster, record, Verification::Run).await
 }

@@ -14,7 +14,7 @@ use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::context;
-use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, confirm_discard, may_restore, restore_record};
 use ktcw_model::spec::ClusterName;
 use ktcw_state::ClusterDir;
 
@@ -32,7 +32,7 @@ pub struct Closed {
 
 /// Restores the snapshot of the open lab, deletes it, and closes the lab. With `keep`, the cluster stays as it is, unless an
 /// interrupted restore must be finished. With `Verification::Run`, the restored cluster must pass the health checks. Each phase
-/// is recorded before it begins, so that another reset can continue.
+/// is recorded before it begins, so that another reset can continue. On a terminal, it asks before the restore.
 ///
 /// # Errors
 /// `Reason::NotFound` if no lab is open, or its snapshot is needed but missing. `Kind::CheckFailed` if the restored cluster is not healthy.
@@ -59,6 +59,8 @@ pub async fn reset(env: &Env, keep: bool, verification: Verification) -> Result<
         ResetAction::Restore => {
             // This check comes first, so that the lab stays open if the restore is refused.
             let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, is_half_restored))?;
+            confirm_discard(env, &format!("close lab {}", lab.name), record.taken)
+                .map_err(|error| suggest_keep(OpError { hint: None, ..error }, dir, is_half_restored))?;
             update_open_lab(&opened, &mut lab_records, |open| open.phase = Phase::Rewinding)?;
             let outcome = restore_record(&opened, record, verification).await.map_err(|error| {
                 error.hint(format!("retry: ktcw-vm lab reset -c {}; or delete the cluster: ktcw-vm down -c {0}", dir.name()))

@@ -21,7 +21,7 @@ use ktcw_engine::records::lab::{LabRecords, Open, Phase, StartFrom, load_lab_rec
 use ktcw_engine::records::snapshot::{Keeper, SnapshotRecord, State};
 use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
-use ktcw_engine::snapshot::restore::{Verification, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Verification, confirm_discard, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved, save_opened};
 use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::{statuses, views};
@@ -71,6 +71,9 @@ pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
         StartFrom::Breaking => {
             env.status("an earlier start was interrupted; restoring the snapshot first");
             let record = may_restore(&opened, &snapshot).await?;
+            confirm_discard(env, &format!("start lab {name} again"), record.taken).map_err(|error| {
+                error.hint(format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster"))
+            })?;
             let restored = restore_record(&opened, record, Verification::Skip).await.map_err(|error| error.hint(hint.clone()))?;
             env.status(&restored.line());
             true

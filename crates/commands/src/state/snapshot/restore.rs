@@ -8,7 +8,9 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::records::etcd_snapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup::named;
-use ktcw_engine::snapshot::restore::{Restored, Verification, may_restore, restore_record};
+use ktcw_engine::snapshot::restore::{Restored, Verification, confirm_discard, may_restore, restore_record};
+use ktcw_engine::snapshot::restore_etcd;
+use ktcw_health::HealthReport;
 use ktcw_state::ClusterDir;
 
 /// The snapshot of that name, if it has only etcd's data.
@@ -25,9 +27,23 @@ pub fn find_etcd_snapshot(env: &Env, name: &Name) -> Result<Option<etcd_snapshot
     Ok(found)
 }
 
-/// Restores a snapshot of all VMs.
+/// Restores a snapshot that has only etcd's data. On a terminal, it asks first. Returns the checks, if asked for.
 ///
 /// # Errors
+/// `Kind::Failed` if the user declines, and the errors of [`restore_etcd::restore`].
+pub async fn restore_etcd_only(
+    env: &Env,
+    snapshot: &etcd_snapshot::EtcdSnapshot,
+    verification: Verification,
+) -> Result<Option<HealthReport>, OpError> {
+    confirm_discard(env, &format!("restore etcd's data from snapshot {}", snapshot.name), snapshot.taken)?;
+    restore_etcd::restore(env, snapshot, verification).await
+}
+
+/// Restores a snapshot of all VMs. On a terminal, it asks first.
+///
+/// # Errors
+/// `Kind::Failed` if the user declines.
 /// `Reason::NotFound` for an unknown snapshot, `Reason::Incompatible` if it no longer fits the cluster or QEMU, `Reason::HostUnfit` if the
 /// host cannot run the VMs; nothing is changed then. If the restore itself fails, VMs may be paused at different states until it is
 /// repeated. See also the [common errors](crate#errors).
@@ -39,5 +55,6 @@ pub async fn restore(env: &Env, name: &Name, verification: Verification) -> Resu
     };
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
+    confirm_discard(env, &format!("restore snapshot {name}"), record.taken)?;
     restore_record(&opened, record, verification).await
 }
