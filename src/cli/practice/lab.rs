@@ -272,24 +272,17 @@ fn solution(global: &Global, args: &LabSolution, labs: Option<&Path>) -> Result<
 
     if global.format == Format::Json {
         let steps: Vec<_> =
-            lab.solution.iter().map(|step| json!({ "why": step.why, "run": shown_commands(&placeholders, step) })).collect();
+            lab.solution.iter().map(|step| json!({ "why": step.why, "run": placeholders.shown_commands(step) })).collect();
         render::print_line(&json!({ "lab": lab.name, "solution": steps }).to_string());
         return Ok(exit::OK);
     }
     let mut text = format!("lab {}: {}\n", lab.name, lab.title);
     for step in &lab.solution {
         text.push_str(&format!("\n{}\n\n", paragraph(&step.why)));
-        for command in shown_commands(&placeholders, step) {
+        for command in placeholders.shown_commands(step) {
             text.push_str(&format!("  $ {command}\n"));
         }
     }
     render::print(&text);
     Ok(exit::OK)
-}
-
-/// The commands of a step of a solution. The affected nodes are chosen when the lab starts; before that, placeholders stand for them.
-fn shown_commands(placeholders: &Placeholders, step: &catalogue::Solved) -> Vec<String> {
-    let commands = placeholders.commands(step);
-    let lines = if commands.is_empty() { &step.run } else { &commands };
-    lines.iter().map(|line| placeholders.fill_in(line)).collect()
 }

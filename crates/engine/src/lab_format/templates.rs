@@ -63,12 +63,16 @@ impl<'a> Placeholders<'a> {
 
     /// Replaces placeholders in braces with names and addresses of this cluster. Unknown ones become `<hit>` or `<address of hit>`.
     pub fn fill_in(&self, text: &str) -> String {
-        let mut text = self.command(text, None);
-        for (word, ip) in [("hit", "hit_ip"), ("first", "first_ip"), ("other", "other_ip"), ("node", "ip")] {
-            text = text.replace(&format!("{{{word}}}"), &format!("<{word}>"));
-            text = text.replace(&format!("{{{ip}}}"), &format!("<address of {word}>"));
+        mark_unknown(self.command(text, None))
+    }
+
+    /// The commands of a solution step, for the user to read. Before the lab has chosen its nodes, words such as `<hit>` stand for them.
+    pub fn shown_commands(&self, step: &Solved) -> Vec<String> {
+        let commands = self.commands(step);
+        if commands.is_empty() {
+            return step.run.iter().map(|line| self.fill_in(line)).collect();
         }
-        text
+        commands.into_iter().map(mark_unknown).collect()
     }
 
     /// The commands of a solution step, repeated for each of its VMs.
@@ -99,9 +103,31 @@ impl<'a> Placeholders<'a> {
         }
         match self.plan.cluster.as_str() {
             "ktcw" => text,
-            other => text.replace("ktcw-vm ", &format!("ktcw-vm -c {other} ")),
+            other => on_cluster(&text, other),
         }
     }
+}
+
+/// Adds the cluster's name to each call of `ktcw-vm` that does not name one. The option would be refused a second time.
+fn on_cluster(text: &str, cluster: &str) -> String {
+    let mut pieces = text.split("ktcw-vm ");
+    let mut named = pieces.next().unwrap_or_default().to_owned();
+    for call in pieces {
+        let words: Vec<&str> = call.split([' ', '=', '`', ')', ';', '\n']).take_while(|word| *word != "--").collect();
+        let has_name = words.windows(2).any(|pair| matches!(pair[0], "-c" | "--cluster") && pair[1] == cluster);
+        let option = if has_name { String::new() } else { format!("-c {cluster} ") };
+        named.push_str(&format!("ktcw-vm {option}{call}"));
+    }
+    named
+}
+
+/// Replaces the placeholders of nodes that are not chosen yet with words such as `<hit>`.
+fn mark_unknown(mut text: String) -> String {
+    for (word, ip) in [("hit", "hit_ip"), ("first", "first_ip"), ("other", "other_ip"), ("node", "ip")] {
+        text = text.replace(&format!("{{{word}}}"), &format!("<{word}>"));
+        text = text.replace(&format!("{{{ip}}}"), &format!("<address of {word}>"));
+    }
+    text
 }
 
 #[cfg(test)]
@@ -157,6 +183,22 @@ mod tests {
         let first = placeholders.commands(&lab.solution[0]);
         assert!(first[0].contains("ktcw-vm ssh controller-1 -- cat /root/etcd-backup.db"), "{first:?}");
         assert!(lab.hints.iter().all(|hint| !placeholders.fill_in(hint).contains("controller-0")), "{:?}", lab.hints);
+    }
+
+    #[test]
+    fn a_shown_command_names_its_cluster_once() {
+        let plan = samples::plan("class", 3, 1, Accel::Tcg);
+        for hit in [&[][..], &[NodeName::controller(1)]] {
+            let placeholders = Placeholders { plan: &plan, hit };
+            for lab in labs(None).expect("built in") {
+                for command in lab.solution.iter().flat_map(|step| placeholders.shown_commands(step)) {
+                    assert_eq!(command.matches("-c class").count(), command.matches("ktcw-vm ").count(), "{command}");
+                }
+            }
+            let shown = |line| placeholders.shown_commands(&step(line, None)).concat();
+            assert_eq!(shown("ktcw-vm status -c {cluster}"), "ktcw-vm status -c class");
+            assert_eq!(shown("ktcw-vm kubectl logs web -c app"), "ktcw-vm -c class kubectl logs web -c app");
+        }
     }
 
     #[test]
