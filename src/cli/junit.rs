@@ -4,6 +4,7 @@ use askama::Template;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_engine::error::Kind;
+use ktcw_engine::output_file::OutputKind;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -98,12 +99,14 @@ impl Suite<'_> {
     }
 }
 
-/// Runs a command, and writes the cases that it collects, and its error, to `path`.
+/// Runs a command, and writes the cases that it collects, and its error, to `path`. The caller must have checked the command's
+/// other arguments, because one that is missing may have become `path`.
 pub(crate) async fn record(
     path: Option<&Path>,
     name: &str,
     command: impl AsyncFnOnce(&mut Vec<Case>) -> Result<u8, OpError>,
 ) -> Result<u8, OpError> {
+    path.map_or(Ok(()), |path| OutputKind::Junit.check(path))?;
     let write = |cases| path.map_or(Ok(()), |path| Suite { name, cases }.write(path));
     // This finds a wrong path at once, and a killed command leaves no older success behind.
     write(vec![Case::from(&OpError::failed("the command did not finish"))])?;

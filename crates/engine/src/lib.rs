@@ -13,6 +13,7 @@ pub mod faults;
 pub mod images;
 pub mod lab_format;
 pub mod observe;
+pub mod output_file;
 pub mod port_forward;
 pub mod power;
 pub mod preflight;

@@ -174,6 +174,10 @@ fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
         KubeconfigError::Shape(error.location().map_or("invalid YAML".to_owned(), |at| format!("see line {}", at.line())))
     });
     let mut config = parsed?.unwrap_or_default();
+    // Any other YAML file, such as a chart's values, would parse as a kubeconfig with unknown fields.
+    if config.kind.is_none() && config.clusters.is_empty() && !config.other.is_empty() {
+        return Err(KubeconfigError::Shape("it has neither a kind nor clusters".to_owned()));
+    }
     for (key, value, expected) in [("apiVersion", &mut config.api_version, "v1"), ("kind", &mut config.kind, "Config")] {
         if value.get_or_insert_with(|| expected.to_owned()) != expected {
             return Err(KubeconfigError::Shape(format!("{key} is not {expected}")));
@@ -212,6 +216,12 @@ mod tests {
     }
     fn lab() -> ClusterName {
         ClusterName::parse("lab").expect("valid")
+    }
+
+    #[test]
+    fn another_yaml_file_is_not_taken_for_a_kubeconfig() {
+        assert!(matches!(merged("replicas: 3\n", "CERT", true), Err(KubeconfigError::Shape(_))));
+        assert!(merged("current-context: other\n", "CERT", true).is_ok());
     }
 
     const CA: &str = "CA\n";

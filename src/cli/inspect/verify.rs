@@ -4,16 +4,17 @@ use crate::cli::args::{Format, Global};
 use crate::cli::junit::{self, Case, Problem};
 use crate::cli::{exit, render};
 use ktcw_commands::inspect::verify;
-use ktcw_engine::OpError;
+use ktcw_engine::{Env, OpError};
 use ktcw_model::event::Verdict;
 use std::path::Path;
 
 pub(crate) async fn run(global: &Global, junit: Option<&Path>) -> Result<u8, OpError> {
-    junit::record(junit, "verify", async |cases| check(global, cases).await).await
+    let env = global.env()?;
+    junit::record(junit, "verify", async |cases| check(global, &env, cases).await).await
 }
 
-async fn check(global: &Global, cases: &mut Vec<Case>) -> Result<u8, OpError> {
-    let report = verify::verify(&global.env()?).await?;
+async fn check(global: &Global, env: &Env, cases: &mut Vec<Case>) -> Result<u8, OpError> {
+    let report = verify::verify(env).await?;
     cases.extend(report.checks.iter().map(|check| Case {
         name: check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)),
         problem: match check.verdict {

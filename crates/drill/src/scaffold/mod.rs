@@ -16,6 +16,7 @@ use known_clients::KnownClient;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
+use ktcw_engine::output_file::OutputKind;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use text::{Inputs, NewDrill};
@@ -208,12 +209,7 @@ fn rebase_image(image: &str, directory: &Path) -> Result<String, OpError> {
 
 /// Creates these files with their texts, and returns their paths. If one of them exists or cannot be written, it leaves none.
 fn write_new(files: &[(&Path, &str)]) -> Result<Vec<PathBuf>, OpError> {
-    let existing: Vec<String> =
-        files.iter().filter(|(path, _)| path.exists()).map(|(path, _)| path.display().to_string()).collect();
-    if let Some(first) = existing.first() {
-        return Err(OpError::usage(format!("{first} already exists"))
-            .hint(format!("choose another name, or delete {} to start over", existing.join(" and "))));
-    }
+    files.iter().try_for_each(|(path, _)| OutputKind::New.check(path))?;
     let mut created = Vec::new();
     for (path, text) in files {
         if let Err(error) = create_file(path, text, &mut created) {

@@ -10,6 +10,7 @@ use ktcw_drill::choose::{drills, each_adjusted};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, full_text, headline, text};
 use ktcw_drill::runs::RunObserver;
+use ktcw_drill::series::check_has_steps;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_engine::env::Env;
@@ -17,13 +18,14 @@ use ktcw_fault::model::clock::{human, micros};
 use std::path::PathBuf;
 
 pub(crate) async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
-    junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
+    let env = global.env()?;
+    let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
+    drills.iter().try_for_each(check_has_steps)?;
+    junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, env, args, drills, cases)).await).await
 }
 
 /// Runs the chosen drills, prints a summary if there is more than one run, and collects a JUnit case for each. Returns the exit code.
-async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Result<u8, OpError> {
-    let env = global.env()?;
-    let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
+async fn run_all(global: &Global, env: Env, args: &DrillRun, drills: Vec<Drill>, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let alone = drills.len() == 1 && args.repeat == 1;
     let request = RunRequest {
         name: args.drill.clone(),

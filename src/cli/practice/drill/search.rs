@@ -10,12 +10,16 @@ use ktcw_drill::file::catalogue::find;
 use ktcw_drill::search::result::Stuck;
 use ktcw_drill::search::summary::{RunRow, Summary, describe};
 use ktcw_drill::verdict::DrillOutcome;
-use ktcw_engine::OpError;
+use ktcw_engine::{Env, OpError};
 use ktcw_model::plural::counted;
 use serde_json::json;
 
 pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, OpError> {
-    junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, args, cases)).await).await
+    let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
+    let searcher =
+        Searcher::open(find(&file)?, SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup })?;
+    let env = global.env()?;
+    junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, env, args, searcher, cases)).await).await
 }
 
 /// A case for each kind of failure and each invalid run, and one with the whole summary.
@@ -40,11 +44,7 @@ fn case_of_run(summary: &Summary, name: &str, run: &RunRow) -> Case {
 
 /// Runs random schedules of faults, and prints what was found even if an error has ended the search. Returns the exit code,
 /// which is no success if nothing has run or a report could not be saved.
-async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) -> Result<u8, OpError> {
-    let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
-    let mut searcher =
-        Searcher::open(find(&file)?, SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup })?;
-    let env = global.env()?;
+async fn run_search(global: &Global, env: Env, args: &DrillSearch, mut searcher: Searcher, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let mut printer = Printer::brief(global.format, &env);
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
     let summary = searcher.summary();

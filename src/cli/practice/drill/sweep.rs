@@ -11,14 +11,20 @@ use ktcw_drill::sweep::score::Score;
 use ktcw_drill::sweep::scorecard::Column;
 use ktcw_drill::sweep::{Depth, Entry};
 use ktcw_drill::verdict::DrillOutcome;
-use ktcw_engine::OpError;
+use ktcw_engine::{Env, OpError};
 use ktcw_model::plural::counted;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 pub(crate) async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
-    junit::record(args.junit.as_deref(), "sweep", async |cases| Box::pin(run_sweep(global, args, cases)).await).await
+    let drills = args.files.iter().map(|file| find(file)).collect::<Result<_, _>>()?;
+    let DrillSweep { faults, shard, all_replicas, runs, budget, out, fresh_setup, .. } = args.clone();
+    let depth = if all_replicas { Depth::Full } else { Depth::Usual };
+    let request = SweepRequest { faults, shard, depth, runs: runs.into(), budget, directory: out, fresh_setup };
+    let sweep = Sweep::open(drills, request)?;
+    let env = global.env()?;
+    junit::record(args.junit.as_deref(), "sweep", async |cases| Box::pin(run_sweep(global, env, args, sweep, cases)).await).await
 }
 
 /// The JUnit case of one cell: its figures and its worst run, or a skipped case if it has no run.
@@ -45,13 +51,7 @@ fn case_of_column(Column { drill, summary, limits, .. }: &Column) -> Case {
 
 /// Runs each fault against each drill, and prints the scorecard even if an error has ended the sweep. Returns the exit code: a sweep that is
 /// incomplete, or that could not test a drill, is no success.
-async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) -> Result<u8, OpError> {
-    let drills = args.files.iter().map(|file| find(file)).collect::<Result<_, _>>()?;
-    let DrillSweep { faults, shard, all_replicas, runs, budget, out, fresh_setup, .. } = args.clone();
-    let depth = if all_replicas { Depth::Full } else { Depth::Usual };
-    let request = SweepRequest { faults, shard, depth, runs: runs.into(), budget, directory: out, fresh_setup };
-    let mut sweep = Sweep::open(drills, request)?;
-    let env = global.env()?;
+async fn run_sweep(global: &Global, env: Env, args: &DrillSweep, mut sweep: Sweep, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let mut printer = Printer::brief(global.format, &env);
     let ended = Box::pin(sweep.run(&env, &mut printer)).await;
 

@@ -4,7 +4,7 @@ pub mod load;
 
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::error::reason::Reason;
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_image::addon_programs::ON_DEMAND;
 use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, bundle};
@@ -47,10 +47,7 @@ pub fn export(
     on_event: &mut dyn FnMut(ImageEvent),
 ) -> Result<FileRecord, OpError> {
     // Check the destination before a build of many minutes.
-    if file.symlink_metadata().is_ok() {
-        let error = OpError::usage(format!("{} already exists", file.display()));
-        return Err(error.reason(Reason::AlreadyExists).hint("delete it, or choose another name"));
-    }
+    OutputKind::New.check(file)?;
     nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK)
         .map_err(|error| OpError::usage(format!("cannot create {}: {}", file.display(), error.desc())))?;
     let image = match ktcw_image::find(&options.cache)? {

@@ -10,6 +10,7 @@ use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::output_file::OutputKind;
 use ktcw_model::host::{HostError, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_state::ClusterDir;
@@ -63,10 +64,7 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
         .and_then(|packed| out.write_all(&packed).and_then(|()| out.as_file().sync_all()).map(|()| packed.len()));
     let failed = |error: &dyn std::fmt::Display| OpError::failed(format!("{}: {error}", target.display()));
     let size = packed.map_err(|error| failed(&error))?;
-    out.persist_noclobber(&target).map_err(|error| match error.error.kind() {
-        std::io::ErrorKind::AlreadyExists => file_exists_error(&target),
-        _ => failed(&error),
-    })?;
+    out.persist_noclobber(&target).map_err(|error| failed(&error))?;
     Ok(Bundle { file: target, files: entries.len(), size })
 }
 
@@ -87,16 +85,10 @@ async fn of_running_cluster(env: &Env) -> Entries {
 
 /// Creates a temporary file, readable only by the user, next to the target. Refuses an existing target.
 fn create_temp_file(target: &Path) -> Result<tempfile::NamedTempFile, OpError> {
-    if target.symlink_metadata().is_ok() {
-        return Err(file_exists_error(target));
-    }
+    OutputKind::New.check(target).map_err(|error| error.hint("choose another file: ktcw-vm support bundle FILE"))?;
     let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let made = tempfile::Builder::new().prefix(".ktcw-support-").permissions(Permissions::from_mode(0o600)).tempfile_in(dir);
     made.map_err(|error| OpError::usage(format!("{}: {error}", target.display())))
-}
-
-fn file_exists_error(target: &Path) -> OpError {
-    OpError::usage(format!("{}: file exists", target.display())).hint("choose another file: ktcw-vm support bundle FILE")
 }
 
 fn versions() -> String {

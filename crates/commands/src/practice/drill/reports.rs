@@ -3,6 +3,7 @@
 use ktcw_drill::report::{MAX_REPORT_BYTES, Report, html};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::output_file::OutputKind;
 use ktcw_state::{ClusterDir, files};
 use std::path::{Path, PathBuf};
 
@@ -31,6 +32,7 @@ pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
 ///
 /// # Errors
 /// `Kind::Failed` if the page cannot be rendered or written. `Reason::NotFound` if `run` is no file and the cluster does not exist.
+/// `Reason::AlreadyExists` if another file has the page's name.
 pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpError> {
     let name = &report.record.run;
     let page = html(report).map_err(OpError::failed)?;
@@ -40,6 +42,7 @@ pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpEr
     }
     let file = std::fs::canonicalize(run).map_err(|error| OpError::failed(format!("{run}: {error}")))?;
     let path = file.with_extension("html");
+    OutputKind::Page.check(&path)?;
     files::write_atomic(&path, page.as_bytes(), files::SECRET).map_err(OpError::failed)?;
     Ok(path)
 }

@@ -12,6 +12,7 @@ use ktcw_drill::series::files::write;
 use ktcw_drill::series::progress::{Progress, Saved, explain_interruption, stuck};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
 use std::path::PathBuf;
@@ -58,9 +59,10 @@ impl Searcher {
     ///
     /// # Errors
     /// `Kind::Usage` if the drill has neither a probe nor a client, a shard has no seed, or the saved search is unreadable, has another
-    /// seed or shard, or would lose its setup to `fresh_setup`. Nothing is written.
+    /// seed or shard, or would lose its setup to `fresh_setup`. Also if another file has the name of the page. Nothing is written.
     pub fn open(drill: Drill, mut request: SearchRequest) -> Result<Searcher, OpError> {
         let progress = Progress::open("search", drill, request.directory.join(PROGRESS_FILE))?;
+        OutputKind::Page.check(&request.directory.join(PAGE))?;
         let begun = progress.begun().map(|saved| &saved.search);
         request.seed = request.seed.or(begun.map(|search| search.seed)).or(progress.drill.seed);
         if request.seed.is_none() && request.shard != Shard::ALL {

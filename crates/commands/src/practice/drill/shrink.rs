@@ -10,6 +10,7 @@ use ktcw_drill::series::files::write_drill;
 use ktcw_drill::series::{Budget, check_has_steps, check_watches_application};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
 use std::path::Path;
@@ -26,10 +27,11 @@ pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Pa
         return Err(OpError::usage(format!("drill {} tests a backup, and none of its steps can be left out", drill.name))
             .hint("to repeat it: ktcw-vm drill run FILE"));
     }
-    if file.extension().is_none_or(|extension| extension != "toml") || file.exists() {
-        return Err(OpError::usage(format!("{} must be a new file whose name ends with .toml", file.display()))
+    if file.extension().is_none_or(|extension| extension != "toml") {
+        return Err(OpError::usage(format!("{}: the name of a drill file must end with .toml", file.display()))
             .hint("choose another --out"));
     }
+    OutputKind::New.check(file)?;
     // Otherwise each attempt would have other targets.
     Ok(Shrinker::new(Drill { seed: drill.seed.or_else(|| Some(random_seed())), ..drill }, check_id, final_runs))
 }

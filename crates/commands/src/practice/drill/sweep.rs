@@ -15,6 +15,7 @@ use ktcw_drill::sweep::scorecard::{DrillCells, Scorecard, timeline_path};
 use ktcw_drill::sweep::{Depth, Entry, cells, next};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
 use ktcw_model::plural::counted;
@@ -98,7 +99,8 @@ impl Sweep {
     /// Continues the sweep in the directory, if there is one. Needs no cluster.
     ///
     /// # Errors
-    /// `Kind::Usage` if two drills have the same name, one has neither a probe nor a client, or the saved progress is unreadable.
+    /// `Kind::Usage` if two drills have the same name, one has neither a probe nor a client, the saved progress is unreadable, or
+    /// another file has the name of the scorecard.
     pub fn open(drills: Vec<Drill>, request: SweepRequest) -> Result<Sweep, OpError> {
         let mut columns: Vec<Progress> = Vec::new();
         for drill in drills {
@@ -108,7 +110,10 @@ impl Sweep {
             let file = request.directory.join(format!("{}.sweep.json", drill.name));
             columns.push(Progress::open("sweep", drill, file)?);
         }
-        Ok(Sweep { request, columns })
+        let sweep = Sweep { request, columns };
+        OutputKind::Page.check(&sweep.page())?;
+        OutputKind::Scorecard.check(&sweep.page().with_extension("md"))?;
+        Ok(sweep)
     }
 
     /// The results so far.
@@ -230,5 +235,35 @@ impl Sweep {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_drill::file::catalogue::parse;
+    use ktcw_engine::error::reason::Reason;
+
+    #[test]
+    fn a_sweep_replaces_its_own_scorecard_and_no_other_file() {
+        for name in ["scorecard.html", "scorecard.md"] {
+            let place = tempfile::tempdir().expect("a directory");
+            let open = || {
+                let request = SweepRequest {
+                    faults: Vec::new(),
+                    shard: Shard::ALL,
+                    depth: Depth::Usual,
+                    runs: 1,
+                    budget: Duration::ZERO,
+                    directory: place.path().to_owned(),
+                    fresh_setup: false,
+                };
+                Sweep::open(vec![parse("name = 'web'\nprobe = [{ command = 'true' }]").expect("valid")], request)
+            };
+            open().and_then(|sweep| sweep.write_scorecard()).expect("written");
+            assert!(open().is_ok());
+            std::fs::write(place.path().join(name), "mine").expect("written");
+            assert_eq!(open().err().and_then(|error| error.reason), Some(Reason::AlreadyExists), "{name}");
+        }
     }
 }

@@ -8,7 +8,6 @@ use ktcw_drill::report::RunSummary;
 use ktcw_drill::runner::control::{ControlOutcome, ControlRequest, ControlState};
 use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_drill::runs::RunObserver;
-use ktcw_drill::series::check_has_steps;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
@@ -18,7 +17,8 @@ use ktcw_fault::model::target::NoTarget;
 pub struct RunRequest {
     /// The name from the command line, which is shown to other users who find the cluster locked.
     pub name: String,
-    /// The drills, in the order in which they run. If there are several, one without a target in this cluster is skipped.
+    /// The drills, each with at least one step, in the order in which they run. If there are
+    /// several, one without a target in this cluster is skipped.
     pub drills: Vec<Drill>,
     /// The number of runs of each drill.
     pub repeat: u32,
@@ -41,11 +41,10 @@ pub struct Series {
 /// Locks the cluster, repairs the fault of an interrupted drill, and runs the series.
 ///
 /// # Errors
-/// Only before the first drill; later errors are in [`Series::ended`]. `Kind::Usage` if a drill has no steps or an unusable probe, or no
+/// Only before the first drill; later errors are in [`Series::ended`]. `Kind::Usage` if a drill has an unusable probe, or no
 /// drill suits `for_real`. `Kind::Host` if its commands cannot get a network namespace. `Kind::Failed` if the repair fails or the user
 /// declines. See also the [common errors](crate#errors).
 pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver) -> Result<Series, OpError> {
-    request.drills.iter().try_for_each(check_has_steps)?;
     let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
     runner.snapshots.wants_fresh_setup = request.fresh_setup;
     if request.for_real {
