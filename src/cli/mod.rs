@@ -24,6 +24,7 @@ use hosts::host;
 use hosts::libvirt::enter_if_needed;
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::{fork_namespace, state_copy};
+use ktcw_engine::snapshot::unsaved_work;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -62,6 +63,11 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
         && let Ok(env) = cli.global.env()
     {
         fork_namespace::enter(&env)?;
+    }
+    if may_change_files(&cli.verb)
+        && let Ok(env) = cli.global.env()
+    {
+        unsaved_work::assume_some(&env)?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(OpError::failed)?;
     let result = runtime.block_on(dispatch(cli));
@@ -102,6 +108,17 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Libvirt(_) | Verb::Completions { .. } => {
             false
         }
+    }
+}
+
+/// Whether the user can change files in a node or a pod through a command. No object of the cluster would show that.
+fn may_change_files(verb: &Verb) -> bool {
+    const WAYS_INTO_PODS: [&str; 7] = ["attach", "cp", "debug", "exec", "port-forward", "proxy", "run"];
+    match verb {
+        Verb::Ssh(_) | Verb::Console { .. } | Verb::Open(_) | Verb::Proxy(_) => true,
+        Verb::Drill(args) => matches!(args.command, DrillCommand::Exec(_)),
+        Verb::Kubectl(passed) => passed.args.iter().any(|word| WAYS_INTO_PODS.contains(&word.as_str())),
+        _ => false,
     }
 }
 
@@ -220,6 +237,20 @@ fn init_logging(verbose: u8) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_way_into_a_node_or_a_pod_may_change_files_and_a_look_does_not() {
+        let may_change = |words: &str| {
+            let cli = Cli::try_parse_from(format!("ktcw-vm {words}").split(' ')).unwrap_or_else(|error| panic!("{words}: {error}"));
+            may_change_files(&cli.verb)
+        };
+        for words in ["ssh worker-0", "console worker-0", "drill exec", "kubectl -n shop exec db-0 -- psql", "kubectl cp a db-0:a"] {
+            assert!(may_change(words), "{words}");
+        }
+        for words in ["verify", "status", "kubectl get pods", "kubectl logs db-0", "drill report", "drill run web.toml"] {
+            assert!(!may_change(words), "{words}");
+        }
+    }
 
     #[test]
     fn commands_that_connect_to_nodes_enter_the_network_of_a_fork() {

@@ -11,6 +11,14 @@ use std::path::{Path, PathBuf};
 
 /// The file that names the current snapshot. It starts with a dot, which no snapshot name does.
 const CURRENT: &str = ".current.json";
+/// The file that describes the last state of the cluster that had no unsaved work.
+const KNOWN_STATE: &str = ".known-state.json";
+
+#[derive(Serialize, Deserialize)]
+struct KnownStateFile<T> {
+    format: u32,
+    known: T,
+}
 
 #[derive(Serialize, Deserialize)]
 struct RecordFile<T> {
@@ -100,6 +108,27 @@ impl ClusterDir {
         self.check_lock(lock)?;
         files::ensure_dir(&self.snapshots())?;
         write_json(&self.snapshots().join(CURRENT), &CurrentFile { format: FORMAT, current: current.map(str::to_owned) })
+    }
+
+    /// The last state of the cluster that had no unsaved work, if one is recorded.
+    ///
+    /// # Errors
+    /// The [read errors](ClusterDir#read-errors) of `snapshots/.known-state.json`. A missing file gives `None`.
+    pub fn load_known_state<T: DeserializeOwned>(&self) -> Result<Option<T>, StoreError> {
+        Ok(read_json::<KnownStateFile<T>>(&self.snapshots().join(KNOWN_STATE))?.map(|file| file.known))
+    }
+
+    /// Records a state of the cluster that has no unsaved work.
+    pub fn save_known_state<T: Serialize>(&self, lock: &Lock, known: &T) -> Result<(), StoreError> {
+        self.check_lock(lock)?;
+        files::ensure_dir(&self.snapshots())?;
+        write_json(&self.snapshots().join(KNOWN_STATE), &KnownStateFile { format: FORMAT, known })
+    }
+
+    /// Deletes the record of that state. It needs no lock, because a missing record is always safe.
+    pub fn forget_known_state(&self) -> Result<(), StoreError> {
+        files::remove_if_exists(&self.snapshots().join(KNOWN_STATE))?;
+        Ok(())
     }
 
     fn record_path(&self, lock: &Lock, name: &str) -> Result<PathBuf, StoreError> {

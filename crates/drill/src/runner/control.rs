@@ -172,6 +172,7 @@ impl Runner<'_> {
                 self.restore(kept_state).await?;
             }
             self.delete(kept_state).await?;
+            self.snapshots.origin = Some(start.clone());
         }
         Ok(report)
     }

@@ -1,6 +1,7 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 //!
-//! For each drill, a command calls [`Runner::set_up`] (`setup_snapshot`), and then [`Runner::run_against`] (`control`) for each run.
+//! Within [`Runner::drive`], a command calls [`Runner::set_up`] (`setup_snapshot`) for each drill, and then
+//! [`Runner::run_against`] (`control`) for each run.
 
 pub mod control;
 mod setup_snapshot;

@@ -31,12 +31,10 @@ use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::may_restore;
 use ktcw_engine::snapshot::save::Checks;
+use ktcw_engine::snapshot::unsaved_work::BEFORE_DRILLS;
 use ktcw_fault::model::time_bounds::Timing;
 use serde::Serialize;
 use std::collections::BTreeMap;
-
-/// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
-const BASE: &str = "before-drills";
 
 /// The image archives that a setup's cluster has.
 struct Archives<'a> {
@@ -113,7 +111,7 @@ impl Runner<'_> {
         let files = file_digests(setup, drill.directory())?;
         let own = setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
         let archives = Archives { own, loaded };
-        let base = snapshot_name(BASE)?;
+        let base = snapshot_name(BEFORE_DRILLS)?;
         // Without a base, the setup must run. A chart that cannot be downloaded should then fail before the base is saved.
         let early_charts = if self.has_snapshot(&base)? { None } else { Some(self.prepare_charts(drill).await?) };
         let base_taken = Box::pin(self.ensure_base(drill, &base)).await?;
@@ -190,7 +188,7 @@ impl Runner<'_> {
         if let Some(namespace) = earlier.find_map(|pod| pod.namespace.as_ref().filter(|name| namespaces.contains(name))) {
             return Err(misfit.hint(format!(
                 "uninstall what runs in namespace {namespace}, and repeat this command, which then offers to replace the snapshot; \
-                 to have those pods in every setup instead: ktcw-vm snapshot delete {BASE} -c {}",
+                 to have those pods in every setup instead: ktcw-vm snapshot delete {BEFORE_DRILLS} -c {}",
                 self.env.cluster
             )));
         }
@@ -205,7 +203,7 @@ impl Runner<'_> {
         }
         let images = images_digest(loaded.iter())?;
         let name = name_for(&(taken, images))?;
-        let note = format!("{BASE} with your loaded images");
+        let note = format!("{BEFORE_DRILLS} with your loaded images");
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
             self.delete_outdated(&note).await?;

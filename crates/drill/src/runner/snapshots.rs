@@ -1,4 +1,4 @@
-//! Saves, restores and deletes the snapshots from which runs start, and asks before the user's work is discarded.
+//! Saves, restores and deletes the snapshots from which runs start, and asks or saves before the user's work is discarded.
 
 use super::Runner;
 use crate::file::drill::Drill;
@@ -7,11 +7,12 @@ use crate::runs::explain;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, run_ok};
-use ktcw_engine::error::OpError;
+use ktcw_engine::cluster::locked::or_interrupted;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::snapshot::{Keeper, Name, SnapshotRecord};
 use ktcw_engine::snapshot;
-use ktcw_engine::snapshot::lookup;
+use ktcw_engine::snapshot::{lookup, unsaved_work};
 use ktcw_engine::snapshot::restore::{Verification, discard_question, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, RepairScope};
@@ -34,6 +35,10 @@ pub struct Snapshots {
     pub(super) saved: Vec<Name>,
     /// The snapshot that has just been saved or restored, with no change since.
     pub(super) current: Option<Name>,
+    /// The snapshot that has all of the user's work in the cluster, because only this runner has made changes since.
+    pub(super) origin: Option<Name>,
+    /// The snapshot in which this runner has saved the user's work before it went back.
+    saved_work: Option<Name>,
     /// The snapshots of the setups of this series. Drills with equal setups share one.
     pub(super) in_use: Vec<Name>,
     /// The installation as it was before the first run that would destroy its data without any other snapshot to return to.
@@ -96,6 +101,7 @@ impl Runner<'_> {
         let request = SaveRequest { name: name.clone(), note: Some(note.to_owned()), keeper: Keeper::Program, checks };
         Box::pin(save_opened(&self.cluster, &request)).await?;
         self.snapshots.saved.push(name.clone());
+        self.snapshots.origin = Some(name.clone());
         self.snapshots.current = Some(name.clone());
         Ok(())
     }
@@ -135,10 +141,12 @@ impl Runner<'_> {
                 .reason(Reason::Incompatible)
                 .hint(format!("ktcw-vm snapshot delete {name} -c {cluster}")));
         }
-        self.confirm_discard(name, record.taken)?;
+        Box::pin(self.protect_work(name, record.taken)).await?;
         self.env.status(&format!("restoring snapshot {name}"));
         self.control_writes.clear();
+        self.snapshots.origin = None;
         let restored = Box::pin(restore_record(&self.cluster, record, Verification::Skip)).await?;
+        self.snapshots.origin = Some(name.clone());
         if !restored.is_healthy() {
             return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
         }
@@ -146,8 +154,9 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Asks the user once whether a restore may discard their work. A snapshot that this runner has saved is newer than all of it.
-    fn confirm_discard(&mut self, name: &Name, taken: Timestamp) -> Result<(), OpError> {
+    /// Asks the user once whether a restore may discard their work. With `--yes` nobody sees how far back it goes, so the work is saved
+    /// instead. A snapshot that this runner has saved is newer than all of it.
+    async fn protect_work(&mut self, name: &Name, taken: Timestamp) -> Result<(), OpError> {
         if self.snapshots.may_discard || self.snapshots.is_new(name) {
             return Ok(());
         }
@@ -157,7 +166,50 @@ impl Runner<'_> {
             let hint = format!("to keep your work: ktcw-vm snapshot save NAME -c {cluster}");
             return Err(OpError::failed("the drill was not run").hint(hint));
         }
+        if self.env.frontend.assumes_yes() && self.snapshots.saved.is_empty() {
+            self.save_unsaved_work(name).await?;
+        }
         self.snapshots.may_discard = true;
         Ok(())
+    }
+
+    /// Saves the cluster for the user, unless it is as our last run has left it. `target` is the snapshot that is about to be restored.
+    async fn save_unsaved_work(&mut self, target: &Name) -> Result<(), OpError> {
+        let session = &self.cluster.session;
+        let finding = or_interrupted(&self.cluster.stop, "No changes were made.", unsaved_work::find(session));
+        let Some(work) = finding.await? else { return Ok(()) };
+        let name = lookup::free_name(&session.dir, &format!("your-work-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
+        self.env.status(&format!("{work}; saving it as snapshot {name}"));
+        let note = Some(format!("your cluster before a drill went back to {target}"));
+        let request = SaveRequest { name: name.clone(), note, keeper: Keeper::User, checks: Checks::MayFail };
+        save_opened(&self.cluster, &request).await.map_err(|error| self.explain_unsaved(error, target))?;
+        self.snapshots.saved_work = Some(name);
+        Ok(())
+    }
+
+    fn explain_unsaved(&self, error: OpError, target: &Name) -> OpError {
+        if error.kind == Kind::Interrupted {
+            return error;
+        }
+        let message = format!("the drill was not run, because your work could not be saved: {}", error.message);
+        let discard = format!("to discard that work: ktcw-vm snapshot restore {target} -c {}", self.env.cluster);
+        let hint = error.hint.as_ref().map_or_else(|| discard.clone(), |hint| format!("{hint}; {discard}"));
+        OpError { message, ..error }.hint(hint)
+    }
+
+    /// Does a command's work. Whatever its result, it then records the state that is left, so that the next drill can tell the user's
+    /// changes from ours, and names the snapshot with the user's work.
+    pub async fn drive<T>(&mut self, work: impl AsyncFnOnce(&mut Self) -> Result<T, OpError>) -> Result<T, OpError> {
+        let result = Box::pin(work(self)).await;
+        if let Some(origin) = &self.snapshots.origin
+            && let Ok(record) = lookup::named(&self.cluster.session.dir, origin)
+        {
+            Box::pin(unsaved_work::record_none(&self.cluster, &record)).await;
+        }
+        if let Some(name) = &self.snapshots.saved_work {
+            let restore = format!("ktcw-vm snapshot restore {name} -c {}", self.env.cluster);
+            self.env.status(&format!("snapshot {name} has your earlier work, and stays until you delete it; to get it back: {restore}"));
+        }
+        result
     }
 }

@@ -9,6 +9,7 @@ pub mod post_resume;
 pub mod restore;
 pub mod restore_etcd;
 pub mod save;
+pub mod unsaved_work;
 pub mod vms;
 
 pub use error::SnapshotError;

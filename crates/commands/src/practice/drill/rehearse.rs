@@ -27,6 +27,10 @@ pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: On
     let mut runner = Runner::open(env, "drill try", [drill], &mut observer).await?;
     runner.snapshots.accepts_used_setup = true;
     runner.snapshots.wants_fresh_setup = fresh_setup;
+    runner.drive(async |runner| set_up_and_try(runner, drill, on_answer).await).await
+}
+
+async fn set_up_and_try(runner: &mut Runner<'_>, drill: &Drill, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     let is_new = runner.set_up(drill).await?.is_some_and(|snapshot| runner.snapshots.is_new(&snapshot));
     let installed = if is_new { Installed::JustNow } else { Installed::Earlier };
     let context = runner.context()?;

@@ -93,11 +93,16 @@ impl Searcher {
         let budget = Budget::start(self.request.budget);
         let mut runner = Runner::open(env, "drill search", [&self.progress.drill], observer).await?;
         runner.snapshots.wants_fresh_setup = self.request.fresh_setup;
+        runner.drive(async |runner| self.set_up_and_search(runner, budget).await).await
+    }
+
+    /// Searches from the drill's setup or, if it has none, from what is installed now.
+    async fn set_up_and_search(&mut self, runner: &mut Runner<'_>, budget: Budget) -> Result<(), OpError> {
         if let Some(start) = runner.set_up(&self.progress.drill).await? {
-            return Box::pin(self.search_from(&mut runner, &start, budget)).await.map_err(explain_interruption);
+            return Box::pin(self.search_from(runner, &start, budget)).await.map_err(explain_interruption);
         }
         let installed = runner.save_installation("search").await?;
-        Box::pin(self.search_from(&mut runner, &installed, budget)).await.inspect_err(|_| runner.show_way_back(&installed))?;
+        Box::pin(self.search_from(runner, &installed, budget)).await.inspect_err(|_| runner.show_way_back(&installed))?;
         runner.end_with(&installed, self.progress.has_failures()).await
     }
 

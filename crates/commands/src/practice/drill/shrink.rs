@@ -51,11 +51,16 @@ pub async fn run(
 ) -> Result<bool, OpError> {
     let budget = Budget::start(budget);
     let mut runner = Runner::open(env, "drill shrink", [&shrinker.best.drill], observer).await?;
+    runner.drive(async |runner| set_up_and_shrink(runner, shrinker, file, budget).await).await
+}
+
+/// Shrinks from the drill's setup or, if it has none, from what is installed now.
+async fn set_up_and_shrink(runner: &mut Runner<'_>, shrinker: &mut Shrinker, file: &Path, budget: Budget) -> Result<bool, OpError> {
     if let Some(start) = runner.set_up(&shrinker.best.drill).await? {
-        return Box::pin(shrink_from(&mut runner, shrinker, &start, file, budget)).await;
+        return Box::pin(shrink_from(runner, shrinker, &start, file, budget)).await;
     }
     let installed = runner.save_installation("shrink").await?;
-    let ended = Box::pin(shrink_from(&mut runner, shrinker, &installed, file, budget)).await;
+    let ended = Box::pin(shrink_from(runner, shrinker, &installed, file, budget)).await;
     let is_done = ended.inspect_err(|_| runner.show_way_back(&installed))?;
     runner.end_with(&installed, shrinker.check.is_some()).await.map(|()| is_done)
 }

@@ -186,19 +186,24 @@ impl Sweep {
         let budget = Budget::start(self.request.budget);
         let mut runner = Runner::open(env, "drill sweep", self.columns.iter().map(|column| &column.drill), observer).await?;
         runner.snapshots.wants_fresh_setup = self.request.fresh_setup;
+        runner.drive(async |runner| self.save_and_sweep(runner, budget).await).await
+    }
+
+    /// Runs the cells. If a drill has no setup, it first saves what is installed now, and restores that in the end.
+    async fn save_and_sweep(&mut self, runner: &mut Runner<'_>, budget: Budget) -> Result<(), OpError> {
         if self.columns.iter().all(|column| column.drill.setup.is_some()) {
-            return Box::pin(self.run_cells(&mut runner, None, budget)).await.map_err(explain_interruption);
+            return Box::pin(self.run_cells(runner, None, budget)).await.map_err(explain_interruption);
         }
         // Nothing can show that an installation has not changed at all, so old results never stand in for a whole new sweep.
         if self.runs_left() == 0 {
             for Progress { drill, saved, .. } in self.columns.iter_mut().filter(|column| column.drill.setup.is_none()) {
                 if saved.take().is_some() {
-                    env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name));
+                    runner.env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name));
                 }
             }
         }
         let installed = runner.save_installation("sweep").await?;
-        Box::pin(self.run_cells(&mut runner, Some(&installed), budget))
+        Box::pin(self.run_cells(runner, Some(&installed), budget))
             .await
             .inspect_err(|_| runner.show_way_back(&installed))?;
         runner.end_with(&installed, self.columns.iter().any(Progress::has_failures)).await

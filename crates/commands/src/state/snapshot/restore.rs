@@ -9,7 +9,7 @@ use ktcw_engine::records::etcd_snapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup::named;
 use ktcw_engine::snapshot::restore::{Restored, Verification, confirm_discard, may_restore, restore_record};
-use ktcw_engine::snapshot::restore_etcd;
+use ktcw_engine::snapshot::{restore_etcd, unsaved_work};
 use ktcw_health::HealthReport;
 use ktcw_state::ClusterDir;
 
@@ -56,5 +56,7 @@ pub async fn restore(env: &Env, name: &Name, verification: Verification) -> Resu
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
     confirm_discard(env, &format!("restore snapshot {name}"), record.taken)?;
-    restore_record(&opened, record, verification).await
+    let restored = restore_record(&opened, record, verification).await?;
+    unsaved_work::record_none(&opened, &restored.record).await;
+    Ok(restored)
 }

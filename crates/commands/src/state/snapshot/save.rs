@@ -5,6 +5,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
+use ktcw_engine::snapshot::unsaved_work;
 
 /// Locks the cluster and saves it.
 ///
@@ -16,5 +17,7 @@ pub async fn save(env: &Env, args: &SaveRequest) -> Result<Saved, OpError> {
     let opened = LockedCluster::new(env, &format!("snapshot save {}", args.name), |session| {
         preconditions::check(Command::SaveSnapshot, &session.dir)
     })?;
-    save_opened(&opened, args).await
+    let saved = save_opened(&opened, args).await?;
+    unsaved_work::record_none(&opened, &saved.record).await;
+    Ok(saved)
 }

@@ -51,7 +51,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
         for_real::confirm(&runner.context()?, &request.drills)?;
         runner.for_real = true;
     }
-    let ended = Box::pin(run_all(&mut runner, request)).await;
+    let ended = runner.drive(async |runner| run_all(runner, request).await).await;
     Ok(Series { runs: runner.runs, ended })
 }
 

@@ -1,0 +1,128 @@
+//! Reads what a user may have put into a cluster: the objects of all kinds, and the keys that others than Kubernetes keep in etcd.
+
+use super::objects::{Object, digest_of_work};
+use crate::cluster::session::Session;
+use crate::error::OpError;
+use etcd_client::GetOptions;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResourceList, ListMeta};
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use ktcw_adapters::etcd::link::{EtcdError, Link};
+use ktcw_adapters::kube::{ApiError, retry_read};
+use ktcw_fault::etcd::etcd_cluster;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A value that changes with each object, by a name such as `configmaps default/settings`. It reveals nothing of the object's content.
+pub(super) type Contents = BTreeMap<String, String>;
+
+/// How many requests are sent at once.
+const PARALLEL_REQUESTS: usize = 8;
+/// How many objects one answer has. Large ones, such as Helm's Secrets, must not exceed the limit for an answer.
+const PAGE: usize = 50;
+/// These resources change all the time, and hold no work.
+const VOLATILE: [&str; 2] = ["events", "leases"];
+/// The ranges of etcd's keys around those of ktcw-vm, those of Kubernetes, and the API server's note of its last compaction. Each ends
+/// before its second key, and `\0` is the end of all keys.
+const USERS_KEYS: [(&str, &str); 4] =
+    [("\0", "/ktcw/"), ("/ktcw0", "/registry/"), ("/registry0", "compact_rev_key"), ("compact_rev_key\0", "\0")];
+
+pub(super) async fn read(session: &Session) -> Result<Contents, OpError> {
+    let api = &session.api()?;
+    let get = async |path: String| retry_read(|| api.get_json(&path)).await;
+    let mut contents = read_objects(&get).await.map_err(OpError::failed)?;
+    contents.extend(read_keys(session).await?);
+    Ok(contents)
+}
+
+/// One page of a list.
+#[derive(Deserialize)]
+struct Page<T> {
+    items: Option<Vec<T>>,
+    #[serde(default)]
+    metadata: ListMeta,
+}
+
+/// Reads the objects of every resource that can be created and listed. `get` answers a request for a path.
+pub(super) async fn read_objects(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Result<Contents, ApiError> {
+    let lists = stream::iter(resources(get).await?).map(async |(resource, path)| {
+        let mut contents = Contents::new();
+        for object in list::<Object>(get, &path).await? {
+            contents.extend(digest_of_work(&object).map(|digest| (format!("{resource} {}", object.name()), digest)));
+        }
+        Ok::<_, ApiError>(contents)
+    });
+    lists.buffer_unordered(PARALLEL_REQUESTS).try_concat().await
+}
+
+/// The path of each resource, by a name such as `deployments.apps`. It leaves out the APIs of other servers, such as metrics, which may be
+/// down and keep nothing in the cluster's etcd.
+async fn resources(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Result<BTreeMap<String, String>, ApiError> {
+    let services = list::<APIService>(get, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+    let local = services.into_iter().filter_map(|service| service.spec).filter(|spec| spec.service.is_none());
+    let groups = stream::iter(local).map(async |spec| {
+        let version = spec.version.unwrap_or_default();
+        let (suffix, root) = match spec.group.filter(|group| !group.is_empty()) {
+            Some(group) => (format!(".{group}"), format!("/apis/{group}/{version}")),
+            None => (String::new(), format!("/api/{version}")),
+        };
+        let mut found = BTreeMap::new();
+        for resource in parse::<APIResourceList>(&root, get(root.clone()).await?)?.resources {
+            let is_stored = ["create", "list"].iter().all(|needed| resource.verbs.iter().any(|verb| verb == needed));
+            if is_stored && !VOLATILE.contains(&resource.name.as_str()) {
+                found.insert(format!("{}{suffix}", resource.name), format!("{root}/{}", resource.name));
+            }
+        }
+        Ok::<_, ApiError>(found)
+    });
+    // In order, so that a resource with several versions is always read in the same one.
+    groups.buffered(PARALLEL_REQUESTS).try_concat().await
+}
+
+async fn list<T: DeserializeOwned>(get: &impl AsyncFn(String) -> Result<Value, ApiError>, path: &str) -> Result<Vec<T>, ApiError> {
+    let mut items = Vec::new();
+    let mut next = String::new();
+    loop {
+        // The token is in the URL-safe form of Base64.
+        let page: Page<T> = parse(path, get(format!("{path}?limit={PAGE}&continue={next}")).await?)?;
+        items.extend(page.items.unwrap_or_default());
+        next = page.metadata.continue_.unwrap_or_default();
+        if next.is_empty() {
+            return Ok(items);
+        }
+    }
+}
+
+fn parse<T: DeserializeOwned>(path: &str, answer: Value) -> Result<T, ApiError> {
+    serde_json::from_value(answer).map_err(|error| ApiError::Invalid { what: format!("the answer for {path}"), reason: error.to_string() })
+}
+
+/// Reads the user's own keys from the first member of etcd that answers.
+async fn read_keys(session: &Session) -> Result<Contents, OpError> {
+    // The host's load matters only to measurements.
+    let etcd = etcd_cluster(&session.plan, &session.keyring, 0.0, 1).ok_or_else(|| OpError::failed("no certificate for etcd"))?;
+    let mut failure = String::new();
+    for link in (0..etcd.members.len()).filter_map(|member| etcd.link(member)) {
+        match keys_of_member(&link, session.plan.timers.probe_deadline()).await {
+            Ok(keys) => return Ok(keys),
+            Err(error) => failure = error.to_string(),
+        }
+    }
+    Err(OpError::failed(format!("etcd does not answer: {failure}")))
+}
+
+/// The revision of the last change of each key.
+async fn keys_of_member(link: &Link, deadline: Duration) -> Result<Contents, EtcdError> {
+    let mut keys = Contents::new();
+    for (from, to) in USERS_KEYS {
+        let options = GetOptions::new().with_range(to).with_keys_only();
+        let answer = link.ask(deadline, |mut client| async move { client.get(from, Some(options)).await }).await?;
+        for entry in answer.kvs() {
+            keys.insert(format!("etcd key {}", entry.key().escape_ascii()), entry.mod_revision().to_string());
+        }
+    }
+    Ok(keys)
+}
