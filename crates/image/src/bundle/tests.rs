@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+#[path = "../../../../tests/fixtures/whole.rs"]
+mod whole;
+
 /// An exported bundle, and an empty cache.
 struct Fixture {
     dir: tempfile::TempDir,
@@ -219,4 +222,16 @@ fn a_download_needs_the_right_digest() {
     let (url, _) = serve(&fixture, Server::Normal);
     assert_refused!(fixture.refusal(Some(&url), Some(&"0".repeat(64))), WrongDigest);
     assert_refused!(fixture.refusal(Some(&format!("{url}.old")), None), NoDigest);
+}
+
+#[test]
+fn a_stored_index_is_read_whole() {
+    let text = include_str!("../../../../tests/fixtures/stored/image-manifest.json");
+    let manifest: Manifest = serde_json::from_str(text).unwrap();
+    whole::assert_whole(&serde_json::from_str(text).unwrap(), &manifest);
+    // A bundle fits only the sources that it was built from. Nothing else may stand in its way.
+    assert!(matches!(
+        Manifest { program_version: PROGRAM_VERSION.into(), sources_key: sources_key(), ..manifest }.check(),
+        Ok(())
+    ));
 }

@@ -4,6 +4,8 @@
 mod archive;
 mod export;
 mod import;
+#[cfg(test)]
+mod stored;
 mod volumes;
 
 pub use export::export;
