@@ -241,10 +241,13 @@ mod tests {
     #[test]
     fn a_way_into_a_node_or_a_pod_may_change_files_and_a_look_does_not() {
         let may_change = |words: &str| {
-            let cli = Cli::try_parse_from(format!("ktcw-vm {words}").split(' ')).unwrap_or_else(|error| panic!("{words}: {error}"));
+            let cli =
+                Cli::try_parse_from(format!("ktcw-vm {words}").split(' ')).unwrap_or_else(|error| panic!("{words}: {error}"));
             may_change_files(&cli.verb)
         };
-        for words in ["ssh worker-0", "console worker-0", "drill exec", "kubectl -n shop exec db-0 -- psql", "kubectl cp a db-0:a"] {
+        for words in
+            ["ssh worker-0", "console worker-0", "drill exec", "kubectl -n shop exec db-0 -- psql", "kubectl cp a db-0:a"]
+        {
             assert!(may_change(words), "{words}");
         }
         for words in ["verify", "status", "kubectl get pods", "kubectl logs db-0", "drill report", "drill run web.toml"] {

@@ -279,11 +279,26 @@ pub(crate) fn a_web_service_is_set_up_once_and_judged_without_code(rig: &Rig) {
     let cells = sweep(rig, &dir.join("sweep"), &[&file, "--faults", "drain", "--junit", &junit.to_string_lossy()], 1);
     assert!(std::fs::read_to_string(&junit).expect("a file").contains("<error message=\"INVALID"));
     assert!(cells[0]["runs"][0]["reasons"].to_string().contains("shop/web for good"), "{cells:?}");
-    let first = snapshots();
+    let named = |prefix: &str| snapshots().into_iter().filter(|name| name.starts_with(prefix)).collect::<Vec<_>>();
+    let first = named("drill-");
 
     step("a changed manifest, and a pod that does not come back");
     std::fs::write(dir.join("web.yaml"), WEB.replace("stale lock", "damaged file")).expect("written");
     let report = run_expecting(Fail, rig, &edited("pause-pod", "kill-pod"), &["--gate", "recover=10 s"]);
     assert!(text(&report).contains("damaged file"));
-    assert!(snapshots() != first && snapshots().len() == first.len());
+    assert!(named("drill-") != first && named("drill-").len() == first.len());
+
+    step("a drill saves the cluster before it goes back, but only if the user has changed it");
+    let set_up_again = || rig.run(&["drill", "try", "--yes", "--fresh-setup", &edited("", "")]).exits(0);
+    let earlier = named("your-work-");
+    set_up_again();
+    assert_eq!(named("your-work-"), earlier);
+    rig.kubectl("create namespace mine");
+    let tried = set_up_again();
+    let saved = named("your-work-").into_iter().find(|name| !earlier.contains(name)).expect("a new snapshot");
+    tried.mentions("namespaces mine").mentions(&saved);
+    rig.run(&["snapshot", "restore", &saved]).exits(0);
+    assert_eq!(rig.kubectl("get namespace mine -o name").trim(), "namespace/mine");
+    set_up_again();
+    assert_eq!(named("your-work-").len(), earlier.len() + 1, "that work is in a snapshot already");
 }

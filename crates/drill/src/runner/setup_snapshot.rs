@@ -168,7 +168,9 @@ impl Runner<'_> {
         if self.has_snapshot(base)? {
             let is_ours = lookup::named(&self.cluster.session.dir, base)?.is_ours();
             match may_restore(&self.cluster, base).await {
-                Err(misfit) if is_ours && misfit.reason == Some(Reason::Incompatible) => self.offer_new_base(drill, misfit).await?,
+                Err(misfit) if is_ours && misfit.reason == Some(Reason::Incompatible) => {
+                    self.offer_new_base(drill, misfit).await?
+                }
                 record => return Ok(record?.taken),
             }
             self.delete(base).await?;

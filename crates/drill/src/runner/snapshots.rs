@@ -8,13 +8,13 @@ use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::cluster::locked::or_interrupted;
-use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::{Keeper, Name, SnapshotRecord};
 use ktcw_engine::snapshot;
-use ktcw_engine::snapshot::{lookup, unsaved_work};
 use ktcw_engine::snapshot::restore::{Verification, discard_question, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
+use ktcw_engine::snapshot::{lookup, unsaved_work};
 use ktcw_fault::model::injector::{Injector as _, RepairScope};
 use std::time::Duration;
 
@@ -208,7 +208,9 @@ impl Runner<'_> {
         }
         if let Some(name) = &self.snapshots.saved_work {
             let restore = format!("ktcw-vm snapshot restore {name} -c {}", self.env.cluster);
-            self.env.status(&format!("snapshot {name} has your earlier work, and stays until you delete it; to get it back: {restore}"));
+            self.env.status(&format!(
+                "snapshot {name} has your earlier work, and stays until you delete it; to get it back: {restore}"
+            ));
         }
         result
     }

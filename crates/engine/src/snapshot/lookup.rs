@@ -3,8 +3,8 @@
 use crate::cluster::locked::LockedCluster;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::records::{etcd_snapshot, golden_record};
 use crate::records::snapshot::{Name, SnapshotRecord, chosen, invalidation_warning};
+use crate::records::{etcd_snapshot, golden_record};
 use crate::snapshot::vms::SnapshotContext;
 use jiff::Timestamp;
 use ktcw_state::ClusterDir;

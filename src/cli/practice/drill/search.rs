@@ -19,7 +19,8 @@ pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, Op
     let searcher =
         Searcher::open(find(&file)?, SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup })?;
     let env = global.env()?;
-    junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, env, args, searcher, cases)).await).await
+    junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, env, args, searcher, cases)).await)
+        .await
 }
 
 /// A case for each kind of failure and each invalid run, and one with the whole summary.
@@ -44,7 +45,13 @@ fn case_of_run(summary: &Summary, name: &str, run: &RunRow) -> Case {
 
 /// Runs random schedules of faults, and prints what was found even if an error has ended the search. Returns the exit code,
 /// which is no success if nothing has run or a report could not be saved.
-async fn run_search(global: &Global, env: Env, args: &DrillSearch, mut searcher: Searcher, cases: &mut Vec<Case>) -> Result<u8, OpError> {
+async fn run_search(
+    global: &Global,
+    env: Env,
+    args: &DrillSearch,
+    mut searcher: Searcher,
+    cases: &mut Vec<Case>,
+) -> Result<u8, OpError> {
     let mut printer = Printer::brief(global.format, &env);
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
     let summary = searcher.summary();

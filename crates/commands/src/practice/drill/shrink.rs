@@ -55,7 +55,12 @@ pub async fn run(
 }
 
 /// Shrinks from the drill's setup or, if it has none, from what is installed now.
-async fn set_up_and_shrink(runner: &mut Runner<'_>, shrinker: &mut Shrinker, file: &Path, budget: Budget) -> Result<bool, OpError> {
+async fn set_up_and_shrink(
+    runner: &mut Runner<'_>,
+    shrinker: &mut Shrinker,
+    file: &Path,
+    budget: Budget,
+) -> Result<bool, OpError> {
     if let Some(start) = runner.set_up(&shrinker.best.drill).await? {
         return Box::pin(shrink_from(runner, shrinker, &start, file, budget)).await;
     }

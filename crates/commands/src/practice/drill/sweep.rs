@@ -203,9 +203,7 @@ impl Sweep {
             }
         }
         let installed = runner.save_installation("sweep").await?;
-        Box::pin(self.run_cells(runner, Some(&installed), budget))
-            .await
-            .inspect_err(|_| runner.show_way_back(&installed))?;
+        Box::pin(self.run_cells(runner, Some(&installed), budget)).await.inspect_err(|_| runner.show_way_back(&installed))?;
         runner.end_with(&installed, self.columns.iter().any(Progress::has_failures)).await
     }
 

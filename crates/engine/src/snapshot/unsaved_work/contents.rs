@@ -82,7 +82,10 @@ async fn resources(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Res
     groups.buffered(PARALLEL_REQUESTS).try_concat().await
 }
 
-async fn list<T: DeserializeOwned>(get: &impl AsyncFn(String) -> Result<Value, ApiError>, path: &str) -> Result<Vec<T>, ApiError> {
+async fn list<T: DeserializeOwned>(
+    get: &impl AsyncFn(String) -> Result<Value, ApiError>,
+    path: &str,
+) -> Result<Vec<T>, ApiError> {
     let mut items = Vec::new();
     let mut next = String::new();
     loop {
@@ -97,7 +100,8 @@ async fn list<T: DeserializeOwned>(get: &impl AsyncFn(String) -> Result<Value, A
 }
 
 fn parse<T: DeserializeOwned>(path: &str, answer: Value) -> Result<T, ApiError> {
-    serde_json::from_value(answer).map_err(|error| ApiError::Invalid { what: format!("the answer for {path}"), reason: error.to_string() })
+    serde_json::from_value(answer)
+        .map_err(|error| ApiError::Invalid { what: format!("the answer for {path}"), reason: error.to_string() })
 }
 
 /// Reads the user's own keys from the first member of etcd that answers.

@@ -51,7 +51,9 @@ impl fmt::Display for UnsavedWork {
         match self {
             UnsavedWork::Changed(objects) => write!(f, "the cluster has changed since the last run ({})", examples(objects)),
             UnsavedWork::Possible => f.write_str("the cluster or its data may have changed since the last run"),
-            UnsavedWork::Unreadable(why) => write!(f, "the cluster may have changed since the last run, and cannot be read ({why})"),
+            UnsavedWork::Unreadable(why) => {
+                write!(f, "the cluster may have changed since the last run, and cannot be read ({why})")
+            }
         }
     }
 }

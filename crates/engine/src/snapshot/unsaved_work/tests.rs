@@ -25,7 +25,8 @@ fn object(name: &str, writer: &str) -> Value {
 
 fn generated_pod(name: &str) -> Value {
     let mut pod = object(name, "operator");
-    pod["metadata"]["ownerReferences"] = json!([{ "apiVersion": "example.org/v1", "kind": "Database", "name": "db", "uid": "db" }]);
+    pod["metadata"]["ownerReferences"] =
+        json!([{ "apiVersion": "example.org/v1", "kind": "Database", "name": "db", "uid": "db" }]);
     pod
 }
 
@@ -104,7 +105,10 @@ fn an_annotation_is_work_only_if_a_user_has_set_it() {
     let annotated_by = |manager: &str| {
         work_after(DATABASES, |all| {
             all[0]["metadata"]["annotations"] = json!({ "seen": "12:00" });
-            add_writer(&mut all[0], json!({ "manager": manager, "fieldsV1": { "f:metadata": { "f:annotations": { "f:seen": {} } } } }));
+            add_writer(
+                &mut all[0],
+                json!({ "manager": manager, "fieldsV1": { "f:metadata": { "f:annotations": { "f:seen": {} } } } }),
+            );
         })
     };
     assert!(annotated_by("Patroni").is_empty());
