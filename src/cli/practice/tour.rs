@@ -5,6 +5,7 @@ use crate::cli::args::{Format, Global, Tour};
 use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
 use ktcw_commands::practice::tour::{Guide, TourProgress, TourStep, begin, kept, steps};
+use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_engine::{OpError, Reason};
 use ktcw_model::cluster_time;
 use std::ffi::OsString;
@@ -123,7 +124,7 @@ async fn run_command(command: &str, step: &TourStep, environment: &[(OsString, O
     let seconds = cluster_time::to_host(Duration::from_secs(step.seconds.into())).as_secs();
     let mut child = tokio::process::Command::new("timeout")
         .args(["-k", "2", &seconds.to_string(), "bash", "-c", command])
-        .envs(environment.iter().map(|(name, value)| (name, value)))
+        .isolate(environment)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true)

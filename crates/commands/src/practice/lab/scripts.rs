@@ -4,6 +4,7 @@
 use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, Exit, Guest, GuestError};
+use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_engine::lab_format::catalogue::{Lab, LabCheck, RunOn};
 use ktcw_engine::lab_format::grade::{CheckOutcome, judge, one_line};
 use ktcw_engine::lab_format::templates::Placeholders;
@@ -81,7 +82,7 @@ impl ScriptRunner<'_> {
         let script = self.placeholders.script(None, (self.clock)(), body);
         let mut child = tokio::process::Command::new("bash")
             .args(["-c", &bounded(cluster_time::to_host(Duration::from_secs(seconds.into())).as_secs())])
-            .envs(self.tools.iter().map(|(name, value)| (name, value)))
+            .isolate(&self.tools)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
