@@ -13,6 +13,7 @@ use crate::setup::inputs::digest;
 use crate::sweep::Cell;
 use crate::verdict::DrillOutcome;
 use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::digest::sha256;
 use ktcw_model::plural::counted;
@@ -171,6 +172,8 @@ impl Progress {
         let recorded = search.record(schedule, result);
         if let Some(repetition) = search.runs.last().and_then(|run| search.repetition(&self.drill, run)) {
             let file = failure_file(&self.file.with_file_name(""), &repetition);
+            self.save()?;
+            OutputKind::Repetition.check(&file)?;
             write_drill(&file, &repetition)?;
             runner.env.status(&format!("FAIL; to repeat it: ktcw-vm drill run {} -c {}", file.display(), runner.env.cluster));
         }

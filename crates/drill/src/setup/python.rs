@@ -8,6 +8,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
+use ktcw_model::toml_file::{self, TomlError};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -29,8 +30,8 @@ enum MetadataError {
     Unterminated,
     #[error("it has two blocks `# /// script`")]
     Repeated,
-    #[error("its block `# /// script`: {}", .0.message())]
-    Toml(#[from] toml::de::Error),
+    #[error("its block `# /// script`: {}", .0.message)]
+    Toml(#[from] TomlError),
 }
 
 /// The Python that runs the script of a client.
@@ -51,7 +52,7 @@ fn requirements(script: &str) -> Result<Requirements, MetadataError> {
     if lines.any(|line| line == "# /// script") {
         return Err(MetadataError::Repeated);
     }
-    Ok(toml::from_str(&comment[..end].join("\n"))?)
+    Ok(toml_file::parse(&comment[..end].join("\n"))?)
 }
 
 impl Interpreter {

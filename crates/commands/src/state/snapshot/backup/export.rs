@@ -11,9 +11,9 @@ use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::containers::{LoadedArchive, RESERVE};
+use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::secret::Secret;
@@ -32,11 +32,7 @@ const NOT_WRITTEN: &str = "No backup was written.";
 /// lacks disk space, `Kind::Failed` if copying or writing fails. See also the [common errors](crate#errors).
 pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, OpError> {
     let io_error = |error: io::Error| OpError::failed(format!("{}: {error}", file.display())).left(NOT_WRITTEN);
-    if file.symlink_metadata().is_ok() {
-        return Err(OpError::usage(format!("{} already exists", file.display()))
-            .reason(Reason::AlreadyExists)
-            .hint("choose another name, or delete the file"));
-    }
+    OutputKind::New.check(file)?;
     let command = Command::Export;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
     cluster.check_vms(command, &cluster.vms.power().await?)?;
