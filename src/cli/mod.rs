@@ -8,6 +8,7 @@ mod completions;
 mod config;
 pub(crate) mod exit;
 mod frontend;
+mod hints;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
 mod junit;
@@ -34,7 +35,9 @@ pub use completions::visible_commands;
 /// Runs the command in the process's arguments, and prints its result or error. `docs/formats.md` lists the exit codes.
 pub fn main() -> ExitCode {
     let code = match Cli::try_parse() {
-        Ok(cli) => run(&cli).unwrap_or_else(|error| print_error(&error, cli.format())),
+        Ok(cli) => {
+            run(&cli).unwrap_or_else(|error| print_error(&hints::Selection::of(&cli.global).complete(error), cli.format()))
+        }
         Err(error) => print_clap_error(&error),
     };
     let Some(error) = render::output_error() else { return ExitCode::from(code) };

@@ -132,7 +132,7 @@ fn newest_copy(env: &Env, identity: &Identity, hosts: &[HostEntry]) -> Result<St
 fn no_copy_found(env: &Env) -> OpError {
     OpError::usage(format!("no added host has the state of a cluster named {}", env.cluster))
         .reason(Reason::NotFound)
-        .hint("add one of the cluster's hosts with ktcw-vm host add; -c selects another cluster")
+        .hint("add one of the cluster's hosts with ktcw-vm host add NAME URI; -c selects another cluster")
 }
 
 /// Joins the cluster's network. The hosts then accept the packets of this computer instead of the previous one's.

@@ -113,7 +113,7 @@ pub fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
 }
 
 /// The usual hint for [`check_same_program`].
-pub const MIGRATE: &str = "to move it to this version: ktcw-vm snapshot export, then ktcw-vm snapshot import";
+pub const MIGRATE: &str = "to move it to this version: ktcw-vm snapshot export FILE, then ktcw-vm snapshot import FILE -c NEW";
 
 #[cfg(test)]
 mod tests {

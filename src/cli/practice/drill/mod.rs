@@ -42,7 +42,12 @@ async fn new(args: &DrillNew) -> Result<u8, OpError> {
     let application = url.map(|url| scaffold::Application { url, client, install: install.0, images });
     let created: Vec<String> =
         scaffold::create(&file, application.as_ref()).await?.iter().map(|path| path.display().to_string()).collect();
-    let next = if application.is_some() { "next: ktcw-vm drill try" } else { "edit it, then: ktcw-vm drill run" };
-    render::status(&format!("created {}; {next} {}", created.join(" and "), file.display()));
+    let name = file.to_string_lossy();
+    let file = shlex::try_quote(&name).map_err(OpError::failed)?;
+    let next = match application {
+        Some(_) => format!("next: ktcw-vm drill try {file}"),
+        None => format!("edit it, then: ktcw-vm drill run {file}"),
+    };
+    render::status(&format!("created {}; {next}", created.join(" and ")));
     Ok(exit::OK)
 }

@@ -33,7 +33,7 @@ pub(crate) fn ensure_local(plan: &Plan) -> Result<(), OpError> {
     }
     Err(OpError::usage(format!("cluster {} runs on other hosts, so it cannot be forked", plan.cluster))
         .reason(Reason::Incompatible)
-        .hint("to copy it: ktcw-vm snapshot export, then ktcw-vm snapshot import"))
+        .hint("to copy it: ktcw-vm snapshot export FILE, then ktcw-vm snapshot import FILE -c NEW"))
 }
 
 /// Refuses a snapshot that does not exist or has only etcd's data.

@@ -160,7 +160,7 @@ fn growth_warning(host: LoadedHost, dilation: Dilation, load: &str) -> Option<St
     (host.needed_factor() > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
         let remedy = match host.sufficient_dilation() {
             Some(needed) => {
-                format!("to change it: ktcw-vm snapshot export, then ktcw-vm snapshot import --time-dilation {needed}")
+                format!("to change it: ktcw-vm snapshot export FILE, then ktcw-vm snapshot import FILE -c NEW --time-dilation {needed}")
             }
             None => "no factor is large enough for that".to_owned(),
         };

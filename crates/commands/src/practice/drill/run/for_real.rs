@@ -33,6 +33,6 @@ fn check(fleet: &Fleet) -> Result<(), OpError> {
     match fleet.own_endpoint()? {
         Some(_) => Ok(()),
         None => Err(OpError::usage("--for-real: this computer is one of the hosts, so the drill could switch itself off")
-            .hint("ktcw-vm adopt moves the cluster's administration to another computer")),
+            .hint("to move the cluster's administration, run this on another computer: ktcw-vm adopt --key FILE")),
     }
 }

@@ -45,7 +45,7 @@ pub(crate) fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
         interrupted_work(facts, plan.cluster.as_str()),
         snapshots(plan, facts),
         host_memory(facts),
-        host_disk(facts),
+        host_disk(plan, facts),
     ]);
     Ok(lines)
 }
@@ -269,7 +269,7 @@ fn host_memory(facts: &Facts) -> Line {
     line("host memory", severity, format!("{free} MiB free of {total}"), "stop other programs, or use fewer VMs".to_owned())
 }
 
-fn host_disk(facts: &Facts) -> Line {
+fn host_disk(plan: &Plan, facts: &Facts) -> Line {
     let Some(free) = free_disk_mib(facts) else {
         return line("host disk", Severity::Warn, "unknown free space".to_owned(), "run df on the host of the VMs".to_owned());
     };
@@ -278,7 +278,7 @@ fn host_disk(facts: &Facts) -> Line {
     let growth: u64 = volumes.map(|volume| volume.capacity.saturating_sub(volume.allocation) >> 20).sum();
     let text = format!("{free} MiB free; the VMs' disks may grow by {growth} MiB");
     let severity = Severity::warn_if(free < LOW_DISK_MIB).max(Severity::fail_if(free < FULL_DISK_MIB));
-    line("host disk", severity, text, "ktcw-vm image prune; ktcw-vm snapshot delete".to_owned())
+    line("host disk", severity, text, format!("ktcw-vm image prune; {}", command(plan, "snapshot delete NAME")))
 }
 
 fn free_disk_mib(facts: &Facts) -> Option<u64> {
