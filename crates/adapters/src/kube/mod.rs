@@ -4,6 +4,7 @@
 mod addons;
 mod apply;
 mod drain;
+pub mod host_paths;
 mod labels;
 mod lists;
 mod node_data;

@@ -11,14 +11,12 @@ use ktcw_model::spec::NodeName;
 use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 
-mod host_paths;
-
 /// Everything that is lost with a node, as text for the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeData {
     /// Pods without a controller: `default/alone`.
     pub bare_pods: Vec<String>,
-    /// Volumes with data that only this node can serve: `claim default/db (volume v1)`, or `hostPath /srv/db on worker-1 (…)`.
+    /// Volumes with data that only this node can serve: `claim default/db (volume v1)`.
     pub volumes: Vec<String>,
     /// Pods that their controllers recreate, but without the data of these volumes: `default/web-1 (cache)`.
     pub scratch: Vec<String>,
@@ -50,7 +48,6 @@ fn judge(node: &str, pods: &[Pod], volumes: &[PersistentVolume], nodes: &[Node])
     }
     let removal = Removal::new(node, pods, nodes);
     data.volumes = volumes.iter().filter_map(|volume| removal.describe_if_lost(volume)).collect();
-    data.volumes.extend(host_paths::mounted_directly(pods).iter().map(|data| format!("hostPath {data}")));
     data
 }
 

@@ -2,6 +2,7 @@
 
 pub mod addon_warnings;
 pub mod health;
+pub mod host_data;
 pub mod node_memory;
 pub mod observer;
 pub mod pending;

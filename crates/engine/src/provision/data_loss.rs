@@ -4,7 +4,10 @@
 use crate::cluster::session::Session;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use ktcw_adapters::kube::{NodeData, retry_read};
+use crate::observe::host_data;
+use ktcw_adapters::kube::{Api, ApiError, NodeData, retry_read};
+use ktcw_adapters::ssh::Guest;
+use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{ClusterName, NodeName};
 
@@ -18,7 +21,7 @@ pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpE
     let Session { env, plan, .. } = session;
     let node = &request.node;
     let api = session.api()?;
-    let data = match retry_read(|| api.data_on(node)).await {
+    let data = match data_on(plan, &api, &*session.guests()?, node).await {
         Ok(data) => data,
         Err(error) if request.force => {
             env.status(&format!("could not list the data on {node}, which will be deleted: {error}"));
@@ -39,6 +42,13 @@ pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpE
         env.status(&notice);
     }
     Ok(())
+}
+
+async fn data_on(plan: &Plan, api: &Api, guests: &dyn Guest, node: &NodeName) -> Result<NodeData, ApiError> {
+    let mut data = retry_read(|| api.data_on(node)).await?;
+    let paths = retry_read(|| api.host_paths()).await?;
+    data.volumes.extend(host_data::on_node(plan, guests, node, &paths).await.iter().map(|path| format!("hostPath {path}")));
+    Ok(data)
 }
 
 fn force_command(node: &NodeName, cluster: &ClusterName) -> String {

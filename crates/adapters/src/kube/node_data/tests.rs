@@ -63,15 +63,6 @@ fn judged(pods: &[Value], volumes: &[Value]) -> NodeData {
     judge("worker-1", &list(pods), &list(volumes), &nodes()).expect("lists")
 }
 
-#[test]
-fn data_in_a_host_path_is_lost_like_that_of_a_claim_whoever_owns_the_pod() {
-    let lost = |owner, path: &str| judged(&[pod("db", Some(owner), json!([{ "name": "h", "hostPath": { "path": path } }]))], &[]);
-    for owner in ["ReplicaSet", "DaemonSet", "Job"] {
-        assert_eq!(lost(owner, "/srv/db").volumes, ["hostPath /srv/db on worker-1 (used by pod default/db)"]);
-        assert_eq!(lost(owner, "/var/log"), NodeData::default());
-    }
-}
-
 /// Whether the only lost volume is the one that `volume` makes.
 fn is_only_copy(volumes: &[String]) -> bool {
     matches!(volumes, [one] if one.contains("default/d") && one.contains("v1"))

@@ -5,6 +5,7 @@ use super::{archive, volumes};
 use crate::state::snapshot::etcd_only;
 use futures::future::try_join_all;
 use ktcw_adapters::kube::{Api, retry_read};
+use ktcw_adapters::ssh::Guest;
 use ktcw_adapters::ssh::client::SshGuests;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
@@ -13,9 +14,11 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::containers::{LoadedArchive, RESERVE};
+use ktcw_engine::observe::host_data;
 use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::snapshot::Name;
+use ktcw_model::plan::Plan;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::ClusterSpec;
 use ktcw_state::{ClusterDir, Lock};
@@ -39,7 +42,7 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
     let partial = tempfile::NamedTempFile::with_prefix_in("ktcw-partial-", file.with_file_name(".")).map_err(io_error)?;
     let LockedCluster { session, lock, host, stop, .. } = cluster;
     let guests = session.guests()?;
-    let left_out = or_interrupted(&stop, NOT_WRITTEN, data_left_out(&session.api()?)).await?;
+    let left_out = or_interrupted(&stop, NOT_WRITTEN, data_left_out(&session.plan, &session.api()?, &*guests)).await?;
     let context = DrillContext::new(session, &lock, host, command.words())?;
 
     let collected = or_interrupted(&stop, NOT_WRITTEN, collect(&context, &lock, &guests)).await;
@@ -57,11 +60,18 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
 }
 
 /// Warns of the applications' data that is not on a volume disk, because the backup lacks it.
-async fn data_left_out(api: &Api) -> Vec<String> {
-    match retry_read(|| api.data_on_nodes()).await {
-        Ok(all) => all.iter().filter(|data| !data.is_on_volume_disk()).map(|data| format!("the backup lacks {data}")).collect(),
-        Err(error) => vec![format!("the backup lacks any data in hostPath volumes, which could not be listed: {error}")],
+async fn data_left_out(plan: &Plan, api: &Api, guests: &dyn Guest) -> Vec<String> {
+    let mut paths = match retry_read(|| api.host_paths()).await {
+        Ok(paths) => paths,
+        Err(error) => return vec![format!("the backup lacks any data in hostPath volumes, which could not be listed: {error}")],
+    };
+    paths.retain(|path| !path.is_on_volume_disk());
+    let mut warnings = Vec::new();
+    for node in plan.kubelets().map(|node| &node.name) {
+        let found = host_data::on_node(plan, guests, node, &paths).await;
+        warnings.extend(found.iter().map(|path| format!("the backup lacks the data on {node} in {path}")));
     }
+    warnings
 }
 
 /// Downloads etcd's data and the volumes. Returns the manifest, and all files of the backup, each open and with its path in the archive.
