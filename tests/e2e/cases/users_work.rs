@@ -1,7 +1,7 @@
 //! Commands that go back to a snapshot, or write a file, must not lose what the user has made.
 
 use crate::support::deployments::{busybox, workload};
-use crate::support::rig::{Finished, PROGRAM, Rig, command, step};
+use crate::support::rig::{Finished, PROGRAM, Rig, command, image_programs, step};
 use ktcw_engine::Reason;
 use serde_json::json;
 use std::path::Path;
@@ -66,8 +66,8 @@ fn failing_drill(directory: &Path) -> String {
 }
 
 fn users_snapshots(rig: &Rig) -> Vec<String> {
-    let own = rig.snapshots().into_iter().filter(|row| row["keeper"] == "user");
-    own.map(|row| row["name"].as_str().expect("a name").to_owned()).collect()
+    let own = rig.snapshots().into_iter().filter(|row| row["snapshot"]["keeper"] == "user");
+    own.map(|row| row["snapshot"]["name"].as_str().expect("a name").to_owned()).collect()
 }
 
 pub(crate) fn a_drill_keeps_the_users_snapshots_files_and_later_changes(rig: &Rig) {
@@ -94,4 +94,12 @@ pub(crate) fn a_drill_keeps_the_users_snapshots_files_and_later_changes(rig: &Ri
     run.mentions(&format!("ktcw-vm snapshot restore {saved}"));
     rig.run(&["snapshot", "restore", &saved]).exits(0);
     assert!(has_work(rig));
+
+    step("so is one in which the user's own kubectl has entered a pod");
+    let kubeconfig = directory.path().join("kubeconfig").display().to_string();
+    std::fs::write(&kubeconfig, rig.run(&["kubeconfig"]).exits(0).out).expect("written");
+    let exec = ["--kubeconfig", &kubeconfig, "-n", "web", "exec", "deployment/web", "--", "sh", "-c", ": >/tmp/mine"];
+    command(&format!("{}/kubectl", image_programs()), &exec).exits(0);
+    rig.run(&["drill", "run", &drill, "--yes"]).exits(3);
+    assert_eq!(users_snapshots(rig).len(), 3);
 }

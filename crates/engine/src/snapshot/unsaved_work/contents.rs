@@ -1,4 +1,5 @@
-//! Reads what a user may have put into a cluster: the objects of all kinds, and the keys that others than Kubernetes keep in etcd.
+//! Reads what a user may have put into a cluster: the objects of all kinds, the keys that others than Kubernetes keep in etcd,
+//! and how often someone has entered a pod.
 
 use super::objects::{Object, digest_of_work};
 use crate::cluster::session::Session;
@@ -9,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResourceList, ListMeta};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_adapters::kube::{ApiError, retry_read};
+use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_fault::etcd::etcd_cluster;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -33,9 +35,20 @@ const USERS_KEYS: [(&str, &str); 4] =
 pub(super) async fn read(session: &Session) -> Result<Contents, OpError> {
     let api = &session.api()?;
     let get = async |path: String| retry_read(|| api.get_json(&path)).await;
-    let mut contents = read_objects(&get).await.map_err(OpError::failed)?;
-    contents.extend(read_keys(session).await?);
-    Ok(contents)
+    let (objects, keys, sessions) = tokio::join!(read_objects(&get), read_keys(session), read_sessions(session));
+    Ok(objects.map_err(OpError::failed)?.into_iter().chain(keys?).chain(sessions?).collect())
+}
+
+/// Each API server's count of the sessions in pods. They can change files, and any kubectl can open one.
+async fn read_sessions(session: &Session) -> Result<Contents, OpError> {
+    let guests = session.guests()?;
+    let mut counts = Contents::new();
+    for node in session.plan.control_planes() {
+        let script = Cmd::script(include_str!("count_sessions.sh"), session.plan.timers.probe_deadline());
+        let counted = run_ok(&*guests, &node.name, script).await?.stdout_text();
+        counts.insert(format!("sessions of kubectl exec or verify through {}", node.name), counted);
+    }
+    Ok(counts)
 }
 
 /// One page of a list.
