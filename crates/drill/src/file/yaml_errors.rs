@@ -3,8 +3,8 @@
 use ktcw_model::sanitize::one_line;
 
 /// After these words, their errors go on with text from the file.
-const BEFORE_A_QUOTE: [&str; 6] =
-    ["is missing", "unknown anchor", "yaml: anchor", "cannot decode", "map key", "document separator"];
+const BEFORE_A_QUOTE: [&str; 7] =
+    ["is missing", "unknown anchor", "yaml: anchor", "cannot decode", "map key", "document separator", "literal sources"];
 
 /// Returns an error of kubectl or Helm up to where it begins to quote the file.
 pub(crate) fn without_quotes(error: &str) -> String {
@@ -21,6 +21,7 @@ mod tests {
         for (cause, quote) in [
             (r#"unable to decode "a.yaml": Object 'Kind' is missing"#, r#" in '{"stringData":{"password":"sesame"}}'"#),
             ("yaml: unknown anchor", " 'sesame' referenced"),
+            ("loading KV pairs: literal sources", " [password=sesame user]: invalid literal source user"),
             ("yaml: cannot decode", " !!str `sesame` as a !!int"),
             ("yaml: invalid map key", r#": map[interface {}]interface {}{"sesame":interface {}(nil)}"#),
             ("error parsing anchor.yaml: yaml: line 4: did not find expected ',' or ']'", ""),

@@ -13,6 +13,7 @@ use crate::access::{Access, misplaced};
 use crate::file::application::Setup;
 use crate::file::client_url::is_whole_reference;
 use crate::file::steps::{Chart, SetupStep};
+use crate::file::yaml_errors::without_quotes;
 use crate::history::failure::{Blame, Failure};
 use crate::workload::application::await_working;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -112,15 +113,23 @@ impl Installer<'_> {
     /// annotation, which is limited to 256 KiB. The server has no such limit, but refuses the repeated ports and variables that many
     /// manifests have.
     async fn apply_once(&self, source: &Source) -> Result<(), CommandError> {
-        match self.run(&format!("kubectl apply --server-side --force-conflicts {}", source.arguments())).await {
+        match self.kubectl_apply(&format!("--server-side --force-conflicts {}", source.arguments())).await {
             Err(error) if has_duplicate_keys(&error.printed) => {}
             other => return other,
         }
-        match self.run(&format!("kubectl apply {}", source.arguments())).await {
+        match self.kubectl_apply(&source.arguments()).await {
             // The server has already taken the large objects.
             Err(error) if is_only_about_size(&error.printed) => Ok(()),
             other => other,
         }
+    }
+
+    /// A kustomization is parsed only now, and its errors may quote a Secret that does not exist yet, and so is not masked.
+    async fn kubectl_apply(&self, arguments: &str) -> Result<(), CommandError> {
+        self.run(&format!("kubectl apply {arguments}")).await.map_err(|CommandError { failure, printed }| {
+            let shown: Vec<String> = failure.output.lines().skip(1).map(without_quotes).collect();
+            CommandError { failure: failure.with_output(shown.join("\n").as_bytes()), printed }
+        })
     }
 
     async fn run(&self, line: &str) -> Result<(), CommandError> {
