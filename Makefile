@@ -60,7 +60,7 @@ shell: ## open a shell with ktcw-vm and access to the cluster
 down: ## delete the cluster; on a terminal, it asks first
 	@[ -x $(program) ] || $(MAKE) build
 	@setup/libvirt.sh ensure
-	@$(ktcw) down $$([ -t 0 ] || echo --yes) $(ARGS)
+	@$(ktcw) down $(if $(filter --yes -y,$(ARGS)),,$$([ -t 0 ] || echo --yes)) $(ARGS)
 	@$(ktcw) libvirt stop
 
 ##@ Build
