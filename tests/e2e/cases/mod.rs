@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 pub(crate) mod charts;
 pub(crate) mod clients;
 pub(crate) mod conformance;
+pub(crate) mod continuous_backups;
 pub(crate) mod crashes;
 pub(crate) mod creation;
 pub(crate) mod data;

@@ -3,10 +3,10 @@
 use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, on_host, up};
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    addons, bad_input, certificates, crashes, creation, disks, drills, edits, exported_image, faults, forks, generated, growth,
-    host_paths, hosts, images, kept_connections, killed_drills, kubeadm, labs, lost_volumes, make_up, pods, ports, power,
-    power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services, settings, snapshots, software, tools,
-    upgrades, users_work, verdicts,
+    addons, bad_input, certificates, continuous_backups, crashes, creation, disks, drills, edits, exported_image, faults, forks,
+    generated, growth, host_paths, hosts, images, kept_connections, killed_drills, kubeadm, labs, lost_volumes, make_up, pods,
+    ports, power, power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services, settings, snapshots,
+    software, tools, upgrades, users_work, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_drill::file::catalogue::built_in;
@@ -223,6 +223,7 @@ fn faults() -> Vec<Test> {
         on(PAIR, 3.0, lost_volumes::a_killed_drill_leaves_a_working_node),
         on(PAIR, 5.0, faults::a_rollout_replaces_all_pods_unless_its_workload_leaves_that_to_the_user).injects("rollout-restart"),
         on(PAIR, 6.0, kept_connections::a_rollout_passes_only_if_the_server_finishes_its_requests),
+        on(PAIR, 8.0, continuous_backups::a_restore_passes_only_if_the_data_was_gone),
         on(PAIR, 3.0, faults::a_full_system_disk_is_freed_again),
         on(PAIR, 4.0, verdicts::stale_rules_on_the_controller_do_not_fail_an_application),
         on(PAIR, 8.0, verdicts::a_sweep_without_a_setup_tests_what_is_installed_now).proves(&["drill sweep"]),
