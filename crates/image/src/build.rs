@@ -296,13 +296,11 @@ impl<'a> Run<'a> {
         let _ = fs::remove_file(self.cache.log(log));
         let work = self.cache.scratch(log)?;
         self.write_sources("base", &work)?;
-        let mirror =
-            mirror::public_uri(&mirror::find(self.mirror.as_deref())?, &work).map_err(ImageError::io("writing in", &work))?;
         let tool = Tool::new("sh")
             .arg(work.join("base/debian.sh"))
             .arg(variant)
             .arg(work.join(packages))
-            .args([mirror.as_str(), SUITE])
+            .args([mirror::find(self.mirror.as_deref())?.as_str(), SUITE])
             .arg(keyring)
             .arg(fresh)
             // Unpack in our own directory, so that the next build can clean up after an interruption.

@@ -6,10 +6,6 @@ use super::ImageError;
 use super::command::Tool;
 use ktcw_model::sanitize::url_without_login;
 use ktcw_model::spec::settings::Debian;
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
 
 /// Checks that a mirror is a plain http or https URL.
 pub(super) fn check(url: &str) -> Result<(), ImageError> {
@@ -30,20 +26,6 @@ pub(super) fn find(chosen: Option<&str>) -> Result<String, ImageError> {
         output = index_targets(&["-o", "APT::Get::IndexTargets::ReleaseInfo=false"]);
     }
     debian_mirror(&output).ok_or(ImageError::NoMirror)
-}
-
-/// The URI that stands for the mirror on a command line and in `sources.list`, which stays in the image. A URL with a login must be in
-/// neither, so it goes into a private list of mirrors in the directory `work`.
-pub(super) fn public_uri(url: &str, work: &Path) -> io::Result<String> {
-    if !url.contains('@') {
-        return Ok(url.to_owned());
-    }
-    // apt's own user could not read the list. If it cannot enter the directory either, mmdebstrap downloads without that user.
-    #[expect(clippy::disallowed_methods, reason = "the directory has no secret yet")]
-    fs::set_permissions(work, Permissions::from_mode(0o700))?;
-    let list = work.join("mirrors.list");
-    writeln!(OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&list)?, "{url}")?;
-    Ok(format!("mirror+file:{}", list.to_string_lossy().replace(' ', "%20")))
 }
 
 /// apt's package indexes, one `URI RELEASE ORIGIN` per line. The text is empty if apt cannot be run.
@@ -112,16 +94,6 @@ impl<'a> MainArchive<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_login_of_a_mirror_is_only_in_a_private_file() {
-        let work = tempfile::tempdir().expect("a directory");
-        assert_eq!(public_uri("https://a.example/debian", work.path()).expect("a URI"), "https://a.example/debian");
-        let uri = public_uri("https://me:sesame@a.example/debian", work.path()).expect("a URI");
-        let list = uri.strip_prefix("mirror+file:").expect("a list");
-        assert_eq!(fs::read_to_string(list).expect("text"), "https://me:sesame@a.example/debian\n");
-        assert_eq!(fs::metadata(list).expect("a file").permissions().mode() & 0o777, 0o600);
-    }
 
     #[test]
     fn the_debian_mirror_is_found_in_apts_sources() {
