@@ -123,7 +123,7 @@ impl Host for LibvirtHost {
             Ok(ObservedHost {
                 domains: domains::observe(conn)?,
                 networks: networks::observe(conn)?,
-                pools: pools::observe(conn)?,
+                pools: pools::observe(conn, &|path| self.is_local().then(|| pools::free_mib_at(path)).flatten())?,
                 ..ObservedHost::default()
             })
         })

@@ -77,7 +77,7 @@ pub struct ObservedPool {
     pub active: bool,
     /// The pool's volumes. They are listed only for active pools of ktcw-vm (of any cluster, and the image pool).
     pub volumes: Vec<ObservedVolume>,
-    /// Free bytes on its file system at the pool's last refresh. `None`: the pool is not active.
+    /// Free bytes on its file system; on this computer, without those that are reserved for root. `None`: the pool is not active.
     pub available: Option<u64>,
     /// The cluster that owns it, or `None` if it has no cluster's ownership mark.
     pub owner: Option<Owner>,

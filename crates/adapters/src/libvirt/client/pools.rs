@@ -44,19 +44,19 @@ pub(crate) fn takes_direct_io(dir: &str) -> bool {
         .map_or(true, |stat| stat.filesystem_type() != statfs::TMPFS_MAGIC && stat.filesystem_type() != RAMFS_MAGIC)
 }
 
-/// Lists all pools, including those that ktcw-vm did not create.
-pub(crate) fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
+/// Lists all pools, including those that ktcw-vm did not create. `writable_mib` measures a directory, if it is on this computer.
+pub(crate) fn observe(conn: &Connect, writable_mib: &dyn Fn(&Path) -> Option<u64>) -> Result<Vec<ObservedPool>, HostError> {
     let all = conn.list_all_storage_pools(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for pool in all {
-        seen.extend(observe_one(&pool)?);
+        seen.extend(observe_one(&pool, writable_mib)?);
     }
     seen.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(seen)
 }
 
 /// Describes a pool, or returns `None` if it no longer exists. Volumes are listed only for active pools of ktcw-vm.
-fn observe_one(pool: &StoragePool) -> Result<Option<ObservedPool>, HostError> {
+fn observe_one(pool: &StoragePool, writable_mib: &dyn Fn(&Path) -> Option<u64>) -> Result<Option<ObservedPool>, HostError> {
     let Some(found) = describe(pool)? else { return Ok(None) };
     let mut seen = ObservedPool {
         name: found.name.clone(),
@@ -77,8 +77,14 @@ fn observe_one(pool: &StoragePool) -> Result<Option<ObservedPool>, HostError> {
         seen.volumes = if is_image_pool { image_volumes::completed_images(all) } else { all };
         seen.owner = seen.owner.map(|owner| full_owner(pool, owner));
     }
-    seen.available = if_exists(pool.info(), KIND, &found.name)?.map(|info| info.available);
+    let writable = found.path.as_deref().and_then(|path| writable_mib(Path::new(path)));
+    seen.available = if_exists(pool.info(), KIND, &found.name)?.map(|info| usable_bytes(info.available, writable));
     Ok(Some(seen))
+}
+
+/// libvirt's figure includes the blocks that are reserved for root, which QEMU may not write.
+fn usable_bytes(reported_bytes: u64, writable_mib: Option<u64>) -> u64 {
+    writable_mib.map_or(reported_bytes, |mib| reported_bytes.min(mib << 20))
 }
 
 /// The XML of the cluster's pool and of the image pool.
@@ -248,6 +254,12 @@ fn is_active(pool: &StoragePool, name: &str) -> Result<bool, HostError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocks_that_are_reserved_for_root_are_not_free() {
+        assert_eq!(usable_bytes(170 << 30, Some(3 << 10)), 3 << 30);
+        assert_eq!(usable_bytes(170 << 30, None), 170 << 30, "a remote pool cannot be measured");
+    }
 
     #[test]
     fn pools_of_a_session_are_in_the_users_home() {
