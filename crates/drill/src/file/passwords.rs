@@ -1,7 +1,7 @@
 //! Tells the passwords among a chart's values from the rest, by the names of their keys.
 
 use super::client_url::passwords_in;
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 /// Shorter secrets are not masked, because they would match all over a text.
 pub(super) const MIN_LEN: usize = 4;
@@ -69,7 +69,11 @@ fn in_line(line: &str) -> Option<&str> {
 pub(super) fn in_values(key: &str, value: &Value) -> Vec<Vec<u8>> {
     match value {
         Value::Null | Value::Bool(_) => Vec::new(),
-        Value::Number(number) => in_text(key, &number.to_string()),
+        Value::Number(number) => {
+            let mut found = in_text(key, &number.to_string());
+            found.extend(as_helm_prints(number).filter(|_| !found.is_empty()).map(Vec::from));
+            found
+        }
         Value::String(text) => in_text(key, text),
         Value::Array(items) => items.iter().flat_map(|item| in_values(key, item)).collect(),
         Value::Object(entries) => match (entries.get("name"), entries.get("value")) {
@@ -78,6 +82,13 @@ pub(super) fn in_values(key: &str, value: &Value) -> Vec<Vec<u8>> {
             _ => entries.iter().flat_map(|(name, inner)| in_values(&format!("{key}.{name}"), inner)).collect(),
         },
     }
+}
+
+/// Helm reads a file's numbers as floats, and prints large ones like `7.3914628e+07`.
+fn as_helm_prints(number: &Number) -> Option<String> {
+    let scientific = format!("{:e}", number.as_f64().filter(|value| value.abs() >= 1e6)?);
+    let (digits, exponent) = scientific.split_once('e')?;
+    Some(format!("{digits}e+{exponent:0>2}"))
 }
 
 #[cfg(test)]
@@ -105,7 +116,8 @@ mod tests {
             let found = found_in(yaml);
             assert!(!found.is_empty() && found.iter().all(|password| password == "sesame"), "{yaml}: {found:?}");
         }
-        assert_eq!(found_in("password: 12345678"), ["12345678"]);
+        assert_eq!(found_in("password: 12345678"), ["12345678", "1.2345678e+07"]);
+        assert_eq!(found_in("password: 1234"), ["1234"]);
     }
 
     #[test]

@@ -3,13 +3,21 @@
 use ktcw_model::sanitize::one_line;
 
 /// After these words, their errors go on with text from the file.
-const BEFORE_A_QUOTE: [&str; 7] =
-    ["is missing", "unknown anchor", "yaml: anchor", "cannot decode", "map key", "document separator", "literal sources"];
+const BEFORE_A_QUOTE: [&str; 8] = [
+    "is missing",
+    "unknown anchor",
+    "yaml: anchor",
+    "cannot decode",
+    "map key",
+    "document separator",
+    "literal sources",
+    "expected string",
+];
 
 /// Returns an error of kubectl or Helm up to where it begins to quote the file.
 pub(crate) fn without_quotes(error: &str) -> String {
     let end = BEFORE_A_QUOTE.iter().filter_map(|words| Some(error.find(words)? + words.len())).min();
-    one_line(&error[..end.unwrap_or(error.len())])
+    end.map_or_else(|| one_line(error), |end| format!("{} [the file's text is not shown]", one_line(&error[..end])))
 }
 
 #[cfg(test)]
@@ -24,9 +32,11 @@ mod tests {
             ("loading KV pairs: literal sources", " [password=sesame user]: invalid literal source user"),
             ("yaml: cannot decode", " !!str `sesame` as a !!int"),
             ("yaml: invalid map key", r#": map[interface {}]interface {}{"sesame":interface {}(nil)}"#),
-            ("error parsing anchor.yaml: yaml: line 4: did not find expected ',' or ']'", ""),
+            (".stringData.password: expected string", ", got &value.valueUnstructured{Value:918273645}"),
         ] {
-            assert_eq!(without_quotes(&format!("{cause}{quote}")), cause);
+            assert_eq!(without_quotes(&format!("{cause}{quote}")), format!("{cause} [the file's text is not shown]"));
         }
+        let harmless = "error parsing anchor.yaml: yaml: line 4: did not find expected ',' or ']'";
+        assert_eq!(without_quotes(harmless), harmless);
     }
 }

@@ -314,7 +314,11 @@ mod tests {
         }
         let refusal = "echo \"error: unable to decode a.yaml: Object 'Kind' is missing in '{sesame}'\" >&2; exit 1";
         let error = check_syntax(&shell_with_kubectl(&root, refusal), &root).await.expect_err("refused");
-        assert!(error.message.ends_with("unable to decode a.yaml: Object 'Kind' is missing"), "{}", error.message);
+        assert!(
+            error.message.contains("a.yaml: Object 'Kind' is missing") && !error.message.contains("sesame"),
+            "{}",
+            error.message
+        );
     }
 
     #[tokio::test]
