@@ -6,7 +6,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Cell, Paragraph, Row, Table, Widget};
+use ratatui::widgets::{Cell, Paragraph, Row, Table, Widget, Wrap};
 
 /// An etcd member that lags by more raft entries is highlighted.
 const NOTABLE_LAG: u64 = 100;
@@ -17,7 +17,12 @@ const WIDTHS: [u16; 9] = [13, 8, 9, 4, 8, 5, 4, 8, 13];
 /// The height at which all nodes are shown.
 pub(crate) fn full_height(state: &State) -> u16 {
     // The other lines are for the heading, the table's header, the lease holders and the active faults.
-    u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(8)
+    u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(heading_height(state) + 6)
+}
+
+/// A problem of etcd is too long for one line.
+fn heading_height(state: &State) -> u16 {
+    if state.etcd_problems.is_empty() { 2 } else { 3 }
 }
 
 /// Draws the state. If not all nodes fit, unhealthy ones come first, and the last row summarizes the rest.
@@ -26,7 +31,7 @@ pub(crate) fn frame(state: &State, width: u16, height: u16) -> Buffer {
     let mut buffer = Buffer::empty(area);
     let rows = u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
     let [title, table, held, faults, events] = Layout::vertical([
-        Constraint::Length(2),
+        Constraint::Length(heading_height(state)),
         Constraint::Max(rows),
         Constraint::Length(3),
         Constraint::Length(u16::from(!state.open.is_empty())),
@@ -90,7 +95,8 @@ fn heading(state: &State) -> Paragraph<'static> {
         None if low.is_empty() => Line::default(),
         None => Line::styled(format!("low on memory: {}", low.join(", ")), caution()),
     };
-    Paragraph::new(vec![title, warning])
+    let heading = Paragraph::new(vec![title, warning]);
+    if state.etcd_problems.is_empty() { heading } else { heading.wrap(Wrap { trim: false }) }
 }
 
 /// The nodes for a table of `max_rows` rows, and a summary of the rest if not all fit. If they fit, their order does not change.

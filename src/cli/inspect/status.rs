@@ -36,6 +36,7 @@ fn node_table(status: &Status) -> comfy_table::Table {
 
 fn etcd_cell(node: &NodeStatus) -> String {
     match &node.etcd {
+        Some(etcd) if etcd.foreign => "in another cluster".to_owned(),
         Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
         Some(etcd) => format!("follower, term {}", etcd.term),
         None if !node.is_worker && node.runs() => "no answer".to_owned(),

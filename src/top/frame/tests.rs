@@ -87,7 +87,8 @@ fn a_healthy_cluster_fits_a_small_terminal() {
 #[test]
 fn the_leader_of_another_cluster_is_not_shown_as_ours() {
     let mut split = state();
-    split.etcd_problems = vec!["the members belong to 2 different clusters".to_owned()];
+    split.etcd_problems =
+        vec!["the members belong to 2 different clusters: (controller-0, controller-1) and (controller-2)".to_owned()];
     let ours = split.nodes[1].etcd.value().expect("an answer").clone();
     split.nodes[2].etcd = Reading::Value(Etcd { foreign: true, term: 9, index: 5000, ..ours });
     assert_eq!(changes(&state(), &split), Vec::<String>::new(), "our leader has not changed");

@@ -1,10 +1,10 @@
-//! Refuses to stop or pause a VM that etcd needs for its quorum.
+//! Refuses to stop or pause a VM that etcd needs for its quorum, and says how to repair etcd's membership.
 
 use crate::cluster::locked::{LockedCluster, or_interrupted};
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::observe::health::etcd_state;
-use ktcw_adapters::etcd::state::EtcdState;
+use ktcw_adapters::etcd::state::{EtcdState, Problem};
 use ktcw_adapters::ssh::Guest;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
@@ -51,11 +51,39 @@ fn judge_quorum(plan: &Plan, state: &EtcdState, action: PowerAction, node: &Node
     Err(error.reason(Reason::WouldLoseQuorum).left("No changes were made.").hint(hint))
 }
 
+/// The command that repairs a problem of etcd's membership, or else one that shows more.
+pub fn next_command(plan: &Plan, state: &EtcdState, problem: &Problem) -> String {
+    let cluster = &plan.cluster;
+    let foreign = plan.controllers().map(|node| &node.name).find(|node| state.is_foreign(node));
+    match (problem, foreign) {
+        (Problem::UnplannedVoter(member), _) => format!("ktcw-vm -c {cluster} etcdctl member remove {:x}", member.id.0),
+        (Problem::SeveralClusters(_), Some(node)) => {
+            format!(
+                "to give up what only {node} has: ktcw-vm node remove {node} -c {cluster}; ktcw-vm node add --role etcd -c {cluster}"
+            )
+        }
+        _ => format!("ktcw-vm verify -c {cluster}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_adapters::etcd::Id;
     use ktcw_adapters::etcd::state::samples::Answers;
     use ktcw_model::plan::{Accel, samples};
+
+    #[test]
+    fn a_repair_is_suggested_only_if_it_is_clear_which_member_is_wrong() {
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let next = |answers: Answers| {
+            let state = answers.state();
+            next_command(&plan, &state, &state.problems()[0])
+        };
+        assert_eq!(next(Answers::healthy(3).with_unstarted_voter()), "ktcw-vm -c ktcw etcdctl member remove 64");
+        assert!(next(Answers::healthy(3).apart(&[2], Id(8))).contains("ktcw-vm node remove controller-2 -c ktcw"));
+        assert_eq!(next(Answers::healthy(3).apart(&[1, 2], Id(8))), "ktcw-vm verify -c ktcw");
+    }
 
     #[test]
     fn a_refusal_names_its_cause_and_the_ways_on() {

@@ -11,7 +11,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::observe::node_memory::{self, Memory};
 use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::observe::observer::{Observer, System};
-use ktcw_engine::observe::{addon_warnings, pending};
+use ktcw_engine::observe::{addon_warnings, pending, quorum};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
@@ -130,6 +130,8 @@ impl NodeStatus {
 pub struct EtcdStatus {
     /// Whether it considers itself the leader.
     pub leader: bool,
+    /// Whether it belongs to another cluster than ours.
+    pub foreign: bool,
     /// The Raft term that it reports. Each election starts a higher one.
     pub term: u64,
     pub(crate) revision: i64,
@@ -151,10 +153,15 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let observer = &Observer::open(env)?;
     let plan = &observer.session.plan;
     let detour = observer.route_conflict().await;
-    let Answers { power, host, nodes, leases, addons, api_warnings } = ask_all(observer).await?;
+    let Answers { power, host, mut nodes, leases, addons, api_warnings } = ask_all(observer).await?;
     let history = observer.session.dir.history()?;
 
     let etcd = observer.etcd_state(|name| nodes.iter().find(|node| node.status.name == name.to_string())?.member.clone());
+    for (node, answer) in plan.nodes.iter().zip(&mut nodes) {
+        if let Some(member) = &mut answer.status.etcd {
+            member.foreign = etcd.is_foreign(&node.name);
+        }
+    }
     let mut warnings = etcd_warnings(plan, &etcd);
     warnings.extend(api_warnings);
     warnings.extend(host.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
@@ -186,7 +193,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
 }
 
 fn etcd_warnings(plan: &Plan, etcd: &EtcdState) -> Vec<String> {
-    etcd.problems().iter().map(|problem| format!("etcd: {problem}\n  → ktcw-vm verify -c {}", plan.cluster)).collect()
+    etcd.problems().iter().map(|problem| format!("etcd: {problem}\n  → {}", quorum::next_command(plan, etcd, problem))).collect()
 }
 
 fn unfinished_operations(plan: &Plan, history: &History) -> Vec<String> {
@@ -289,6 +296,7 @@ impl Asker {
         let member = etcd.flatten();
         let etcd = member.iter().flatten().next().map(|Answer { status, .. }| EtcdStatus {
             leader: status.is_leader(),
+            foreign: false,
             term: status.term,
             revision: status.revision,
             db_bytes: status.db_bytes,

@@ -5,8 +5,8 @@ use ktcw_adapters::etcd::state::EtcdState;
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::node_memory;
 use ktcw_engine::observe::observer::DiskUsage;
+use ktcw_engine::observe::{node_memory, quorum};
 use ktcw_engine::records::lab::Refused;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
@@ -202,9 +202,10 @@ fn certificate_expiry(plan: &Plan, facts: &Facts) -> Line {
 
 /// Promises a tolerance only for the voters that etcd lists, and only if all of them work.
 fn members(plan: &Plan, etcd: &EtcdState) -> Line {
-    let problems: Vec<String> = etcd.problems().iter().map(ToString::to_string).collect();
-    if !problems.is_empty() {
-        return line("members", Severity::Fail, problems.join("; "), command(plan, "verify"));
+    let problems = etcd.problems();
+    if let Some(first) = problems.first() {
+        let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        return line("members", Severity::Fail, texts.join("; "), quorum::next_command(plan, etcd, first));
     }
     if plan.spec.membership.is_changing() {
         return line("members", Severity::Warn, "a node is being added or removed".to_owned(), command(plan, "up"));
