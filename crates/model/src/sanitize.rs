@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(without_logins("qemu+ssh://root:sesame@nuc/system"), "qemu+ssh://<redacted>@nuc/system");
         for harmless in [
             "qemu+ssh://root@nuc/system",
-            "https://proxy.golang.org/k8s.io/api/@v/list",
+            "https://modules.example/k8s.io/api/@v/list",
             "https://registry:5000/v2/app@sha256:12ab",
             r#"{"url":"https://a:1","mail":"me@home"}"#,
             r#""https://a:1\nUser=me@home""#,
