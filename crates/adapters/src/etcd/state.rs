@@ -130,7 +130,7 @@ impl Cluster {
         self.voters().count()
     }
 
-    /// The voters that answer and follow a leader. One that is cut off from the others answers too, but cannot vote.
+    /// The voters that answer and follow a leader. A partitioned voter answers too, but has no leader.
     pub fn working(&self) -> impl Iterator<Item = (&NodeName, &Status)> {
         self.answering.iter().filter(|(_, status)| status.leader != Id::NONE)
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-/// Is told how long a request has taken that has just failed, and why.
+/// A callback for a failed request. It gets the request's duration and the failure.
 pub type OnLostRequest<'a> = &'a (dyn Fn(Duration, Failure) + Sync);
 
 /// The pipes of a running client. Dropping `process` ends it.

@@ -241,7 +241,7 @@ pub async fn remove_if_ours(context: &SnapshotContext<'_>, name: &Name) -> Resul
     Ok(())
 }
 
-/// Deletes a complete or partial snapshot, whoever has made it. Its children get its parent.
+/// Deletes a complete or partial snapshot, even if the user has made it. Its children get its parent.
 ///
 /// # Errors
 /// [`SnapshotError::Power`] if a VM's part cannot be deleted; `Store` or `Journal` if the cluster's directory is unusable. The record is

@@ -20,7 +20,7 @@ fn result(verdict: DrillOutcome) -> RunResult {
     RunResult { verdict, ..RunResult::invalid("") }
 }
 
-/// A directory with the progress of one series, which each call opens anew.
+/// A directory with the progress of one series. Each call reads the file again.
 struct Directory(TempDir);
 
 impl Directory {

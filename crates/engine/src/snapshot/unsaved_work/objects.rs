@@ -49,7 +49,7 @@ pub(super) fn digest_of_work(object: &Object) -> Option<String> {
     Some(sha256_hex(work.to_string()).chars().take(16).collect())
 }
 
-/// Whether a controller has made the object, and nobody has edited it. Such objects come and go, as the pods of a Deployment do.
+/// Whether a controller has made the object, and nobody has edited it. Controllers replace such objects, for example a Deployment's pods.
 fn is_generated(object: &Object) -> bool {
     let has_owner = object.metadata.owner_references.as_ref().is_some_and(|owners| !owners.is_empty());
     // An object without any field, such as a new ServiceAccount, lists no writer.
