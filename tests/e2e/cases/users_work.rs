@@ -1,7 +1,7 @@
 //! Commands that go back to a snapshot, or write a file, must not lose what the user has made.
 
 use crate::support::deployments::{busybox, workload};
-use crate::support::rig::{Finished, PROGRAM, Rig, command, image_programs, step};
+use crate::support::rig::{Finished, PROGRAM, ROOT, Rig, command, curl, image_programs, step};
 use ktcw_engine::Reason;
 use serde_json::json;
 use std::path::Path;
@@ -19,11 +19,13 @@ check = [{ what = "nothing", points = 1, run = "false" }]
 solution = [{ why = "None.", run = ["true"] }]
 "#;
 
-/// Runs a command on a terminal, and types one answer.
+/// Runs a shell's command line on a terminal, and types one answer.
+fn on_terminal(line: &str, answer: &str) -> Finished {
+    command("bash", &["-c", &format!("echo {answer} | script --quiet --return --command '{line}' /dev/null")])
+}
+
 fn answered(rig: &Rig, line: &str, answer: &str) -> Finished {
-    let on_terminal =
-        format!("echo {answer} | script --quiet --return --command '{PROGRAM} -c {} {line}' /dev/null", rig.cluster);
-    command("bash", &["-c", &on_terminal])
+    on_terminal(&format!("{PROGRAM} -c {} {line}", rig.cluster), answer)
 }
 
 fn has_work(rig: &Rig) -> bool {
@@ -49,12 +51,17 @@ pub(crate) fn a_restore_and_a_reset_ask_on_a_terminal_and_only_there(rig: &Rig) 
     std::fs::write(labs.path().join("idle.toml"), LAB).expect("written");
     rig.run(&["lab", "start", "idle", "--labs", &labs.path().to_string_lossy()]).exits(0);
     asks_first(rig, "lab reset");
+
+    let make_down = format!("KTCW_PROGRAM={PROGRAM} KTCW_CLUSTER={} make -C {ROOT} down", rig.cluster);
+    on_terminal(&make_down, "n").exits(2).mentions("[y/N]");
+    assert!(rig.kubectl("get nodes").contains("worker-0"));
 }
 
 /// Writes a drill with a setup, which kills its only pod and so must fail. Returns its path.
 fn failing_drill(directory: &Path) -> String {
     let server = busybox("mkdir -p /www; echo ok >/www/index.html; exec httpd -f -p 8080 -h /www");
-    let spec = json!({ "selector": { "app": "web" }, "ports": [{ "port": 80, "targetPort": 8080 }] });
+    let port = json!({ "port": 80, "targetPort": 8080, "nodePort": 30080 });
+    let spec = json!({ "selector": { "app": "web" }, "type": "NodePort", "ports": [port] });
     let service = json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" }, "spec": spec });
     let deployment = workload("Deployment", "web", 1, json!({ "containers": [server] }));
     std::fs::write(directory.join("web.yaml"), format!("{deployment}\n---\n{service}\n")).expect("written");
@@ -102,4 +109,10 @@ pub(crate) fn a_drill_keeps_the_users_snapshots_files_and_later_changes(rig: &Ri
     command(&format!("{}/kubectl", image_programs()), &exec).exits(0);
     rig.run(&["drill", "run", &drill, "--yes"]).exits(3);
     assert_eq!(users_snapshots(rig).len(), 3);
+
+    step("and one whose application has got a request from this computer");
+    let address = rig.kubectl("get node worker-0 -o jsonpath={.status.addresses[0].address}");
+    curl(10, &[&format!("http://{address}:30080/")]).exits(0);
+    rig.run(&["drill", "run", &drill, "--yes"]).exits(3).mentions("requests to applications through worker-0");
+    assert_eq!(users_snapshots(rig).len(), 4);
 }

@@ -1,18 +1,18 @@
 //! Reads what a user may have put into a cluster: the objects of all kinds, the keys that others than Kubernetes keep in etcd,
-//! and how often someone has entered a pod.
+//! and how often someone has entered a pod or has sent something to an application.
 
 use super::objects::{Object, digest_of_work};
 use crate::cluster::session::Session;
 use crate::error::OpError;
 use etcd_client::GetOptions;
+use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResourceList, ListMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
-use ktcw_adapters::kube::{ApiError, retry_read};
+use ktcw_adapters::kube::{Api, ApiError, retry_read};
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_fault::etcd::etcd_cluster;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -23,8 +23,6 @@ pub(super) type Contents = BTreeMap<String, String>;
 
 /// How many requests are sent at once.
 const PARALLEL_REQUESTS: usize = 8;
-/// How many objects one answer has. Large ones, such as Helm's Secrets, must not exceed the limit for an answer.
-const PAGE: usize = 50;
 /// These resources change all the time, and hold no work.
 const VOLATILE: [&str; 2] = ["events", "leases"];
 /// The ranges of etcd's keys around those of ktcw-vm, those of Kubernetes, and the API server's note of its last compaction. Each ends
@@ -32,11 +30,38 @@ const VOLATILE: [&str; 2] = ["events", "leases"];
 const USERS_KEYS: [(&str, &str); 4] =
     [("\0", "/ktcw/"), ("/ktcw0", "/registry/"), ("/registry0", "compact_rev_key"), ("compact_rev_key\0", "\0")];
 
+/// The two requests with which the objects are read.
+pub(super) trait Objects {
+    async fn get(&self, path: &str) -> Result<Value, ApiError>;
+    async fn items(&self, path: &str) -> Result<Vec<Value>, ApiError>;
+}
+
+impl Objects for Api {
+    async fn get(&self, path: &str) -> Result<Value, ApiError> {
+        retry_read(|| self.get_json(path)).await
+    }
+
+    async fn items(&self, path: &str) -> Result<Vec<Value>, ApiError> {
+        retry_read(|| self.list(path)).await
+    }
+}
+
 pub(super) async fn read(session: &Session) -> Result<Contents, OpError> {
-    let api = &session.api()?;
-    let get = async |path: String| retry_read(|| api.get_json(&path)).await;
-    let (objects, keys, sessions) = tokio::join!(read_objects(&get), read_keys(session), read_sessions(session));
-    Ok(objects.map_err(OpError::failed)?.into_iter().chain(keys?).chain(sessions?).collect())
+    let api = session.api()?;
+    let (objects, keys, sessions, packets) =
+        tokio::join!(read_objects(&api), read_keys(session), read_sessions(session), read_packets(session));
+    Ok(objects.map_err(OpError::failed)?.into_iter().chain(keys?).chain(sessions?).chain(packets?).collect())
+}
+
+/// Each node's count of the packets from this computer to applications. They can write data, and any program can send them.
+async fn read_packets(session: &Session) -> Result<Contents, OpError> {
+    let guests = session.guests()?;
+    let script = format!("SENDER={}\n{}", session.plan.network.gateway, include_str!("count_packets.sh"));
+    let counts = session.plan.nodes.iter().map(async |node| {
+        let counted = run_ok(&*guests, &node.name, Cmd::script(&*script, session.plan.timers.probe_deadline())).await?;
+        Ok::<_, OpError>((format!("requests to applications through {}", node.name), counted.stdout_text()))
+    });
+    Ok(try_join_all(counts).await?.into_iter().collect())
 }
 
 /// Each API server's count of the sessions in pods. They can change files, and any kubectl can open one.
@@ -51,19 +76,11 @@ async fn read_sessions(session: &Session) -> Result<Contents, OpError> {
     Ok(counts)
 }
 
-/// One page of a list.
-#[derive(Deserialize)]
-struct Page<T> {
-    items: Option<Vec<T>>,
-    #[serde(default)]
-    metadata: ListMeta,
-}
-
-/// Reads the objects of every resource that can be created and listed. `get` answers a request for a path.
-pub(super) async fn read_objects(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Result<Contents, ApiError> {
-    let lists = stream::iter(resources(get).await?).map(async |(resource, path)| {
+/// Reads the objects of every resource that can be created and listed.
+pub(super) async fn read_objects(api: &impl Objects) -> Result<Contents, ApiError> {
+    let lists = stream::iter(resources(api).await?).map(async |(resource, path)| {
         let mut contents = Contents::new();
-        for object in list::<Object>(get, &path).await? {
+        for object in list::<Object>(api, &path).await? {
             contents.extend(digest_of_work(&object).map(|digest| (format!("{resource} {}", object.name()), digest)));
         }
         Ok::<_, ApiError>(contents)
@@ -73,8 +90,8 @@ pub(super) async fn read_objects(get: &impl AsyncFn(String) -> Result<Value, Api
 
 /// The path of each resource, by a name such as `deployments.apps`. It leaves out the APIs of other servers, such as metrics, which may be
 /// down and keep nothing in the cluster's etcd.
-async fn resources(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Result<BTreeMap<String, String>, ApiError> {
-    let services = list::<APIService>(get, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
+async fn resources(api: &impl Objects) -> Result<BTreeMap<String, String>, ApiError> {
+    let services = list::<APIService>(api, "/apis/apiregistration.k8s.io/v1/apiservices").await?;
     let local = services.into_iter().filter_map(|service| service.spec).filter(|spec| spec.service.is_none());
     let groups = stream::iter(local).map(async |spec| {
         let version = spec.version.unwrap_or_default();
@@ -83,7 +100,7 @@ async fn resources(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Res
             None => (String::new(), format!("/api/{version}")),
         };
         let mut found = BTreeMap::new();
-        for resource in parse::<APIResourceList>(&root, get(root.clone()).await?)?.resources {
+        for resource in parse::<APIResourceList>(&root, api.get(&root).await?)?.resources {
             let is_stored = ["create", "list"].iter().all(|needed| resource.verbs.iter().any(|verb| verb == needed));
             if is_stored && !VOLATILE.contains(&resource.name.as_str()) {
                 found.insert(format!("{}{suffix}", resource.name), format!("{root}/{}", resource.name));
@@ -95,21 +112,8 @@ async fn resources(get: &impl AsyncFn(String) -> Result<Value, ApiError>) -> Res
     groups.buffered(PARALLEL_REQUESTS).try_concat().await
 }
 
-async fn list<T: DeserializeOwned>(
-    get: &impl AsyncFn(String) -> Result<Value, ApiError>,
-    path: &str,
-) -> Result<Vec<T>, ApiError> {
-    let mut items = Vec::new();
-    let mut next = String::new();
-    loop {
-        // The token is in the URL-safe form of Base64.
-        let page: Page<T> = parse(path, get(format!("{path}?limit={PAGE}&continue={next}")).await?)?;
-        items.extend(page.items.unwrap_or_default());
-        next = page.metadata.continue_.unwrap_or_default();
-        if next.is_empty() {
-            return Ok(items);
-        }
-    }
+async fn list<T: DeserializeOwned>(api: &impl Objects, path: &str) -> Result<Vec<T>, ApiError> {
+    parse(path, api.items(path).await?.into())
 }
 
 fn parse<T: DeserializeOwned>(path: &str, answer: Value) -> Result<T, ApiError> {

@@ -42,33 +42,33 @@ fn after_a_run() -> Cluster {
     ])
 }
 
-/// Answers like an API server that puts one object on each page, and whose server for metrics is down.
-fn answer(cluster: &Cluster, request: &str) -> Result<Value, ApiError> {
-    let (path, page) = request.split_once("?limit=50&continue=").unwrap_or((request, ""));
-    if path.ends_with("/apiservices") {
+/// Answers like an API server whose server for metrics is down.
+impl contents::Objects for Cluster {
+    async fn get(&self, path: &str) -> Result<Value, ApiError> {
+        let names = self.keys().filter_map(|list| list.strip_prefix(path)?.strip_prefix('/'));
+        let mut resources: Vec<Value> = names.map(|name| json!({ "name": name, "verbs": ["create", "list"] })).collect();
+        if resources.is_empty() {
+            return Err(ApiError::NotYet { what: format!("{path} is down") });
+        }
+        resources.push(json!({ "name": "bindings", "verbs": ["create"] }));
+        Ok(json!({ "resources": resources }))
+    }
+
+    async fn items(&self, path: &str) -> Result<Vec<Value>, ApiError> {
+        if !path.ends_with("/apiservices") {
+            return Ok(self[path].clone());
+        }
         let specs = [
             json!({ "version": "v1" }),
             json!({ "group": "example.org", "version": "v1" }),
             json!({ "group": "metrics.k8s.io", "version": "v1beta1", "service": { "name": "metrics" } }),
         ];
-        return Ok(json!({ "items": specs.map(|spec| json!({ "spec": spec })) }));
+        Ok(specs.map(|spec| json!({ "spec": spec })).into())
     }
-    if let Some(objects) = cluster.get(path) {
-        let page: usize = page.parse().unwrap_or(0);
-        let next = (page + 1 < objects.len()).then(|| (page + 1).to_string());
-        return Ok(json!({ "items": objects.get(page).as_slice(), "metadata": { "continue": next } }));
-    }
-    let names = cluster.keys().filter_map(|list| list.strip_prefix(path)?.strip_prefix('/'));
-    let mut resources: Vec<Value> = names.map(|name| json!({ "name": name, "verbs": ["create", "list"] })).collect();
-    if resources.is_empty() {
-        return Err(ApiError::NotYet { what: format!("{path} is down") });
-    }
-    resources.push(json!({ "name": "bindings", "verbs": ["create"] }));
-    Ok(json!({ "resources": resources }))
 }
 
 fn contents_of(cluster: &Cluster) -> Contents {
-    block_on(contents::read_objects(&async |request: String| answer(cluster, &request))).expect("read")
+    block_on(contents::read_objects(cluster)).expect("read")
 }
 
 /// The names of the work that is found after `change` to the objects of one list.
