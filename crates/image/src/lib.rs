@@ -12,6 +12,7 @@
 pub mod accel;
 pub mod addons;
 pub mod archive;
+#[expect(unreachable_pub, reason = "the code of this file is part of the image's key, which exported images must match")]
 mod build;
 pub mod bundle;
 pub mod cache;
@@ -36,15 +37,37 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ktcw_model::version::{Product, Version};
 use serde::{Deserialize, Serialize};
 
-pub use build::{build, build_addon, build_release};
+pub use build::build_addon;
 pub use cache::{CachedImage, MEMORY_IMAGES, cache_dir, find, find_key, list, modified_since_build, verify_image};
 pub use command::{installed, outer_network};
 pub use error::ImageError;
 pub use inputs::{Inputs, addon_programs};
 pub use preflight::{MissingTool, preflight};
 pub use prune::{Current, Pruned, prune};
+
+/// Builds the image of the sources that are embedded in this program, unless the cache has it.
+///
+/// # Errors
+/// See [`preflight`] for the checks before the build. [`ImageError::Tool`] if a step fails; finished steps stay in the cache.
+pub fn build(options: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Image, ImageError> {
+    mirror::with_hidden_login(options, |options| build::build(options, on))
+}
+
+/// Builds one release of Kubernetes or etcd, unless the cache has it. Returns its directory, see [`release`].
+///
+/// # Errors
+/// The version is unknown or cannot be downloaded, the disk is full, or a step fails.
+pub fn build_release(
+    options: &BuildOptions,
+    product: Product,
+    version: Version,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<PathBuf, ImageError> {
+    mirror::with_hidden_login(options, |options| build::build_release(options, product, version, on))
+}
 
 /// A complete image. Stored in its directory as `image.json`, with relative paths.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -2,14 +2,22 @@
 //! proxies. Other distributions have no Debian mirror configured, so there the user has to choose one. Does not contact the
 //! mirror.
 
-use super::ImageError;
 use super::command::Tool;
+use super::{BuildOptions, ImageError};
 use ktcw_model::sanitize::url_without_login;
 use ktcw_model::spec::settings::Debian;
+use std::fs::{OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use tempfile::TempDir;
 
-/// Checks that a mirror is a plain http or https URL.
+/// With this scheme, apt reads the mirror's URL from a file.
+const LIST_SCHEME: &str = "mirror+file:";
+
+/// Checks that a mirror is a plain http or https URL, or a list of them.
 pub(super) fn check(url: &str) -> Result<(), ImageError> {
-    if Debian::is_mirror(url) { Ok(()) } else { Err(ImageError::BadMirror { url: url_without_login(url) }) }
+    let is_valid = Debian::is_mirror(url) || url.starts_with(LIST_SCHEME);
+    if is_valid { Ok(()) } else { Err(ImageError::BadMirror { url: url_without_login(url) }) }
 }
 
 /// The mirror chosen by the user, or the one that apt uses for Debian on this host.
@@ -26,6 +34,25 @@ pub(super) fn find(chosen: Option<&str>) -> Result<String, ImageError> {
         output = index_targets(&["-o", "APT::Get::IndexTargets::ReleaseInfo=false"]);
     }
     debian_mirror(&output).ok_or(ImageError::NoMirror)
+}
+
+/// Runs a build with a mirror that has no login in its URL. The URL is on a command line, and stays in the image's `sources.list`.
+pub(super) fn with_hidden_login<T>(
+    options: &BuildOptions,
+    build: impl FnOnce(&BuildOptions) -> Result<T, ImageError>,
+) -> Result<T, ImageError> {
+    // The build reports a missing mirror, if it needs one.
+    let Some(url) = find(options.mirror.as_deref()).ok().filter(|url| url.contains('@')) else { return build(options) };
+    let (_directory, list) = private_list(&url).map_err(ImageError::io("writing in", &std::env::temp_dir()))?;
+    build(&BuildOptions { mirror: Some(list), ..options.clone() })
+}
+
+/// Writes a list with one mirror into a temporary directory. Returns that, and the URI of the list.
+fn private_list(url: &str) -> io::Result<(TempDir, String)> {
+    let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+    let list = directory.path().join("mirrors.list");
+    writeln!(OpenOptions::new().write(true).create_new(true).mode(0o600).open(&list)?, "{url}")?;
+    Ok((directory, format!("{LIST_SCHEME}{}", list.to_string_lossy().replace(' ', "%20"))))
 }
 
 /// apt's package indexes, one `URI RELEASE ORIGIN` per line. The text is empty if apt cannot be run.
@@ -94,6 +121,21 @@ impl<'a> MainArchive<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_login_of_a_mirror_is_only_in_a_private_file_and_only_during_the_build() {
+        let options = |url: &str| BuildOptions { mirror: Some(url.to_owned()), ..BuildOptions::new("cache") };
+        let plain = with_hidden_login(&options("https://a.example/debian"), |options| find(options.mirror.as_deref()));
+        assert_eq!(plain.expect("a mirror"), "https://a.example/debian");
+
+        let list = with_hidden_login(&options("https://me:sesame@a.example/debian"), |options| {
+            let list = find(options.mirror.as_deref())?.strip_prefix(LIST_SCHEME).expect("a list").to_owned();
+            assert_eq!(std::fs::read_to_string(&list).expect("text"), "https://me:sesame@a.example/debian\n");
+            assert_eq!(std::fs::metadata(&list).expect("a file").permissions().mode() & 0o777, 0o600);
+            Ok(list)
+        });
+        assert!(!std::fs::exists(list.expect("a list")).expect("an answer"));
+    }
 
     #[test]
     fn the_debian_mirror_is_found_in_apts_sources() {

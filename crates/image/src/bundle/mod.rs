@@ -44,7 +44,7 @@ pub enum BundleError {
     /// Holds a path that does not belong in the cache, or whose entry the manifest does not list with this type and size.
     #[error("it contains an unexpected entry: {0:?}")]
     UnexpectedEntry(String),
-    /// The exporting program had another version or other image sources. Holds its version.
+    /// The exporting program had other image sources. Holds its version.
     #[error("it was built for ktcw-vm {}, from other sources than this ktcw-vm {PROGRAM_VERSION}", one_line(.0))]
     OtherProgram(String),
     /// Holds the CPU architecture that the manifest names.
@@ -95,7 +95,7 @@ impl Manifest {
         if self.architecture != ARCHITECTURE {
             return Err(BundleError::OtherArchitecture(self.architecture.clone()));
         }
-        if self.program_version != PROGRAM_VERSION || self.sources_key != sources_key() {
+        if self.sources_key != sources_key() {
             return Err(BundleError::OtherProgram(self.program_version.clone()));
         }
         let unexpected = self.files.keys().find(|path| !is_cache_path(path));

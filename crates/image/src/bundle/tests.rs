@@ -229,9 +229,6 @@ fn a_stored_index_is_read_whole() {
     let text = include_str!("../../../../tests/fixtures/stored/image-manifest.json");
     let manifest: Manifest = serde_json::from_str(text).unwrap();
     whole::assert_whole(&serde_json::from_str(text).unwrap(), &manifest);
-    // A bundle fits only the sources that it was built from. Nothing else may stand in its way.
-    assert!(matches!(
-        Manifest { program_version: PROGRAM_VERSION.into(), sources_key: sources_key(), ..manifest }.check(),
-        Ok(())
-    ));
+    // A change of the image's sources would keep every exported image from being imported.
+    assert!(matches!(manifest.check(), Ok(())));
 }
