@@ -276,9 +276,10 @@ pub(crate) fn a_web_service_is_set_up_once_and_judged_without_code(rig: &Rig) {
     assert_eq!(faults(), "");
 
     step("without a setup, a drain spares a pod without a controller");
-    let cells = sweep(rig, &dir.join("sweep"), &[&file, "--faults", "drain", "--junit", &junit.to_string_lossy()], 1);
-    assert!(std::fs::read_to_string(&junit).expect("a file").contains("<error message=\"INVALID"));
-    assert!(cells[0]["runs"][0]["reasons"].to_string().contains("shop/web for good"), "{cells:?}");
+    let out = dir.join("sweep").display().to_string();
+    let without_setup = edited("setup =", "#");
+    rig.run(&["drill", "sweep", "--yes", &without_setup, "--faults", "drain", "--out", &out]).mentions("shop/web for good");
+    assert_eq!(rig.kubectl("-n shop get pod web -o name").trim(), "pod/web");
     let named = |prefix: &str| snapshots().into_iter().filter(|name| name.starts_with(prefix)).collect::<Vec<_>>();
     let first = named("drill-");
 
