@@ -64,9 +64,10 @@ async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[Arch
 /// labels it, and flushes the disk. `file` is the archive's name, for the label.
 fn import_command(images: &[ArchivedImage], file: &str) -> String {
     // Without `--local`, ctr streams the archive through containerd's transfer service, which takes half as long again.
+    // Without `--platform`, it also wants the files for linux/386, which Docker lists but does not save.
     let chosen_name = images.iter().find(|image| image.reference.is_none()).map(|image| &image.name);
     let naming = chosen_name.map(|name| format!(" --index-name {}", quote(name))).unwrap_or_default();
-    let mut line = format!("{ENLARGE_PIPE}; ctr -n k8s.io images import --local{naming} - >/dev/null");
+    let mut line = format!("{ENLARGE_PIPE}; ctr -n k8s.io images import --local --platform linux/amd64{naming} - >/dev/null");
     for ArchivedImage { reference, name, digests } in images {
         let short = quote(reference.as_ref().or(chosen_name).unwrap_or(name));
         let name = quote(name);
