@@ -84,6 +84,10 @@ impl ClusterDir {
     pub fn copy_images_from(&self, lock: &Lock, from: &ClusterDir) -> Result<(), StoreError> {
         let Some(images) = from.load_images::<serde_json::Value>()? else { return Ok(()) };
         self.check_lock(lock)?;
+        // A drill without images leaves an empty record.
+        if !from.images().exists() {
+            return self.save_images(lock, &images);
+        }
         files::ensure_dir(&self.images())?;
         for entry in fs::read_dir(from.images()).map_err(|error| io_error("list", &from.images(), error))? {
             let path = entry.map_err(|error| io_error("list", &from.images(), error))?.path();
