@@ -20,6 +20,7 @@ mod step_context;
 mod step_error;
 #[cfg(test)]
 mod tests;
+mod time_source;
 mod world;
 
 pub(crate) use action::Action;

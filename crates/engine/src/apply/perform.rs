@@ -258,9 +258,10 @@ impl WrongHostKey {
     }
 }
 
-/// Corrects the clock if it is off by more than the measurement error.
+/// Makes the clock follow the host's, and corrects it if it is off by more than the measurement error.
 async fn set_clock(plan: &Plan, node: &NodePlan, world: &World) -> Result<bool, StepError> {
     let deadline = plan.timers.probe_deadline();
+    super::time_source::follow(plan, &node.name, &*world.guest).await?;
     let corrected = clock::correct(&*world.guest, &node.name, &*world.clock, deadline).await?;
     let done = corrected.map_err(|reason| StepError::Unreadable { node: node.name.clone(), what: "clock", reason })?;
     Ok(done.moved_s != 0.0)

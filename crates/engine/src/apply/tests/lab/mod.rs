@@ -395,6 +395,7 @@ impl Lab {
             _ if script.starts_with("systemctl stop ") => self.stop(name, cmd, &script),
             "bash -s" if script == "true\n" => Reply::ok(""),
             _ if script.contains("systemctl start ") => self.start(node, cmd, &script),
+            _ if script.starts_with("FOLLOW_HOST=") => Reply::ok(""),
             line => Reply::exit(127, "", format!("{name}: no rule for {line:?} {script}")),
         }
     }
