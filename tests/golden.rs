@@ -72,7 +72,8 @@ fn a_plan_with_default_settings_is_read_and_written_unchanged() {
 fn seeds_and_domain_xml() {
     let ha3 = sample(3, 2, kvm());
     let solo = sample(1, 0, Accel::Tcg);
-    let layout = Layout { pool_dir: "/pools/ktcw".to_owned(), image_dir: "/pools/images".to_owned(), direct_io: true };
+    let layout =
+        Layout { pool_dir: "/pools/ktcw".to_owned(), image_dir: "/pools/images".to_owned(), direct_io: true, selinux: false };
     for (of, plan, name) in
         [("ha3", &ha3, NodeName::controller(0)), ("ha3", &ha3, NodeName::worker(1)), ("solo", &solo, NodeName::controller(0))]
     {

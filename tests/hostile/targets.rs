@@ -69,7 +69,7 @@ fn config(bytes: &[u8]) {
     }
     let plan = plan(&spec, &samples::resolved(Accel::Tcg));
     let owner = Owner { cluster: spec.name.clone(), instance: uuid::Uuid::nil(), state_dir: text.chars().take(200).collect() };
-    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
+    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true, selinux: false };
     for node in &plan.nodes {
         let xml_text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &owner).expect("renders");
         let parsed = xml::domain(&xml_text).expect("our own output parses");
@@ -123,7 +123,7 @@ fn stored_plan(bytes: &[u8]) {
         Ok(stored) => stored,
     };
     let owner = Owner { cluster: stored.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: "/state".into() };
-    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
+    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true, selinux: false };
     for node in &stored.nodes {
         if let Ok(text) = xml::domain_xml(&node.domain, &stored.storage, &layout, &node.name, &owner)
             && let Ok(parsed) = xml::domain(&text)

@@ -250,7 +250,8 @@ impl Domains for LibvirtHost {
         self.call("ensure domain", |conn| {
             let pool_dir = pool_access::directory(conn, &storage.pool, storage.pool_uuid)?;
             let image_dir = pool_access::directory(conn, &storage.image_pool, storage.image_pool_uuid)?;
-            let layout = Layout { direct_io: !self.is_local() || pools::takes_direct_io(&pool_dir), pool_dir, image_dir };
+            let direct_io = !self.is_local() || pools::takes_direct_io(&pool_dir);
+            let layout = Layout { pool_dir, image_dir, direct_io, selinux: console::has_selinux(conn)? };
             let text = xml::domain_xml(plan, storage, &layout, node, owner)?;
             domains::ensure(conn, plan, &text, owner)
         })

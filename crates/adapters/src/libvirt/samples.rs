@@ -11,7 +11,7 @@ pub(crate) fn owner_in(state_dir: &str) -> Owner {
 }
 
 pub(crate) fn layout() -> Layout {
-    Layout { pool_dir: "/pools/lab.7".into(), image_dir: "/pools/images".into(), direct_io: true }
+    Layout { pool_dir: "/pools/lab.7".into(), image_dir: "/pools/images".into(), direct_io: true, selinux: false }
 }
 
 pub(crate) fn storage() -> StoragePlan {

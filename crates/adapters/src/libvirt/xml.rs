@@ -3,7 +3,8 @@
 mod parse;
 
 pub use parse::{
-    DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, XmlError, domain, emulator, kvm_listed, network, pool, volume,
+    DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, XmlError, domain, emulator, kvm_listed, network, pool, uses_selinux,
+    volume,
 };
 
 use crate::faketime;
@@ -39,15 +40,20 @@ pub struct Layout {
     pub image_dir: String,
     /// Whether the pool's file system supports direct I/O.
     pub direct_io: bool,
+    /// Whether SELinux confines libvirt. Its log daemon may then write only to its own directory.
+    pub selinux: bool,
 }
 
 impl Layout {
-    /// The path of the serial console log. It is in the cluster's pool, so that it can be read from a remote libvirt and is deleted
-    /// with the pool.
+    /// The path of the serial console log. If possible, it is in the cluster's pool, so that it can be read from a remote libvirt and is
+    /// deleted with the pool.
     pub(crate) fn console_log(&self, domain: &str) -> String {
-        format!("{}/{}", self.pool_dir, console_volume(domain))
+        format!("{}/{}", if self.selinux { LIBVIRT_LOGS } else { &self.pool_dir }, console_volume(domain))
     }
 }
+
+/// libvirt's own directory for the logs of VMs.
+pub(crate) const LIBVIRT_LOGS: &str = "/var/log/libvirt/qemu";
 
 /// The name of the serial console log, as a volume in the cluster's pool.
 pub fn console_volume(domain: &str) -> String {

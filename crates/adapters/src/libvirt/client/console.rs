@@ -16,6 +16,12 @@ use virt::sys;
 /// The maximum number of bytes read from the end of each log file. virtlogd rotates them at 2 MiB.
 const TAIL_BYTES: u64 = 256 * 1024;
 
+/// Whether SELinux keeps the log out of the cluster's pool.
+pub(crate) fn has_selinux(conn: &Connect) -> Result<bool, HostError> {
+    let capabilities = conn.capabilities().map_err(|error| libvirt_error("read", "the capabilities of", "libvirt", &error))?;
+    xml::uses_selinux(&capabilities).map_err(|reason| super::connection::invalid_xml("the capabilities of", "libvirt", reason))
+}
+
 /// The last `lines` lines of the log. It is a file in the cluster's pool, so libvirt can download it as a volume.
 pub(crate) fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usize) -> Result<String, HostError> {
     let pool = pool_access::lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
@@ -23,6 +29,9 @@ pub(crate) fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usiz
     let name = xml::console_volume(domain);
     // `<log>.0` is the previous file, rotated by virtlogd.
     let mut bytes = read_end(&pool, &name)?;
+    if bytes.is_empty() && has_selinux(conn)? {
+        return Ok(format!("With SELinux, only root can read this log: {}/{name}", xml::LIBVIRT_LOGS));
+    }
     if bytes.iter().filter(|byte| **byte == b'\n').count() < lines {
         let mut older = read_end(&pool, &format!("{name}.0"))?;
         older.append(&mut bytes);

@@ -179,6 +179,13 @@ pub fn kvm_listed(xml: &str) -> Result<bool, XmlError> {
     Ok(x86_64.flat_map(|arch| arch.children()).any(|node| node.has_tag_name("domain") && node.attribute("type") == Some("kvm")))
 }
 
+/// Whether the result of `virConnectGetCapabilities` names SELinux as a security driver.
+pub fn uses_selinux(xml: &str) -> Result<bool, XmlError> {
+    let document = parse(xml, "capabilities")?;
+    let drivers = document.root_element().descendants().filter(|node| node.has_tag_name("secmodel"));
+    Ok(drivers.flat_map(|driver| driver.children()).any(|node| node.has_tag_name("model") && node.text() == Some("selinux")))
+}
+
 /// Parses a document whose root element must have the name `root`.
 fn parse<'a>(xml: &'a str, root: &'static str) -> Result<Document<'a>, XmlError> {
     let document = Document::parse(xml)?;

@@ -132,6 +132,16 @@ fn a_volume_is_parsed_with_its_sizes_and_backing_file() {
 }
 
 #[test]
+fn with_selinux_the_console_log_is_in_the_directory_of_the_log_daemon() {
+    for (model, directory) in [("selinux", "/var/log/libvirt/qemu"), ("apparmor", "/pools/lab.7")] {
+        let drivers = format!("<secmodel><model>dac</model></secmodel><secmodel><model>{model}</model></secmodel>");
+        let selinux = uses_selinux(&format!("<capabilities><host>{drivers}</host></capabilities>")).expect("parses");
+        let layout = Layout { selinux, ..crate::libvirt::samples::layout() };
+        assert_eq!(layout.console_log("lab-worker-0"), format!("{directory}/lab-worker-0.console.log"));
+    }
+}
+
+#[test]
 fn kvm_counts_only_if_it_is_listed_for_x86_64() {
     assert_eq!(
         kvm_listed(

@@ -96,7 +96,7 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
     let ssh = dir.ssh(&names).expect("keys");
     let admin = keyring.identity("etcd-admin").expect("there");
     let tls = Tls { ca: "ca".to_owned(), cert: admin.cert.clone(), key: admin.key.clone() };
-    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
+    let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true, selinux: false };
     let mut texts: BTreeMap<String, Searchable> = BTreeMap::new();
     for path in below(dir.path()).into_iter().filter(|path| !secrets.contains_key(&path.display().to_string())) {
         texts.insert(path.display().to_string(), Searchable::new(&std::fs::read(&path).expect("read")));
