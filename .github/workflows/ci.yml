@@ -1,4 +1,3 @@
-# Set the repository variable DEBIAN_MIRROR to the address of a Debian mirror: Ubuntu has none configured.
 name: CI
 on:
   push:
@@ -11,8 +10,6 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    env:
-      MIRROR: ${{ vars.DEBIAN_MIRROR }}
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare

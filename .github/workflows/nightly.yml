@@ -1,4 +1,4 @@
-# Everything that is too slow for ci.yml. Needs the same repository variable, DEBIAN_MIRROR.
+# Everything that is too slow for ci.yml.
 name: Nightly
 on:
   schedule:
@@ -7,8 +7,6 @@ on:
   workflow_call:
 permissions:
   contents: read
-env:
-  MIRROR: ${{ vars.DEBIAN_MIRROR }}
 jobs:
   vms:
     runs-on: ubuntu-24.04

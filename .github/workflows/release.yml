@@ -1,4 +1,4 @@
-# Creates a draft release for a version tag. Needs the repository variable DEBIAN_MIRROR, like ci.yml.
+# Creates a draft release for a version tag.
 name: Release
 on:
   push:
@@ -18,8 +18,6 @@ jobs:
     needs: [ci, nightly]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    env:
-      MIRROR: ${{ vars.DEBIAN_MIRROR }}
     steps:
       - uses: actions/checkout@v5
         with:

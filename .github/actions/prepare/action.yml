@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Frees disk space, and installs Go and Rust.
+description: Frees disk space, installs Go and Rust, and chooses a Debian mirror.
 runs:
   using: composite
   steps:
@@ -12,4 +12,9 @@ runs:
         check-latest: true
         cache-dependency-path: images/*/go.sum
     - run: rustup default 1.100 && rustup component add clippy rustfmt
+      shell: bash
+    # Ubuntu has no Debian mirror configured, and a pull request from a fork gets no repository variables. debootstrap knows Debian's default.
+    - run: |
+        sudo apt-get update && sudo apt-get install --yes debootstrap
+        grep -m 1 '^DEF_MIRROR="http' /usr/sbin/debootstrap | tr -d '"' | sed 's/^DEF_//' >>"$GITHUB_ENV"
       shell: bash
