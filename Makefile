@@ -20,7 +20,7 @@ export KTCW_IMAGE_SOURCE := $(patsubst ~/%,$(HOME)/%,$(call from_command_line,IM
 export KTCW_IMAGE_SHA256 := $(call from_command_line,IMAGE_SHA256)
 
 ktcw := bin/ktcw-vm
-scripts := $(wildcard setup/*.sh images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+scripts := $(wildcard setup/*.sh setup/debian/* images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
 target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)
@@ -59,7 +59,6 @@ shell: ## open a shell with ktcw-vm and access to the cluster
 .PHONY: down
 down: ## delete the cluster; on a terminal, it asks first
 	@[ -x $(program) ] || $(MAKE) build
-	@setup/libvirt.sh ensure
 	@$(ktcw) down $(if $(filter --yes -y,$(ARGS)),,$$([ -t 0 ] || echo --yes)) $(ARGS)
 	@$(ktcw) libvirt stop
 
@@ -68,8 +67,7 @@ down: ## delete the cluster; on a terminal, it asks first
 .PHONY: setup
 setup: ## install dependencies and get access to libvirt
 	$(progress)
-	@setup/install.sh build run
-	@setup/libvirt.sh ensure
+	@setup/install.sh build run access
 
 .PHONY: build
 build: ## build the program (bin/ktcw-vm)
@@ -93,8 +91,8 @@ dist: ## create the files of a release in dist/
 
 .PHONY: examples
 examples: ## build the container images of examples/ (only some: APPS=redis)
-	@setup/install.sh build run test
-	@for app in $(or $(APPS),redis nats nats-releases etcd postgresql cloudnative-pg); do setup/container-images.sh examples/$$app >/dev/null || exit; done
+	@setup/install.sh examples
+	@for app in $(or $(APPS),redis etcd postgresql nats nats-releases cloudnative-pg); do setup/container-images.sh examples/$$app >/dev/null || exit; done
 
 .PHONY: test
 test: ## run the quick tests, which need no VM image

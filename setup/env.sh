@@ -14,6 +14,10 @@ target=${CARGO_TARGET_DIR:-$root/target}
 cache=${KTCW_CACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/ktcw-vm}
 case $target in /*) ;; *) target=$root/$target ;; esac
 
+# ktcw-vm reads the mirror from a variable, because its URL may have a password.
+MIRROR=${MIRROR:-${KTCW_MIRROR:-}}
+[ -z "$MIRROR" ] || export KTCW_MIRROR=$MIRROR
+
 # Runs a private libvirt. The tests need several.
 # shellcheck disable=SC2034
 daemons=$root/crates/commands/src/hosts/private_libvirt/daemons.sh
@@ -29,11 +33,9 @@ die() {
   exit "$code"
 }
 
-# version_at_least HAVE WANT
-version_at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]; }
-
 # The same settings as `ktcw-vm image build` (crates/image/src/go.rs), to share its compiler cache.
 use_image_go_settings() {
+  command -v go >/dev/null || die "$EX_HOST" "this needs Go, because it compiles a program: https://go.dev/doc/install"
   export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
   # Some distributions keep their Go from downloading the newer version that a module requires.
   [ "${GOTOOLCHAIN:-local}" != local ] || export GOTOOLCHAIN=auto
@@ -46,9 +48,11 @@ has_image() { [ -n "$(find "$cache/images" -maxdepth 2 -name image.json -print -
 imports_image() { [ -n "${KTCW_IMAGE_SOURCE:-}" ]; }
 
 # built_program NAME: the path of the newest etcd, hyperkube or pause that `ktcw-vm image build` has compiled.
+# An imported image has the first two.
 built_program() {
   local newest
   newest=$(find "$cache/stages" -mindepth 2 -maxdepth 2 -path "*/$1-*/$1" -printf '%T@ %p\n' 2>/dev/null | sort -n | tail -n 1) || true
+  [ -n "$newest" ] || newest=$(find "$cache/images" -path "*/bin/$1" -printf '%T@ %p\n' 2>/dev/null | sort -n | tail -n 1) || true
   [ -n "$newest" ] || die 1 "no $1 in $cache; run: make images"
   echo "${newest#* }"
 }
@@ -70,6 +74,8 @@ as_root() {
   local -a keep=("PATH=$PATH" "HOME=$HOME")
   for name in "${!XDG_@}" "${!KTCW_@}" "${!GO@}" "${!CARGO_@}" KUBECONFIG MIRROR CI NO_COLOR RUST_LOG TERM DEBIAN_FRONTEND \
     http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do
+    # sudo logs its arguments, and a URL may have a password.
+    [[ $name != *MIRROR || ${!name:-} != *@* ]] || continue
     [ -z "${!name+set}" ] || keep+=("$name=${!name}")
   done
   # pip's settings may have a password, so they stay off the command line.

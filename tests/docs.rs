@@ -161,3 +161,13 @@ fn the_book_has_every_page() {
         assert!(pages.contains(&page), "{} is not in docs/SUMMARY.md", page.display());
     }
 }
+
+/// A pull request from a fork gets no repository variables, and plain sudo drops the job's variables and `PATH`.
+#[test]
+fn workflows_and_their_recipes_work_for_forks_and_keep_the_jobs_variables() {
+    let search =
+        ["--recursive", "--line-number", "--extended-regexp", r"\{\{ *vars\.|(run: |^ +)sudo ktcw-vm", "docs", ".github"];
+    let found =
+        std::process::Command::new("grep").args(search).current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("it starts");
+    assert_eq!(found.status.code(), Some(1), "{}", String::from_utf8_lossy(&found.stdout));
+}

@@ -21,7 +21,6 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("libvirt-devel", &["usr/lib64/pkgconfig/libvirt.pc"]),
     ("protobuf-compiler", &["usr/bin/protoc"]),
     ("protobuf-devel", &["usr/include/google/protobuf/empty.proto"]),
-    ("gcc", &["usr/bin/cc"]),
     ("glibc-devel", &["usr/include/stdio.h"]),
     // Modular daemons, without libvirtd.
     (
@@ -52,15 +51,16 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("zstd", &["usr/bin/zstd"]),
 ];
 
-/// Stands in for ktcw-vm, and logs its imports. It cannot build an image.
+/// Stands in for ktcw-vm, and logs its imports. It cannot build an image, and leaves the setup to the real one.
 const PROGRAM: &str = r#"
 image=$HOME/.cache/ktcw-vm/images/imported
 case "$1 $2" in
+  setup*) exec "$REAL" "$@" ;;
   'image import') echo "$*" >>"$HOME/imports" && mkdir -p "$image" && : >"$image/image.json" ;;
   'image build') [ -e "$image/image.json" ] ;;
 esac"#;
 
-/// A new installation with Rust and Go.
+/// A new installation with Rust, its linker, and Go.
 struct Host {
     distribution: &'static str,
     root: tempfile::TempDir,
@@ -70,7 +70,8 @@ impl Host {
     fn new(distribution: &'static str) -> Host {
         let host = Host { distribution, root: tempfile::tempdir().expect("a directory") };
         host.add("usr/bin/go go1.99.1-X:nodwarf5");
-        host.write("usr/bin/cargo", "[ \"$1\" = --version ] && echo 'cargo 1.999.0 (Fedora 1.999.0-1.fc44)' || echo compiling");
+        host.add("usr/bin/cc /");
+        host.write("usr/bin/cargo", "if [ $1 = run ]; then shift 6; exec \"$REAL\" setup \"$@\"; fi; echo compiling");
         for tool in SHELL_TOOLS {
             symlink(Path::new("/usr/bin").join(tool), host.root.path().join("usr/bin").join(tool)).expect("linked");
         }
@@ -104,6 +105,7 @@ impl Host {
         let mut command = Command::new("/usr/bin/env");
         command.args(words).current_dir(ROOT).env_clear().env("PATH", root.join("usr/bin")).env("HOME", root);
         command.env("KTCW_SYSTEM_ROOT", root).env("KTCW_SYSTEMD_DIR", root).env("MIRROR", "http://mirror.example/debian");
+        command.env("REAL", env!("CARGO_BIN_EXE_ktcw-vm"));
         command.env("KTCW_OS_RELEASE", Path::new(ROOT).join("tests/fixtures/os-release").join(self.distribution));
         command.env("KTCW_CONNECT", "qemu+unix:///system?socket=/nonexistent").env("KTCW_LIBVIRT_DIR", "/nonexistent");
         let output =
@@ -118,12 +120,11 @@ impl Host {
         host.install(
             &PACKAGES.iter().map(|(name, _)| name.to_string()).filter(|name| !for_images.contains(&name.as_str())).collect(),
         );
-        for program in ["nsenter", "iptables", "ping", "curl", "python3"] {
+        for program in ["nsenter", "setfacl", "iptables", "ping", "curl", "python3"] {
             host.add(&format!("usr/bin/{program}"));
         }
         host.add("etc/ssl/certs/ca-certificates.crt");
-        // With the mark of a private libvirt, the scripts leave the real one alone.
-        host.add("libvirt/pids/libvirtd");
+        host.add("run/libvirt/libvirt-sock");
         host.write("usr/bin/apt-get", "exit 1");
         host.write("program", PROGRAM);
         std::fs::remove_file(host.root.path().join("usr/bin/go")).expect("removed");
@@ -132,7 +133,7 @@ impl Host {
 
     /// Like `run`, for a command that starts `make` with the stand-in for ktcw-vm.
     fn run_with_stand_in(&self, words: &[&str]) -> (bool, String) {
-        let paths = [("KTCW_PROGRAM", "program"), ("KTCW_LIBVIRT_DIR", "libvirt"), ("CARGO_TARGET_DIR", "target")];
+        let paths = [("KTCW_PROGRAM", "program"), ("CARGO_TARGET_DIR", "target")];
         let variables = paths.map(|(name, path)| format!("{name}={}", self.root.path().join(path).display()));
         self.run(&[&variables.each_ref().map(String::as_str), words].concat())
     }
@@ -223,6 +224,30 @@ fn make_up_demands_the_image_tools_once_the_image_no_longer_fits() {
 }
 
 #[test]
+fn a_missing_mirror_is_noticed_before_the_build_even_if_another_source_ends_in_debian() {
+    for (origin, is_mirror) in [("Docker", false), ("$(ORIGIN)", false), ("Debian", true)] {
+        let host = Host::new("fedora");
+        host.install(&packages_in(&host.run(&["make", "up"]).1));
+        host.add("run/libvirt/libvirt-sock");
+        host.add(&format!("usr/bin/apt-get http://packages.example/linux/debian/ trixie {origin}"));
+        let output = host.run(&["MIRROR=", "make", "up"]).1;
+        assert_eq!((output.contains("no Debian mirror"), output.contains("compiling")), (!is_mirror, is_mirror), "{output}");
+    }
+}
+
+#[test]
+fn the_examples_need_go_only_if_they_compile_a_program() {
+    let host = Host::debian_without_image_tools();
+    host.install(&["mmdebstrap", "debian-keyring"].map(str::to_owned).into());
+    host.add("usr/bin/jq");
+    let examples = host.run(&["make", "--dry-run", "examples"]).1;
+    let purposes: Vec<&str> = examples.lines().next().expect("the setup").split(' ').collect();
+    assert_eq!(host.run(&purposes), (true, String::new()));
+    let (succeeded, output) = host.run(&["bash", "-c", ". setup/env.sh; use_image_go_settings"]);
+    assert!(!succeeded && output.contains("needs Go"), "{output}");
+}
+
+#[test]
 fn make_up_takes_a_relative_path_and_refuses_a_missing_file_before_the_build() {
     let host = Host::debian_without_image_tools();
     let (succeeded, output) = host.run_with_stand_in(&["make", "up", "IMAGE=docs/no such file"]);
@@ -251,5 +276,36 @@ fn a_go_that_is_too_old_is_accepted_only_if_it_downloads_a_newer_one() {
 
         host.write("usr/bin/go", &format!("[ \"$GOTOOLCHAIN\" = local ] && echo '{version}' || echo \"$GOTOOLCHAIN\""));
         assert_eq!(host.run(&["setup/install.sh", "run"]), (true, String::new()), "{version}");
+    }
+}
+
+/// `make setup` installs the programs that docs/look-inside.md uses, because its reader has not run `make test`.
+#[test]
+fn programs_that_look_inside_uses_are_installed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |name: &str| std::fs::read_to_string(root.join(name)).expect("read");
+    let page = read("docs/look-inside.md");
+    let installer = read("setup/requirements.txt");
+    let words = page.lines().filter_map(|line| line.strip_prefix("$ ")?.split(' ').next());
+    let mut programs: Vec<&str> = words.filter(|word| !word.contains('=') && !["ktcw-vm", "kill"].contains(word)).collect();
+    programs.sort_unstable();
+    programs.dedup();
+    assert_eq!(programs, ["curl"], "the page uses a new command: is it a shell builtin, or must it be installed?");
+    for program in programs {
+        let needed = installer.lines().any(|line| line.starts_with("extra ") && line.ends_with(&format!(" cmd:{program}")));
+        assert!(needed, "{program} is not a runtime dependency in setup/requirements.txt");
+    }
+}
+
+#[test]
+fn doctor_notes_a_missing_apparmor_profile_only_where_user_namespaces_are_restricted() {
+    let host = Host::new("debian");
+    let setting = host.root.path().join("proc/sys/kernel/apparmor_restrict_unprivileged_userns");
+    std::fs::create_dir_all(setting.with_file_name("")).expect("created");
+    for (value, is_noted) in [("0\n", false), ("1\n", true)] {
+        std::fs::write(&setting, value).expect("written");
+        // In a user namespace, even root is an ordinary user.
+        let output = host.run(&["/usr/bin/unshare", "--map-user=65534", env!("CARGO_BIN_EXE_ktcw-vm"), "doctor"]).1;
+        assert!(output.contains("libvirt") && output.contains("has no profile") == is_noted, "{output}");
     }
 }

@@ -90,7 +90,7 @@ impl Build {
 /// Whether the message is that of `ImageError::Namespaces`, with any reason.
 fn lacks_namespaces(message: &str) -> bool {
     [true, false].into_iter().any(|root| {
-        let error = ImageError::Namespaces { root, reason: "\0".to_owned(), sudo_command: String::new() };
+        let error = ImageError::Namespaces { root, reason: "\0".to_owned() };
         error.to_string().split('\0').all(|part| message.contains(part))
     })
 }

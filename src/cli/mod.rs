@@ -13,6 +13,7 @@ pub(crate) mod hosts;
 pub(crate) mod inspect;
 mod junit;
 pub(crate) mod practice;
+mod privileges;
 mod render;
 mod signals;
 mod spec;
@@ -34,6 +35,9 @@ pub use completions::visible_commands;
 
 /// Runs the command in the process's arguments, and prints its result or error. `docs/formats.md` lists the exit codes.
 pub fn main() -> ExitCode {
+    if let Err(unmet) = ktcw_host::sudo::take_over() {
+        return ExitCode::from(print_error(&unmet.into(), Format::Text));
+    }
     let code = match Cli::try_parse() {
         Ok(cli) => {
             run(&cli).unwrap_or_else(|error| print_error(&hints::Selection::of(&cli.global).complete(error), cli.format()))
@@ -55,6 +59,16 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     }
     if !works_without_libvirt(&cli.verb) {
         cli.global.check_address()?;
+    }
+    // sudo must start before any thread does.
+    if let Verb::Setup(args) = &cli.verb {
+        return hosts::setup::run(args);
+    }
+    if let Some(code) = hosts::setup::run_before_first_cluster(cli)? {
+        return Ok(code);
+    }
+    if let Some(purpose) = privileges::purpose(cli, connects_to_nodes(&cli.verb)) {
+        return Ok(ktcw_host::sudo::repeat_command(purpose)?);
     }
     // Before tokio starts: a network namespace belongs to a thread, and new threads inherit it.
     fork_namespace::leave()
@@ -104,6 +118,7 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
+        Verb::Setup(_) => false,
         // No wildcard: a new command must not leave outdated copies on the hosts by default.
         Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) | Verb::Addon(_) => false,
         Verb::Plan(_) | Verb::Verify { .. } | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
@@ -184,6 +199,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Plan(args) => cluster::plan::run(global, args),
         Verb::Upgrade(args) => cluster::upgrade::run(global, args).await,
         Verb::Libvirt(args) => hosts::libvirt::run(&args.command),
+        Verb::Setup(_) => unreachable!("it runs without a runtime"),
         Verb::Versions => cluster::versions::run(global),
         Verb::Verify { junit } => inspect::verify::run(global, junit.as_deref()).await,
         Verb::Down(down) => cluster::down::run(global, down).await,
@@ -220,7 +236,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Proxy(args) => access::proxy::run(global, args).await,
         Verb::Open(args) => access::open::run(global, args).await,
         Verb::Doctor(args) if args.running => inspect::doctor::running(global).await,
-        Verb::Doctor(args) => inspect::doctor::run(global, &args.spec),
+        Verb::Doctor(args) => inspect::doctor::run(global, &args.spec).await,
         Verb::Support(args) => inspect::support::run(global, &args.command).await,
     }
 }

@@ -9,7 +9,7 @@ use ktcw_runner::{Place, Test, Tier};
 use std::collections::BTreeSet;
 
 /// `make test` covers these, except for `libvirt`, which `make up` uses.
-const COMMANDS_WITHOUT_VMS: [&str; 14] = [
+const COMMANDS_WITHOUT_VMS: [&str; 15] = [
     "plan",
     "versions",
     "completions",
@@ -21,6 +21,7 @@ const COMMANDS_WITHOUT_VMS: [&str; 14] = [
     "drill list",
     "drill new",
     "lab list",
+    "setup",
     "libvirt start",
     "libvirt stop",
     "libvirt exec",
@@ -99,5 +100,7 @@ pub(crate) fn the_nightly_workflow_has_a_job_for_each_part() {
     let (_, matrix) = include_str!("../../.github/workflows/nightly.yml").split_once(" part:\n").expect("a matrix");
     let jobs: Vec<&str> = matrix.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
     let parts = suite().parts.into_iter().filter(|part| part.tier != Tier::Benchmark || part.name == "soak");
+    // It boots a second systemd, which is untried on a runner that has one.
+    let parts = parts.filter(|part| part.name != "desktop");
     assert_eq!(jobs, parts.map(|part| part.name).collect::<Vec<_>>());
 }

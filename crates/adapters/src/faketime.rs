@@ -40,6 +40,7 @@ const TIMER_SLACK: Duration = Duration::from_micros(500);
 /// # Errors
 /// This needs root. The VM also works without it.
 pub(crate) fn reduce_wakeups(domain: &DomainPlan) -> io::Result<()> {
+    let _root = ktcw_host::root::borrow();
     let pid = fs::read_to_string(format!("/run/libvirt/qemu/{}.pid", domain.name))?;
     let process = Path::new("/proc").join(pid.trim());
     // libvirt may be in another PID namespace.

@@ -1,6 +1,7 @@
 //! Kernel Samepage Merging, with which VMs share equal memory pages. QEMU offers all guest memory to it, but it is off on many hosts.
 //! See `Documentation/admin-guide/mm/ksm.rst` in Linux.
 
+use ktcw_host::root;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -42,6 +43,7 @@ impl Ksm {
         if self.is_on() {
             return Ok(false);
         }
+        let _root = root::borrow();
         if !self.marker.exists() {
             fs::write(&self.marker, fs::read(self.sysfs.join("pages_to_scan"))?)?;
         }
@@ -57,6 +59,7 @@ impl Ksm {
         if !self.marker.exists() {
             return Ok(false);
         }
+        let _root = root::borrow();
         fs::write(self.sysfs.join("run"), "0")?;
         fs::write(self.sysfs.join("pages_to_scan"), fs::read(&self.marker)?)?;
         fs::remove_file(&self.marker).map(|()| true)

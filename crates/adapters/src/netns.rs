@@ -3,6 +3,7 @@
 //! A veth pair connects the namespace to the fork's bridge. The MAC address of its outer interface is derived from the cluster's
 //! instance ID and proves ownership: a namespace without this interface was created by another program.
 
+use ktcw_host::{program, root};
 use ktcw_model::plan::{NetworkPlan, identity};
 use ktcw_model::spec::ClusterName;
 use nix::sched::{CloneFlags, setns};
@@ -11,7 +12,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::OnceLock;
 use uuid::Uuid;
 
@@ -25,6 +26,8 @@ pub const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
 /// This variable has the path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`,
 /// inside a fork's namespace.
 const ORIGINAL_NETNS_VAR: &str = "KTCW_ORIGINAL_NETNS";
+/// Inside a private libvirt, which cannot download anything: the network namespace from which it was started.
+pub const OUTER_NETWORK: &str = "/run/libvirt/outer-network";
 /// The name of the veth interface inside the namespace.
 const INNER_INTERFACE: &str = "eth0";
 
@@ -66,7 +69,7 @@ impl NetnsError {
     pub fn hint(&self) -> Option<String> {
         match self {
             NetnsError::NotOurs { name, outer, .. } => {
-                Some(format!("if it is not needed any more, delete it: ip netns delete {name}; ip link delete {outer}"))
+                Some(format!("if it is not needed any more, delete it: sudo ip netns delete {name}; sudo ip link delete {outer}"))
             }
             NetnsError::Failed { .. } | NetnsError::Command { .. } => None,
         }
@@ -137,7 +140,7 @@ impl NamespaceNames {
     }
 
     fn exists(&self) -> bool {
-        self.path().exists()
+        namespace_exists(&self.name)
     }
 
     fn path(&self) -> PathBuf {
@@ -157,9 +160,10 @@ impl NamespaceNames {
         self.run("nft", &[commands]).map(drop)
     }
 
-    /// Runs a program in the original namespace, where the bridge is, and returns its output.
+    /// Runs a program as root in the original namespace, where the bridge is, and returns its output.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<String, NetnsError> {
-        let output = in_original_namespace(|| Command::new(program).args(arguments).stdin(Stdio::null()).output())
+        let _root = root::borrow();
+        let output = in_original_namespace(|| program::command(program).args(arguments).stdin(Stdio::null()).output())
             .and_then(|output| output)
             .map_err(|error| self.error(format!("could not run {program}: {error}")))?;
         if output.status.success() {
@@ -196,7 +200,13 @@ fn is_owned(namespace_exists: bool, link: Option<&str>, mac: &str) -> Result<boo
 
 /// The name of the network's namespace, if a namespace of that name exists, whoever created it.
 pub fn existing_namespace(plan: &NetworkPlan) -> Option<&str> {
-    (plan.namespace && Path::new("/run/netns").join(&plan.name).exists()).then_some(&plan.name)
+    (plan.namespace && namespace_exists(&plan.name)).then_some(&plan.name)
+}
+
+fn namespace_exists(name: &str) -> bool {
+    // With the user's umask, `ip` may have closed this directory to them.
+    let _root = root::borrow();
+    Path::new("/run/netns").join(name).exists()
 }
 
 /// The namespace of one cluster's network.
@@ -234,12 +244,10 @@ impl Namespace {
             return Ok(());
         }
         self.ensure()?;
-        let open = |path: &Path| File::open(path).map_err(|error| self.names.error(format!("{}: {error}", path.display())));
-        let current = open(Path::new(CURRENT_NAMESPACE))?;
-        let new = open(&self.names.path())?;
+        let failed = |error: std::io::Error| self.names.error(format!("could not enter it: {error}"));
         // Keep the first value if the process enters several namespaces.
-        let _ = ORIGINAL_NAMESPACE.set(current);
-        setns(new, CloneFlags::CLONE_NEWNET).map_err(|errno| self.names.error(format!("could not enter it: {errno}")))
+        let _ = ORIGINAL_NAMESPACE.set(open_namespace(Path::new(CURRENT_NAMESPACE)).map_err(failed)?);
+        open_namespace(&self.names.path()).and_then(|own| switch_to(&own)).map_err(failed)
     }
 
     /// Creates the namespace and the veth pair, and gives the inner interface the gateway's address.
@@ -266,20 +274,24 @@ impl Namespace {
     /// Connects the namespace to the bridge, if both exist. This must be called again after libvirt has created the bridge.
     pub(crate) fn attach_to_bridge(&self) -> Result<(), NetnsError> {
         let names = &self.names;
-        if names.ip(&["link", "show", "dev", &self.bridge]).is_err() || !names.is_ours()? {
+        // A command that a lab or `run` has started in the namespace has no root, and the one that started it has connected it.
+        if !root::is_available() || names.ip(&["link", "show", "dev", &self.bridge]).is_err() || !names.is_ours()? {
             return Ok(());
         }
         names.nft(&untracked(&names.table(), &self.bridge))?;
         names.ip(&["link", "set", &names.outer, "master", &self.bridge, "up"]).map(drop)
     }
 
-    fn is_here(&self) -> bool {
+    /// Whether the calling thread is in the namespace.
+    pub fn is_here(&self) -> bool {
         is_same_file(Path::new(CURRENT_NAMESPACE), &self.names.path())
     }
 }
 
 /// Whether both paths exist and are the same file.
 fn is_same_file(a: &Path, b: &Path) -> bool {
+    // Only root sees the namespaces of a process that has root in reserve.
+    let _root = root::borrow();
     let id = |path: &Path| std::fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     id(a).is_some_and(|a| id(b) == Some(a))
 }
@@ -302,31 +314,44 @@ pub fn original_namespace_variable() -> (&'static str, String) {
     (ORIGINAL_NETNS_VAR, format!("/proc/{}/{file}", std::process::id()))
 }
 
-/// Moves the calling thread out of the namespace that it has inherited with `child_environment`, if any.
+/// Whether this process has inherited a namespace with `child_environment`.
+pub fn has_inherited_namespace() -> bool {
+    std::env::var_os(ORIGINAL_NETNS_VAR).is_some()
+}
+
+/// Moves the calling thread out of the namespace that it has inherited, if any. Without root, it stays.
 ///
 /// # Errors
-/// `NotFound` if the process that set the variable has exited, `PermissionDenied` without root. The thread stays where it was.
+/// `NotFound` if the process that set the variable has exited. The thread stays where it was.
 pub fn return_to_original_namespace() -> std::io::Result<()> {
-    match std::env::var_os(ORIGINAL_NETNS_VAR) {
-        Some(path) => Ok(setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?),
-        None => Ok(()),
-    }
+    let Some(path) = std::env::var_os(ORIGINAL_NETNS_VAR).filter(|_| root::is_available()) else { return Ok(()) };
+    switch_to(&open_namespace(Path::new(&path))?)
 }
 
 /// Runs `work` in the namespace that the process was started in. Sockets and processes created there stay in it.
-pub(crate) fn in_original_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+pub(crate) fn in_original_namespace<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
     match ORIGINAL_NAMESPACE.get() {
         Some(original) => in_namespace(original, work),
         None => Ok(work()),
     }
 }
 
+/// Starts a program in the network that reaches the Internet. That of a private libvirt or a fork does not.
+///
+/// # Errors
+/// The error of `start`, or that network cannot be entered.
+pub fn for_downloads<T>(start: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
+    let outer = Path::new(OUTER_NETWORK);
+    if root::is_available() && outer.exists() { in_namespace_at(outer, start)? } else { in_original_namespace(start)? }
+}
+
 /// Runs `work` in the network namespace of the user's shell (see `CALLER_NETNS_VAR`).
 ///
 /// # Errors
 /// The environment variable does not refer to a network namespace, or this user may not enter it.
-pub fn in_caller_network<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
-    match std::env::var(CALLER_NETNS_VAR).ok().as_deref().and_then(namespace_path) {
+pub fn in_caller_network<T>(work: impl FnOnce() -> T) -> std::io::Result<T> {
+    // Without root, this process has never left the network of the one that started it.
+    match std::env::var(CALLER_NETNS_VAR).ok().as_deref().and_then(namespace_path).filter(|_| root::is_available()) {
         Some(path) => in_namespace_at(&path, work),
         None => in_original_namespace(work),
     }
@@ -335,7 +360,7 @@ pub fn in_caller_network<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::R
 /// Whether this process runs in the network namespace of the user's shell, so that the same addresses are reachable from there.
 pub fn runs_in_caller_network() -> bool {
     match std::env::var(CALLER_NETNS_VAR) {
-        Ok(value) => is_current(&value),
+        Ok(value) => !root::is_available() || is_current(&value),
         // Without a private libvirt, the user's shell is where this process started.
         Err(_) => ORIGINAL_NAMESPACE.get().is_none(),
     }
@@ -354,37 +379,40 @@ fn namespace_path(value: &str) -> Option<PathBuf> {
     }
 }
 
-fn in_namespace_at<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+fn in_namespace_at<T>(path: &Path, work: impl FnOnce() -> T) -> std::io::Result<T> {
     // `setns` needs root, even for the current namespace.
-    if ORIGINAL_NAMESPACE.get().is_none() && is_same_file(Path::new(CURRENT_NAMESPACE), path) {
+    if is_same_file(Path::new(CURRENT_NAMESPACE), path) {
         return Ok(work());
     }
-    let namespace = File::open(path)
-        .map_err(|error| std::io::Error::new(error.kind(), format!("network namespace {}: {error}", path.display())))?;
-    in_namespace(&namespace, work)
+    in_namespace(&open_namespace(path)?, work)
 }
 
-/// Runs `work` in a new thread, because `setns` changes the namespace of the calling thread.
-fn in_namespace<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
-    std::thread::scope(|scope| {
-        let thread = scope.spawn(|| {
-            setns(namespace, CloneFlags::CLONE_NEWNET)?;
-            Ok(work())
-        });
-        thread.join().unwrap_or_else(|_| Err(std::io::Error::other("a thread has panicked")))
-    })
+/// Moves the calling thread into a namespace for the time of `work`, which does not run as root.
+fn in_namespace<T>(namespace: &File, work: impl FnOnce() -> T) -> std::io::Result<T> {
+    let before = open_namespace(Path::new(CURRENT_NAMESPACE))?;
+    switch_to(namespace)?;
+    let result = work();
+    switch_to(&before).map(|()| result)
+}
+
+fn open_namespace(path: &Path) -> std::io::Result<File> {
+    let _root = root::borrow();
+    File::open(path).map_err(|error| std::io::Error::new(error.kind(), format!("network namespace {}: {error}", path.display())))
+}
+
+fn switch_to(namespace: &File) -> std::io::Result<()> {
+    let _root = root::borrow();
+    Ok(setns(namespace, CloneFlags::CLONE_NEWNET)?)
 }
 
 /// Returns the requirements for network namespaces that this host does not meet, as text for the user.
 pub fn missing_requirements() -> Vec<String> {
     let mut missing = Vec::new();
-    if !nix::unistd::geteuid().is_root() {
+    if !root::is_available() {
         missing.push("root privileges, to create and enter a network namespace".to_owned());
     }
-    for (program, flag, package) in [("ip", "-Version", "iproute2"), ("nft", "--version", "nftables")] {
-        if !Command::new(program).arg(flag).stdin(Stdio::null()).output().is_ok_and(|output| output.status.success()) {
-            missing.push(format!("the program {program} (package {package})"));
-        }
+    for (name, package) in [("ip", "iproute2"), ("nft", "nftables")].into_iter().filter(|(name, _)| !program::installed(name)) {
+        missing.push(format!("the program {name} (package {package})"));
     }
     missing
 }

@@ -3,7 +3,6 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod apply;
-pub mod caller;
 pub mod certs;
 pub mod cluster;
 pub mod converge;

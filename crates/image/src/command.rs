@@ -11,6 +11,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
+use ktcw_adapters::netns::for_downloads;
+use ktcw_host::root::{self, Root};
 use ktcw_model::host_time;
 use ktcw_model::sanitize::without_logins;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -25,11 +27,6 @@ const MAX_LINE_BYTES: u64 = 64 * 1024;
 
 /// How often a silent tool is reported. Go compiles Kubernetes for many minutes without any output, which looks like a hung download.
 const SILENCE_MS: u16 = 60_000;
-
-/// Inside a private libvirt, which cannot download anything: the path of the network namespace from which it was started.
-pub fn outer_network() -> Option<&'static str> {
-    Some("/run/libvirt/outer-network").filter(|path| Path::new(path).exists())
-}
 
 /// One run of a tool.
 pub(crate) struct Tool {
@@ -92,7 +89,9 @@ impl Tool {
         let errors = writer.try_clone().map_err(ImageError::io("creating a pipe for", log))?;
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(writer).stderr(errors);
-        let mut child = command.spawn().map_err(|error| failed(format!("could not be started: {error}"), VecDeque::new()))?;
+        let _root = self.rights();
+        let mut child = for_downloads(|| command.spawn())
+            .map_err(|error| failed(format!("could not be started: {error}"), VecDeque::new()))?;
         drop(command); // closes our ends of the pipe, so that the output ends when the tool exits
 
         let last = follow_output(output, &mut to_log, log, on_progress)?;
@@ -105,7 +104,8 @@ impl Tool {
     /// # Errors
     /// Why it could not be started, or the last line of its standard error.
     pub(crate) fn output(self) -> Result<String, String> {
-        let output = self.command().stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
+        let _root = self.rights();
+        let output = for_downloads(|| self.command().stdin(Stdio::null()).output()).map_err(|error| error.to_string())?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
@@ -114,14 +114,18 @@ impl Tool {
         Err(if last.is_empty() { describe(output.status) } else { last })
     }
 
+    /// Root's rights, if the tool needs them. Keep them while it runs: the kernel can kill it only in root's name.
+    fn rights(&self) -> Option<Root> {
+        (self.namespaces == Some(Namespaces::Root)).then(root::borrow)
+    }
+
     fn command(&self) -> Command {
         // The kernel kills the tool when this program ends, even if it is killed.
-        let mut command = Command::new("setpriv");
+        let mut command = ktcw_host::program::command("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]);
-        if let Some(network) = outer_network() {
-            command.args(["nsenter", &format!("--net={network}"), "--"]);
-        }
         if let Some(namespaces) = self.namespaces {
+            // The user must be able to read what root writes.
+            command.args(["sh", "-c", r#"umask 022 && exec "$@""#, "sh"]);
             command.arg("unshare").args(namespaces.arguments()).arg("--");
         }
         command.arg(&self.program).args(&self.arguments);
@@ -150,17 +154,13 @@ pub(crate) enum Namespaces {
 
 impl Namespaces {
     pub(crate) fn for_current_user() -> Self {
-        if nix::unistd::geteuid().is_root() { Self::Root } else { Self::User }
+        if root::is_available() { Self::Root } else { Self::User }
     }
 
     /// Checks that the namespaces can be created and that mounting works in them.
     pub(crate) fn check(self) -> Result<(), ImageError> {
         let tool = Tool::new("sh").args(["-c", "mount -t tmpfs tmpfs /mnt && chown 1:1 /mnt"]).in_namespaces(self);
-        tool.output().map(drop).map_err(|reason| {
-            let program = std::env::current_exe().unwrap_or_else(|_| "ktcw-vm".into());
-            let sudo_command = sudo_command(&program, |name| std::env::var_os(name).is_some());
-            ImageError::Namespaces { root: self == Self::Root, reason, sudo_command }
-        })
+        tool.output().map(drop).map_err(|reason| ImageError::Namespaces { root: self == Self::Root, reason })
     }
 
     /// Removes a directory, including files owned by the user's ids in /etc/subuid.
@@ -177,22 +177,6 @@ impl Namespaces {
             Self::User => USER,
         }
     }
-}
-
-/// A command that builds the image as root in the current user's cache. It passes on the environment variables that sudo would
-/// change.
-fn sudo_command(program: &Path, is_set: impl Fn(&str) -> bool) -> String {
-    let kept = ["HOME", "PATH", "XDG_CACHE_HOME", "KTCW_CACHE_DIR"].into_iter().filter(|name| is_set(name));
-    let kept: String = kept.map(|name| format!("{name}=\"${name}\" ")).collect();
-    format!("sudo env {kept}'{}' image build", program.display().to_string().replace('\'', r"'\''"))
-}
-
-/// Whether a program is in a directory of `PATH`, or in the matching `sbin` directory (`/usr/sbin` for `/usr/bin`).
-pub fn installed(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .flat_map(|directory| [directory.with_file_name("sbin"), directory])
-        .any(|directory| directory.join(program).is_file())
 }
 
 /// Copies a tool's output to `to_log`, the open file `log`, until it ends, and reports the progress. Returns its last [`TAIL`]
@@ -320,27 +304,6 @@ mod tests {
     fn output_is_trimmed_and_an_error_is_the_last_line() {
         assert_eq!(shell("echo ' go1.26 '").output().unwrap(), "go1.26");
         assert_eq!(shell("echo first >&2; echo why >&2; exit 1").output().unwrap_err(), "why");
-    }
-
-    #[test]
-    fn without_namespaces_the_hint_has_a_sudo_command_that_keeps_home_path_and_cache() {
-        let program = Path::new("/home/one's own/target/release/ktcw-vm");
-        assert_eq!(
-            sudo_command(program, |name| ["HOME", "PATH"].contains(&name)),
-            r#"sudo env HOME="$HOME" PATH="$PATH" '/home/one'\''s own/target/release/ktcw-vm' image build"#
-        );
-        let command = sudo_command(program, |_| true);
-        for name in ["XDG_CACHE_HOME", "KTCW_CACHE_DIR"] {
-            assert!(command.contains(&format!("{name}=\"${name}\"")), "{command}");
-        }
-        let error = ImageError::Namespaces { root: false, reason: String::new(), sudo_command: command.clone() };
-        assert!(error.hint().unwrap().contains(&command));
-    }
-
-    #[test]
-    fn programs_are_found_on_the_path() {
-        assert!(installed("sh"));
-        assert!(!installed("no-such-program-as-this"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The errors of building, importing and reading images, and hints on how to fix them.
 
-use crate::distro::Family;
 use crate::{MissingTool, bundle, preflight, release, short};
+use ktcw_host::distro::Family;
 use ktcw_model::version::{Minor, Product, Version};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,8 +29,6 @@ pub enum ImageError {
         root: bool,
         /// How the test command failed.
         reason: String,
-        /// Command with which the user can build the image as root.
-        sudo_command: String,
     },
 
     /// This program has no pinned sources for a minor version.
@@ -157,11 +155,7 @@ impl ImageError {
             Self::Namespaces { root: true, .. } => {
                 Some("run it where root can mount file systems (not in an unprivileged container)".to_owned())
             }
-            Self::Namespaces { root: false, sudo_command, .. } => Some(format!(
-                "run `make images`, which builds the image with sudo and makes you its owner; or build it as root: {sudo_command}; \
-                 or allow user namespaces: add `USER:100000:65536` to /etc/subuid and /etc/subgid, and run `sysctl \
-                 kernel.unprivileged_userns_clone=1` (Ubuntu: kernel.apparmor_restrict_unprivileged_userns=0)"
-            )),
+            Self::Namespaces { root: false, .. } => Some("ktcw-vm image build, which uses sudo for this step".to_owned()),
             Self::UnknownVersion { .. } => Some("ktcw-vm versions".to_owned()),
             Self::Unavailable { product, version, .. } => Some(format!(
                 "`ktcw-vm versions` lists the tested versions. If this one exists, check the network and `go env GOPROXY`, then run: \

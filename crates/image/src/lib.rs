@@ -18,7 +18,6 @@ pub mod bundle;
 pub mod cache;
 mod command;
 mod container;
-pub mod distro;
 mod error;
 mod go;
 mod inputs;
@@ -28,7 +27,6 @@ mod preflight;
 mod prune;
 mod recipes;
 pub mod release;
-pub mod requirements;
 pub mod seed;
 mod steps;
 mod toolchain;
@@ -42,10 +40,9 @@ use serde::{Deserialize, Serialize};
 
 pub use build::build_addon;
 pub use cache::{CachedImage, MEMORY_IMAGES, cache_dir, find, find_key, list, modified_since_build, verify_image};
-pub use command::{installed, outer_network};
 pub use error::ImageError;
 pub use inputs::{Inputs, addon_programs};
-pub use preflight::{MissingTool, preflight};
+pub use preflight::{MissingTool, needs_root, preflight};
 pub use prune::{Current, Pruned, prune};
 
 /// Builds the image of the sources that are embedded in this program, unless the cache has it.
@@ -53,7 +50,7 @@ pub use prune::{Current, Pruned, prune};
 /// # Errors
 /// See [`preflight`] for the checks before the build. [`ImageError::Tool`] if a step fails; finished steps stay in the cache.
 pub fn build(options: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Image, ImageError> {
-    mirror::with_hidden_login(options, |options| build::build(options, on))
+    for_the_user(options, |options| build::build(options, on))
 }
 
 /// Builds one release of Kubernetes or etcd, unless the cache has it. Returns its directory, see [`release`].
@@ -66,7 +63,14 @@ pub fn build_release(
     version: Version,
     on: &mut dyn FnMut(ImageEvent),
 ) -> Result<PathBuf, ImageError> {
-    mirror::with_hidden_login(options, |options| build::build_release(options, product, version, on))
+    for_the_user(options, |options| build::build_release(options, product, version, on))
+}
+
+/// Runs a build that installs Debian packages. The user owns its results, even if that step has needed root.
+fn for_the_user<T>(options: &BuildOptions, build: impl FnOnce(&BuildOptions) -> Result<T, ImageError>) -> Result<T, ImageError> {
+    let built = mirror::with_hidden_login(options, build);
+    let handed_over = ktcw_host::root::hand_over(&options.cache).map_err(ImageError::io("changing the owner of", &options.cache));
+    built.and_then(|result| handed_over.map(|()| result))
 }
 
 /// A complete image. Stored in its directory as `image.json`, with relative paths.
@@ -165,7 +169,7 @@ pub(crate) enum Store {
 pub struct BuildOptions {
     /// Root directory of the cache, usually [`cache_dir`]. It is created if it is missing.
     pub cache: PathBuf,
-    /// URL of a Debian mirror, `http://…/debian`. Default: the one configured for apt on this host.
+    /// URL of a Debian mirror, `http://…/debian`. Default: `KTCW_MIRROR`, or the one configured for apt on this host.
     pub mirror: Option<String>,
     /// Whether to rebuild everything, even if it is cached.
     pub force: bool,

@@ -23,17 +23,10 @@ pub(super) fn check(url: &str) -> Result<(), ImageError> {
 /// The mirror chosen by the user, or the one that apt uses for Debian on this host.
 ///
 /// # Errors
-/// [`ImageError::BadMirror`] if the chosen URL is invalid, [`ImageError::NoMirror`] if none was chosen and apt has none.
+/// [`ImageError::BadMirror`] if the URL is invalid, [`ImageError::NoMirror`] if none was chosen and apt has none.
 pub(super) fn find(chosen: Option<&str>) -> Result<String, ImageError> {
-    if let Some(url) = chosen {
-        return check(url).map(|()| url.to_owned());
-    }
-    let mut output = index_targets(&[]);
-    if output.is_empty() {
-        // apt has not downloaded any index yet, as in a new container. List the configured sources, without their origin.
-        output = index_targets(&["-o", "APT::Get::IndexTargets::ReleaseInfo=false"]);
-    }
-    debian_mirror(&output).ok_or(ImageError::NoMirror)
+    let url = chosen.map(str::to_owned).or_else(ktcw_host::mirror::default_url).ok_or(ImageError::NoMirror)?;
+    check(&url).map(|()| url)
 }
 
 /// Runs a build with a mirror that has no login in its URL. The URL is on a command line, and stays in the image's `sources.list`.
@@ -53,13 +46,6 @@ fn private_list(url: &str) -> io::Result<(TempDir, String)> {
     let list = directory.path().join("mirrors.list");
     writeln!(OpenOptions::new().write(true).create_new(true).mode(0o600).open(&list)?, "{url}")?;
     Ok((directory, format!("{LIST_SCHEME}{}", list.to_string_lossy().replace(' ', "%20"))))
-}
-
-/// apt's package indexes, one `URI RELEASE ORIGIN` per line. The text is empty if apt cannot be run.
-fn index_targets(options: &[&str]) -> String {
-    let format = "$(REPO_URI) $(RELEASE) $(ORIGIN)";
-    let tool = Tool::new("apt-get").args(options).args(["indextargets", "--format", format, "Created-By: Packages"]);
-    tool.output().unwrap_or_default()
 }
 
 /// apt's proxies as environment variables, except variables that are already set. mmdebstrap needs them, because it does not read
@@ -90,34 +76,6 @@ fn shell_variable<'a>(config: &'a str, name: &str) -> Option<&'a str> {
     config.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''))
 }
 
-/// The URL of Debian's main archive, from apt's list with one `URI RELEASE ORIGIN` per line. Skips the security archive. Before
-/// `apt-get update`, the origin is an unexpanded placeholder; then a URL that ends in `/debian` is enough.
-fn debian_mirror(targets: &str) -> Option<String> {
-    let archives: Vec<MainArchive> = targets.lines().filter_map(MainArchive::parse).collect();
-    let by_origin = archives.iter().find(|archive| archive.origin == Some("Debian"));
-    let by_path = archives.iter().find(|archive| archive.origin.is_none() && archive.uri.ends_with("/debian"));
-    by_origin.or(by_path).map(|archive| archive.uri.to_owned())
-}
-
-/// A source of apt that holds a whole release, and not only its updates or backports.
-struct MainArchive<'a> {
-    uri: &'a str,
-    /// The distribution that publishes it, if apt knows it yet.
-    origin: Option<&'a str>,
-}
-
-impl<'a> MainArchive<'a> {
-    /// Parses a line `URI RELEASE ORIGIN`. Returns `None` for other kinds of archives.
-    fn parse(line: &'a str) -> Option<MainArchive<'a>> {
-        let mut words = line.split_whitespace();
-        let uri = words.next()?.trim_end_matches('/');
-        let release = words.next()?;
-        let origin = words.next().filter(|origin| !origin.starts_with("$("));
-        let is_main = !release.contains('-') && !uri.ends_with("-security");
-        is_main.then_some(MainArchive { uri, origin })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,17 +93,6 @@ mod tests {
             Ok(list)
         });
         assert!(!std::fs::exists(list.expect("a list")).expect("an answer"));
-    }
-
-    #[test]
-    fn the_debian_mirror_is_found_in_apts_sources() {
-        let seen = "http://a.example/debian-security/ bookworm-security Debian\nhttp://a.example/debian/ bookworm-updates Debian\n\
-                    http://b.example/other/ stable Other\nhttp://a.example/debian/ bookworm Debian\n";
-        assert_eq!(debian_mirror(seen).as_deref(), Some("http://a.example/debian"));
-        let unseen = "http://b.example/other/ stable $(ORIGIN)\nhttp://a.example/debian/ trixie $(ORIGIN)\n";
-        assert_eq!(debian_mirror(unseen).as_deref(), Some("http://a.example/debian"), "by its path, before apt-get update");
-        assert_eq!(debian_mirror("http://c.example/ubuntu/ noble Ubuntu\n"), None, "an Ubuntu mirror has no Debian packages");
-        assert_eq!(debian_mirror(""), None);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Downloads additional Debian packages on the host, so that nodes need no access to a mirror.
 
 use crate::cache::{self, Cache};
-use crate::command::{Tool, installed};
+use crate::command::Tool;
 use crate::preflight::keyring;
 use crate::{ImageError, SUITE, mirror};
+use ktcw_host::program::installed;
 use ktcw_model::digest::hex;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::settings::Debian;

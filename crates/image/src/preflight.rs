@@ -3,9 +3,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::command::{self, Namespaces};
-use super::{ImageError, mirror, requirements};
-use crate::distro::{self, Family};
+use super::command::Namespaces;
+use super::{ImageError, mirror};
+use ktcw_host::distro::{self, Family};
+use ktcw_host::program::installed;
+use ktcw_host::requirements;
 
 /// A missing program or file, and the package of this distribution that contains it, if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,13 +43,18 @@ pub fn preflight(mirror: Option<&str>) -> Result<(), ImageError> {
     }
     let namespaces = Namespaces::for_current_user();
     let family = distro::current();
-    let is_installed = |name: &str| if name == KEYRING { keyring().is_some() } else { command::installed(name) };
+    let is_installed = |name: &str| if name == KEYRING { keyring().is_some() } else { installed(name) };
     let missing = missing_tools(family, as_root(namespaces), is_installed);
     if !missing.is_empty() {
         return Err(ImageError::MissingTools { missing, family });
     }
     namespaces.check()?;
     mirror::find(mirror).map(drop)
+}
+
+/// Whether a build would fail only because this user may not create its namespaces, as without an entry in `/etc/subuid`.
+pub fn needs_root(mirror: Option<&str>) -> bool {
+    matches!(preflight(mirror), Err(ImageError::Namespaces { root: false, .. }))
 }
 
 /// The keyring file, if it exists. `KTCW_KEYRING` overrides its path.

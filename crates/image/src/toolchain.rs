@@ -2,11 +2,8 @@
 //! default, Go could select a different toolchain for each module, depending on its `go.mod`.
 
 use super::command::Tool;
-use super::inputs::SOURCES;
+use ktcw_host::go::{Number, SEPARATORS, required_version};
 use std::collections::BTreeMap;
-
-/// These set the number of a version apart from other words, as in `go1.26.2-X:nodwarf5` and `go1.26.2 (Red Hat 1.26.2-1.el9)`.
-const SEPARATORS: [char; 3] = [' ', '-', '+'];
 
 /// The Go version that compiles the modules, such as `go1.26.8`: the installed one or, if a module requires a newer one, that
 /// one. Go downloads it when needed.
@@ -16,7 +13,7 @@ const SEPARATORS: [char; 3] = [' ', '-', '+'];
 pub(crate) fn version() -> Result<String, String> {
     // Run it in `/`: a go.mod in the current directory could select another toolchain.
     let installed = Tool::new("go").args(["env", "GOVERSION"]).directory("/").output()?;
-    if installed.is_empty() { Err("printed no version".to_owned()) } else { Ok(select(&installed, &required_version())) }
+    if installed.is_empty() { Err("printed no version".to_owned()) } else { Ok(select(&installed, required_version())) }
 }
 
 /// The value of `GOTOOLCHAIN` that makes Go use exactly this version. Only the Go project's own releases and their candidates can be
@@ -38,13 +35,6 @@ pub(crate) fn linked_modules(output: &str) -> Option<BTreeMap<String, String>> {
     has_main_module.then(|| found.collect())
 }
 
-/// The highest version required by a `go` line of our modules, such as `1.26.6`.
-fn required_version() -> String {
-    let lines = SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")).flat_map(|source| source.text.lines());
-    let required = lines.filter_map(|line| line.strip_prefix("go "));
-    required.max_by_key(|version| Number::parse(version)).unwrap_or_default().trim().to_owned()
-}
-
 /// Returns the installed version, unless its number shows that it is too old.
 fn select(installed: &str, required: &str) -> String {
     match (Number::parse(installed), Number::parse(required)) {
@@ -53,28 +43,10 @@ fn select(installed: &str, required: &str) -> String {
     }
 }
 
-/// The number of a Go version. An older one compares as less.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Number {
-    major: u32,
-    minor: u32,
-    /// It is `None` for the candidates and development versions that precede the first release, such as `go1.26rc1`.
-    patch: Option<u32>,
-}
-
-impl Number {
-    /// Parses the output of `go env GOVERSION`, or the version in a `go` line. Returns `None` if the text has no number.
-    fn parse(version: &str) -> Option<Number> {
-        let name = version.trim().trim_start_matches("devel ").split(SEPARATORS).next()?;
-        let digits = name.trim_start_matches("go").split(char::is_alphabetic).next()?;
-        let mut parts = digits.split('.').map(|part| part.parse().ok());
-        Some(Number { major: parts.next()??, minor: parts.next()??, patch: parts.next().flatten() })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inputs::SOURCES;
 
     #[test]
     fn linked_modules_may_be_empty_but_the_main_module_must_be_named() {
@@ -134,7 +106,7 @@ mod tests {
 
     #[test]
     fn no_module_requires_a_newer_go_than_the_required_version() {
-        let required = Number::parse(&required_version()).expect("a version");
+        let required = Number::parse(required_version()).expect("a version");
         let modules: Vec<_> = SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")).collect();
         assert!(!modules.is_empty());
         for source in modules {

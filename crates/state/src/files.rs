@@ -121,6 +121,9 @@ impl FileError {
             FileError::TooPermissive { path, allowed, .. } => {
                 Some(format!("check who could have read it, then run: chmod {allowed:04o} {}", quoted(path)))
             }
+            FileError::Owner { us: 0, .. } => {
+                Some("run as its owner, without sudo; ktcw-vm asks for root when it needs it".to_owned())
+            }
             FileError::Owner { path, us, .. } => Some(format!("run as its owner, or: chown -R {us} {}", quoted(path))),
             FileError::TooLarge { path, .. } => {
                 Some(format!("find out what filled it, then move {} away or restore it from a backup", path.display()))
@@ -454,7 +457,11 @@ mod tests {
         assert_ne!(theirs, us);
         let error = read_text(&path).expect_err("not ours");
         assert!(matches!(error, FileError::Owner { owner, us: we, .. } if owner == theirs && we == us), "{error}");
-        assert!(error.hint().expect("hint").contains(&format!("chown -R {us}")));
+        assert!(error.hint().expect("hint").contains(&if us == 0 {
+            "without sudo".to_owned()
+        } else {
+            format!("chown -R {us}")
+        }));
     }
 
     #[test]

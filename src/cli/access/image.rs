@@ -32,9 +32,14 @@ pub(crate) async fn run(global: &Global, command: &ImageCommand) -> Result<u8, O
                 render::print_line(&summary(&image));
             }
         }
-        ImageCommand::Export { file, versions } => {
-            // `export` first builds whatever the cache lacks, and always includes all add-ons.
-            let record = export(&build_options(cache), &other_releases(versions)?, file, &mut on_event)?;
+        ImageCommand::Export { file, versions, addons: named } => {
+            let is_wanted =
+                |addon: &&'static str| named.iter().any(|name| name == addon) || addons::find(&cache, addon).is_some();
+            let (included, left_out): (Vec<_>, Vec<_>) = ON_DEMAND.into_iter().partition(is_wanted);
+            let record = export(&build_options(cache), &other_releases(versions)?, &included, file, &mut on_event)?;
+            if !left_out.is_empty() {
+                render::status(&format!("the file lacks these add-ons, which --addons would build: {}", left_out.join(",")));
+            }
             render::print_line(&match format {
                 Format::Json => json_line(&record),
                 // This is a line of a SHA256SUMS file.

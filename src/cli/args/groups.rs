@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Work with a cluster", &["kubectl", "etcdctl", "kubeconfig", "ssh", "console", "open", "proxy", "image"]),
     ("Save, restore and copy a cluster", &["snapshot", "fork", "run"]),
     ("Practise failures", &["drill", "fault", "lab", "tour"]),
-    ("Manage the computers that run VMs", &["host", "adopt", "libvirt"]),
+    ("Manage the computers that run VMs", &["setup", "host", "adopt", "libvirt"]),
     ("Other commands", &["completions"]),
 ];
 

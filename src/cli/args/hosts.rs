@@ -114,3 +114,13 @@ pub(crate) struct Adopt {
     #[arg(long, value_name = "FILE")]
     pub key: PathBuf,
 }
+
+#[derive(Debug, Clone, Args)]
+#[command(
+    after_help = "It uses sudo, and changes nothing on a computer that is ready. Without apt, it names the packages instead."
+)]
+pub(crate) struct SetupArgs {
+    /// run: libvirt and QEMU. access: your use of libvirt, KVM and user namespaces. image: the tools that build the VM image
+    #[arg(value_name = "PURPOSE", default_values = ["run", "access"])]
+    pub purposes: Vec<ktcw_host::setup::Purpose>,
+}

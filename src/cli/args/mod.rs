@@ -179,6 +179,8 @@ pub(crate) enum Verb {
     Addon(AddonCommand),
     /// Manage VM images, and load container images
     Image(ImageArgs),
+    /// Install what this computer needs, and give you access to libvirt
+    Setup(SetupArgs),
     /// Manage the private libvirt of a computer without systemd
     Libvirt(LibvirtArgs),
     /// Check this computer, or with --running the cluster

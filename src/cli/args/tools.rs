@@ -176,17 +176,22 @@ pub(crate) enum ImageCommand {
         /// Build it even if it exists
         #[arg(long)]
         force: bool,
-        /// Debian mirror [default: the one this computer uses]
+        /// Debian mirror [default: $KTCW_MIRROR, or the one this computer uses]
         #[arg(long, value_name = "URL")]
         mirror: Option<String>,
     },
-    /// Write the VM image and all add-ons to a file, for other computers
-    #[command(after_help = "Builds what is missing. --kubernetes and --etcd-version add a version to the default one.")]
+    /// Write the VM image to a file, for other computers
+    #[command(
+        after_help = "The file also has the add-ons that are built already. --kubernetes and --etcd-version add a version to the default one."
+    )]
     Export {
         /// New file, e.g. ktcw-vm-image.tar.gz
         file: PathBuf,
         #[command(flatten)]
         versions: VersionArgs,
+        /// Build these add-ons first, if they are missing
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ON_DEMAND)]
+        addons: Vec<String>,
     },
     /// Install an exported VM image instead of building one
     Import {

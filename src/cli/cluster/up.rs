@@ -8,7 +8,9 @@ use ktcw_commands::cluster::start;
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::fork_namespace::check_entered;
 use ktcw_engine::cluster::preconditions::Command;
-use ktcw_engine::cluster::state_copy;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::{firewall, state_copy};
+use ktcw_engine::env::Env;
 use ktcw_engine::provision::{UpRequest, create_or_update};
 use ktcw_engine::snapshot::restore::Verification;
 use ktcw_model::event::Events;
@@ -46,6 +48,9 @@ pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let env = &env;
     let output = ChangeOutput { global, cluster: &spec.name, timings: up.timings };
     let result = output.show(|events| async move { create_or_update(env, &request, existing, &events).await }).await;
+    if result.is_ok() {
+        warn_of_firewall(env).await;
+    }
     if spec.placement.is_some() {
         state_copy::store_after_command(env);
         if let Some(key) = state_copy::recovery_key(env).filter(|_| result.is_ok()) {
@@ -58,6 +63,14 @@ pub(crate) async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     result
 }
 
+/// Comes last, so that the user sees it. A rule that they have added by hand is gone after a reboot.
+async fn warn_of_firewall(env: &Env) {
+    let Ok(session) = Session::open(env) else { return };
+    if let Some(blocked) = firewall::outside::test(&session).await {
+        env.status(&format!("\nwarning: {blocked}\nhint: {}", blocked.hint));
+    }
+}
+
 fn taints_keep_pods_off_all_nodes(spec: &ClusterSpec) -> bool {
     let nodes = spec.kubelet_nodes();
     !nodes.is_empty() && nodes.iter().all(|node| spec.taints_of(node).iter().any(|taint| taint.effect != "PreferNoSchedule"))
@@ -68,5 +81,7 @@ pub(crate) async fn start(global: &Global, args: &Start) -> Result<u8, OpError> 
     let env = &env;
     let output = ChangeOutput { global, cluster: &env.cluster, timings: args.timings };
     let verification = Verification::if_requested(!args.no_verify);
-    output.show(|events| async move { start::start(env, args.node.as_ref(), verification, &events).await }).await
+    let code = output.show(|events| async move { start::start(env, args.node.as_ref(), verification, &events).await }).await?;
+    warn_of_firewall(env).await;
+    Ok(code)
 }

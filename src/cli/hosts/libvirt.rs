@@ -2,7 +2,7 @@
 
 use crate::cli::args::{Cli, DoctorArgs, ImageCommand, LibvirtCommand, PlanArgs, SnapshotCommand, Up, Verb};
 use crate::cli::{exit, render};
-use ktcw_commands::hosts::private_libvirt::{PrivateLibvirt, is_local, system_libvirt_is_usable};
+use ktcw_commands::hosts::private_libvirt::{PrivateLibvirt, hand_over_clusters, is_inside, is_local, system_libvirt_is_usable};
 use ktcw_engine::OpError;
 
 /// Starts or deletes the private libvirt, or runs a program inside it.
@@ -42,20 +42,43 @@ pub(crate) fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
+/// Whether a command must be root to start, enter or leave the private libvirt.
+pub(crate) fn needs_root(cli: &Cli) -> bool {
+    let libvirt = PrivateLibvirt::from_environment();
+    match &cli.verb {
+        Verb::Libvirt(args) => match args.command {
+            LibvirtCommand::Start => libvirt.exists() || !system_libvirt_is_usable(),
+            LibvirtCommand::Stop | LibvirtCommand::Exec { .. } => libvirt.exists() && !is_inside(),
+        },
+        Verb::Completions { .. } | Verb::Versions | Verb::Setup(_) => false,
+        _ => libvirt.is_typed_inside() || must_enter(cli, &libvirt),
+    }
+}
+
+fn must_enter(cli: &Cli, libvirt: &PrivateLibvirt) -> bool {
+    let need = need_of(&cli.verb);
+    need != Need::Never && libvirt.must_enter(need == Need::Always) && cli.global.env().is_ok_and(|env| is_local(&env))
+}
+
 /// Continues the command inside the private libvirt if this host uses one. Then it returns only with an error.
 pub(crate) fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
-    let need = need_of(&cli.verb);
-    if need == Need::Never {
+    let libvirt = PrivateLibvirt::from_environment();
+    if !ktcw_host::root::is_available() {
         return Ok(());
     }
-    let libvirt = PrivateLibvirt::from_environment();
-    if libvirt.must_enter(need == Need::Always) && cli.global.env().is_ok_and(|env| is_local(&env)) {
+    if must_enter(cli, &libvirt) {
         if !libvirt.exists() {
             render::status(&format!("this host has no systemd; starting {}", describe(&libvirt)));
         }
         libvirt.continue_inside()?;
     }
-    Ok(())
+    cli.global.env().ok().filter(|_| libvirt.is_entered()).map_or(Ok(()), |env| hand_over_clusters(&env.state_dir))
+}
+
+/// Whether a command creates a cluster in this computer's own libvirt.
+pub(crate) fn creates_local_cluster(cli: &Cli) -> bool {
+    let is_default = std::env::var_os("LIBVIRT_DEFAULT_URI").is_none_or(|uri| uri.is_empty() || uri == "qemu:///system");
+    need_of(&cli.verb) == Need::Always && is_default && cli.global.env().is_ok_and(|env| is_local(&env))
 }
 
 /// When a command needs this computer's libvirt.
@@ -72,6 +95,7 @@ enum Need {
 fn need_of(verb: &Verb) -> Need {
     match verb {
         Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions | Verb::Host(_) | Verb::Adopt(_) => Need::Never,
+        Verb::Setup(_) => Need::Never,
         Verb::Image(args) => match args.command {
             ImageCommand::Load { .. } | ImageCommand::Unload { .. } | ImageCommand::Prune => Need::IfItExists,
             _ => Need::Never,

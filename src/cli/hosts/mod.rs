@@ -2,3 +2,4 @@
 
 pub(crate) mod host;
 pub(crate) mod libvirt;
+pub(crate) mod setup;

@@ -9,9 +9,11 @@ use ktcw_engine::OpError;
 use ktcw_engine::preflight::refusal::Finding;
 
 /// Checks this host. Returns [`exit::HOST`] if `up` would fail on this host.
-pub(crate) fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
+pub(crate) async fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
     let spec = spec_of(global, args)?.spec;
-    let findings = doctor::examine(&global.env_of(spec.name.clone())?, &spec)?;
+    let env = global.env_of(spec.name.clone())?;
+    let mut findings = doctor::examine(&env, &spec)?;
+    findings.extend(doctor::examine_firewall(&env).await);
     print_findings(global, &findings)
 }
 

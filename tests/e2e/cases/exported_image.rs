@@ -10,8 +10,10 @@ pub(crate) fn make_up_creates_a_cluster_without_go() {
     let rig = Rig::native("imported");
     let home = tempfile::tempdir_in(target()).expect("a directory");
     let [bundle, cache, programs] = ["image.tar.gz", "cache", "programs"].map(|name| home.path().join(name));
-    export_image(&bundle);
     link_all_but_the_build_tools(&programs);
+    // Without Go, an export that compiled anything would fail.
+    let without_go = [("PATH", programs.display().to_string())];
+    command_with("ktcw-vm", &["image", "export", &bundle.to_string_lossy()], &without_go).exits(0);
     let accel: String = rig.accel().iter().map(|word| format!(" '{word}'")).collect();
     let environment = [
         ("PATH", programs.display().to_string()),
@@ -30,21 +32,13 @@ pub(crate) fn make_up_creates_a_cluster_without_go() {
     let image = format!("IMAGE={}", bundle.display());
     make(&["up", &image]);
     rig.verifies();
-    let stages = std::fs::read_dir(cache.join("stages")).expect("the stages of the cache");
-    assert_eq!(stages.count(), 0, "nothing was built");
+    let mut stages = std::fs::read_dir(cache.join("stages")).expect("the stages of the cache").flatten();
+    assert!(stages.all(|stage| stage.file_name().to_string_lossy().starts_with("addon-")), "nothing was built");
 
     // A second import would fail now.
     std::fs::write(&bundle, "no image").expect("written");
     make(&["up", &image]);
     make(&["up"]);
-}
-
-/// Unlike `image export`, this leaves out the add-ons, whose build takes many minutes.
-fn export_image(file: &Path) {
-    let cache = ktcw_image::cache_dir();
-    let image = ktcw_image::find(&cache).expect("an intact cache").expect("the runner has built the image");
-    let record = ktcw_image::bundle::export(&cache, &image, &[], file, &mut drop).expect("exported");
-    step(&format!("exported {} MiB", record.bytes >> 20));
 }
 
 /// Fills a new directory with links to the programs on the `PATH`. Go may share its directory with programs that we need.

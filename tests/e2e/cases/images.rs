@@ -1,6 +1,6 @@
 //! The user's own container images are on every worker, even after a snapshot restore.
 
-use crate::support::image_archives::save_image;
+use crate::support::image_archives::{save_image, save_image_of_one_platform};
 use crate::support::rig::{Rig, timeout_flag};
 use ktcw_engine::Reason;
 use serde_json::json;
@@ -27,6 +27,14 @@ pub(crate) fn a_loaded_image_runs_on_every_worker_and_survives_a_restore(cluster
     assert_eq!(workers_with_image(cluster), cluster.workers());
     cluster.run(&["image", "unload", "hello:1"]).exits(0);
     assert_eq!(workers_with_image(cluster), Vec::<&str>::new());
+}
+
+pub(crate) fn an_image_that_lists_more_platforms_than_it_has_runs(cluster: &Rig) {
+    let place = tempfile::tempdir().expect("a directory");
+    cluster.run(&["image", "load", &save_image_of_one_platform(place.path(), NAME).display().to_string()]).exits(0);
+    cluster.run(&["kubectl", "run", "hello", "--image", "hello:1"]).exits(0);
+    cluster.run(&["kubectl", "wait", "--for=condition=Ready", "pod/hello", &timeout_flag(120)]).exits(0);
+    cluster.run(&["image", "unload", "hello:1"]).exits(0);
 }
 
 pub(crate) fn images_that_cannot_run_are_refused(cluster: &Rig) {

@@ -13,6 +13,7 @@ pub(crate) mod continuous_backups;
 pub(crate) mod crashes;
 pub(crate) mod creation;
 pub(crate) mod data;
+pub(crate) mod desktop;
 pub(crate) mod disks;
 pub(crate) mod docs;
 pub(crate) mod drills;

@@ -1,7 +1,7 @@
 //! Pod specifications from production, loaded images, settings, and the network of a fork.
 
 use crate::support::deployments::{Deployed, busybox};
-use crate::support::rig::{BridgeNetfilter, ROOT, Rig, command, command_with, mode};
+use crate::support::rig::{BridgeNetfilter, ROOT, Rig, command, mode};
 use ktcw_runner::Mode;
 use serde_json::{Value, json};
 
@@ -84,11 +84,6 @@ pub(crate) fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_n
     fork.run(&["down", "--yes"]).exits(0);
     drop(filter);
     assert!(!command("nft", &["list", "tables"]).exits(0).out.contains("ktcw_fork"));
-
-    // While there is a snapshot: the command of `run` does not inherit root's rights either.
-    let script = "test $(id -u):$USER = 65534:nobody && test -r $KUBECONFIG && test -r $ETCDCTL_KEY";
-    let words = ["-c", rig.cluster, "run", "--from", "forked", "--no-verify", "--no-ksm", "--", "sh", "-c", script];
-    command_with("ktcw-vm", &words, &[("KTCW_CALLER", "65534:65534".to_owned())]).exits(0);
     rig.run(&["resume"]).exits(0);
     rig.run(&["snapshot", "delete", "forked", "--yes"]).exits(0);
 }

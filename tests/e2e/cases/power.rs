@@ -51,3 +51,27 @@ pub(crate) fn top_shows_a_paused_vm_and_does_not_wait_for_it(cluster: &Rig) {
     cluster.run(&["resume", "--node", worker, "--no-verify"]).exits(0);
     healthy(cluster);
 }
+
+pub(crate) fn the_host_is_the_only_source_of_time(rig: &Rig) {
+    assert_eq!(rig.on("worker-0", "pgrep --exact systemd-timesyn || true"), "", "no NTP client runs");
+    if rig.dilation() > 1 {
+        return assert_eq!(rig.on("worker-0", "pgrep --full 'ktcw-cloc[k]' | head -n 1 | wc -l"), "1");
+    }
+    let nudge = "python3 -c 'import time as t; t.clock_settime(t.CLOCK_REALTIME, t.time() + 0.03)'";
+    let drift = format!(
+        "sed -i 's/^INTERVAL_S = 60/INTERVAL_S = 1/' /usr/local/sbin/ktcw-follow-host; systemctl restart systemd-timesyncd
+         for _ in $(seq 20); do sleep 3; {nudge}; done; sleep 3"
+    );
+    let ahead_s = |node| {
+        let there: f64 = rig.on(node, "date +%s.%N").parse().expect("a time");
+        there - std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64()
+    };
+    let before = ahead_s("worker-0");
+    rig.on("worker-0", &drift);
+    let drifted_s = ahead_s("worker-0") - before;
+    assert!(drifted_s.abs() < 0.3, "{drifted_s} s of 0.6 s are left");
+
+    // A jump is somebody's intention, as in a lab.
+    rig.on("worker-0", "date -s '+100 seconds'; sleep 6");
+    assert!(ahead_s("worker-0") > 99.0);
+}

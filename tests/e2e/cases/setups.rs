@@ -1,9 +1,9 @@
 //! Setups from a project's own files, and how probes and commands reach what they install.
 
-use crate::support::application::{Application, report_of};
+use crate::support::application::report_of;
 use crate::support::deployments::{busybox, workload};
 use crate::support::examples::{example, has_lost_writes, run_expecting};
-use crate::support::rig::{Rig, command_with};
+use crate::support::rig::Rig;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use ktcw_engine::Reason;
 use serde_json::{Value, json};
@@ -71,16 +71,6 @@ pub(crate) fn a_project_is_installed_from_its_own_directories_and_its_replicas_a
     let broken = DRILL.replace(r#"["k8s"]"#, r#"["broken.json"], timeout = "20 s""#).replace("shipped", "broken");
     let failed = rig.run(&["drill", "run", &write(directory.path(), "broken.toml", broken), "--yes"]).exits(1);
     assert!(failed.mentions("did not start: pod broken-").mentions("StartError").err.matches("saving snapshot").count() == 0);
-}
-
-pub(crate) fn commands_run_as_the_user_for_whom_we_became_root(rig: &Rig) {
-    let application = Application::new(rig, "unprivileged", 1, "serve");
-    let drill = application.file(
-        "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nprobe = [{ http = 'http://db/' }]
-        then = [{ at = '0 s', command = 'test $(id -u):$USER = 65534:nobody; test -r $KUBECONFIG; test -r $KTCW_REPLICAS' }]",
-    );
-    let words = ["-c", rig.cluster, "--format", "json", "drill", "run", &drill];
-    report_of(&command_with("ktcw-vm", &words, &[("KTCW_CALLER", "65534:65534".to_owned())]), Pass);
 }
 
 pub(crate) fn cloudnative_pg_loses_writes_only_with_its_default_replication(rig: &Rig) {

@@ -76,6 +76,8 @@ fn commands() -> Vec<Test> {
         on(PAIR, 1.0, power::resumed_vms_have_the_right_time).leaves_unchanged().proves(&["pause", "resume"]),
         on(PAIR, 0.5, software::a_reset_undoes_a_change_to_an_add_on).proves(&["addon reset"]),
         on(PAIR, 2.0, tools::the_guided_tour_succeeds).proves(&["tour"]),
+        on(PAIR, 1.0, images::an_image_that_lists_more_platforms_than_it_has_runs),
+        on(PAIR, 3.0, power::the_host_is_the_only_source_of_time),
         on(PAIR, 2.5, images::a_loaded_image_runs_on_every_worker_and_survives_a_restore).proves(&[
             "image load",
             "image loaded",

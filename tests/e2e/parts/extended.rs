@@ -5,7 +5,7 @@ use super::{ADDON_IMAGES, ADDONS, ETCD, OLD_VERSIONS, PAIR, REDIS, REPLICAS, alo
 use crate::bench;
 use crate::cases::killed_drills::{BY_FAULT, IN_THE_WAY_OF_DOWN, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
-    application, applications, backups, charts, clients, conformance, crashes, creation, data, disks, docs, drills,
+    application, applications, backups, charts, clients, conformance, crashes, creation, data, desktop, disks, docs, drills,
     etcd_verdicts, faults, forks, generated, growth, hosts, images, kvm, labs, lost_volumes, memory_images, network, nodes,
     outages, places, pod_specs, pods, ports, power, recovery, repairs, rotations, scripts, searches, secrets, settings, setups,
     sizes, snapshots, software, tools, upgrades, verdicts, workloads,
@@ -48,6 +48,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("more-hosts", more_hosts()),
         ("lost-hosts", lost_hosts()),
         ("docs", docs()),
+        ("desktop", desktop()),
         ("clients", vec![on_host(30.0, scripts::the_clients_work_with_their_real_servers).needs(&[CLIENT_SERVERS])]),
         ("rebuild", vec![on_host(40.0, scripts::builds_are_reproducible)]),
     ];
@@ -65,6 +66,17 @@ pub(super) fn parts() -> Vec<Part> {
     ];
     let extended = extended.map(|(name, tests)| Part { name, tier: Tier::Extended, tests });
     extended.into_iter().chain(benchmarks.map(|(name, tests)| Part { name, tier: Tier::Benchmark, tests })).collect()
+}
+
+fn desktop() -> Vec<Test> {
+    const COMPUTER: &str = "setup/install.sh desktop";
+    vec![
+        on_host(45.0, desktop::the_first_make_up_compiles_and_asks_once).needs(&[COMPUTER]),
+        on_host(35.0, desktop::an_answered_dialog_of_polkit_is_not_taken_for_access).needs(&[COMPUTER]),
+        on_host(10.0, desktop::the_package_creates_a_cluster_and_notices_dockers_firewall)
+            .needs(&[COMPUTER, "setup/tool.sh cargo-deb"]),
+        on_host(20.0, desktop::the_program_of_cargo_install_creates_a_cluster_with_and_without_systemd).needs(&[COMPUTER]),
+    ]
 }
 
 /// A core test once more, with three controllers and two workers.
@@ -194,7 +206,6 @@ fn verdicts() -> Vec<Test> {
 fn setups() -> Vec<Test> {
     vec![
         on(TRIO, 15.0, setups::a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_by_name),
-        on(TRIO, 3.0, setups::commands_run_as_the_user_for_whom_we_became_root),
         on(TRIO, 30.0, applications::a_web_service_is_set_up_once_and_judged_without_code),
         on(PAIR, 12.0, applications::a_control_run_follows_only_a_run_that_leaves_a_doubt),
         on(PAIR, 12.0, applications::an_image_that_the_base_snapshot_lacks_is_reloaded_only_once),

@@ -31,7 +31,9 @@ pub(crate) fn store_chart() -> String {
 
 /// The words that run a program in the network from which ktcw-vm downloads charts.
 fn beside_helm(words: &[&str]) -> Vec<String> {
-    let enter = ktcw_image::outer_network().map(|network| ["nsenter".to_owned(), format!("--net={network}"), "--".to_owned()]);
+    let enter = Some(ktcw_adapters::netns::OUTER_NETWORK)
+        .filter(|path| std::path::Path::new(path).exists())
+        .map(|network| ["nsenter".to_owned(), format!("--net={network}"), "--".to_owned()]);
     enter.into_iter().flatten().chain(words.iter().map(ToString::to_string)).collect()
 }
 

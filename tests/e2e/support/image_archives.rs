@@ -9,6 +9,35 @@ pub(crate) fn save_image(place: &Path, name: &str, architecture: &str) -> PathBu
     save_image_of(&Path::new(&image_programs()).join("pause"), place, name, architecture)
 }
 
+/// Like `save_image`, as Docker saves nginx: the index also lists linux/386, whose files are missing.
+pub(crate) fn save_image_of_one_platform(place: &Path, name: &str) -> PathBuf {
+    save_image(place, name, "amd64");
+    std::fs::create_dir_all(place.join("blobs/sha256")).expect("created");
+    let blob = |file: &str, kind: &str| {
+        let path = place.join(file);
+        let digest = command("sha256sum", &[&path.to_string_lossy()]).exits(0).out[..64].to_owned();
+        let size = std::fs::copy(path, place.join("blobs/sha256").join(&digest)).expect("copied");
+        json!({ "mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{digest}"), "size": size })
+    };
+    let document = |content: serde_json::Value, kind: &str| {
+        std::fs::write(place.join("document"), content.to_string()).expect("written");
+        blob("document", kind)
+    };
+    let (config, layer) = (blob("config.json", "config.v1+json"), blob("layer.tar", "layer.v1.tar"));
+    let mut present = document(json!({ "schemaVersion": 2, "config": config, "layers": [layer] }), "manifest.v1+json");
+    present["platform"] = json!({ "os": "linux", "architecture": "amd64" });
+    let mut missing = present.clone();
+    missing["platform"]["architecture"] = "386".into();
+    missing["digest"] = format!("sha256:{}", "3".repeat(64)).into();
+    let mut image = document(json!({ "schemaVersion": 2, "manifests": [missing, present] }), "index.v1+json");
+    image["annotations"] = json!({ "io.containerd.image.name": name });
+    std::fs::write(place.join("index.json"), json!({ "schemaVersion": 2, "manifests": [image] }).to_string()).expect("written");
+    std::fs::write(place.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#).expect("written");
+    command("sh", &["-c", "cd \"$0\" && tar --create --file oci.tar oci-layout index.json blobs", &place.to_string_lossy()])
+        .exits(0);
+    place.join("oci.tar")
+}
+
 /// Writes an archive of an image with one file.
 pub(crate) fn save_image_of(file: &Path, place: &Path, name: &str, architecture: &str) -> PathBuf {
     let (directory, file) = file.to_str().and_then(|path| path.rsplit_once('/')).expect("an absolute path");

@@ -5,6 +5,7 @@ pub(crate) mod body;
 pub(crate) mod chart_servers;
 pub(crate) mod clocks;
 pub(crate) mod deployments;
+pub(crate) mod desktop;
 pub(crate) mod drill_runs;
 pub(crate) mod examples;
 pub(crate) mod identities;

@@ -28,7 +28,7 @@ pub(crate) struct Finished {
     pub out: String,
     pub err: String,
     pub took: Duration,
-    what: String,
+    pub what: String,
 }
 
 impl Finished {

@@ -23,7 +23,7 @@ pub(crate) fn build_command(root: &Path, program: &Path, line: &str) -> Command 
     let mut command = process::bounded(BUILD_LIMIT);
     match caller().as_ref().and_then(|caller| Some((caller, caller.split_once(':')?))) {
         // These scripts may need root, and could not ask for a password here.
-        Some((caller, _)) if line.starts_with("setup/") => command.env("KTCW_CALLER", caller).arg("setup/for-user.sh"),
+        Some((caller, _)) if line.starts_with("setup/") => command.args(["tests/runner/for-user.sh", caller]),
         Some((_, (user, group))) => command.args(["setpriv", "--reuid", user, "--regid", group, "--init-groups"]),
         None => &mut command,
     };

@@ -104,8 +104,7 @@ impl Shell {
     pub fn transfer(&self, action: &'static str, script: &str, input: &[u8]) -> Result<Vec<u8>, HostError> {
         let mut output = run_with_timeout(&mut self.command(script), input, TIMEOUT);
         if *self == Shell::Local && output.as_ref().is_ok_and(|output| output.status.code() == Some(NEEDS_ROOT)) {
-            let mut sudo = Command::new("sudo");
-            sudo.args(["--prompt", &format!("ktcw-vm needs root to {action}. Password for %p: ")]);
+            let mut sudo = ktcw_host::sudo::command(action);
             output = run_with_timeout(sudo.args(["bash", "-c", &format!("{PROLOGUE}{script}")]), input, TIMEOUT)
                 .map_err(|error| io::Error::new(error.kind(), format!("this needs root; sudo: {error}")));
         }

@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn a_key_becomes_a_private_file_that_ends_with_the_run() {
         let place = tempfile::tempdir().expect("a directory");
-        let files = UserFiles::create(place.path(), None).expect("created");
+        let files = UserFiles::create(place.path()).expect("created");
         let key = "-----BEGIN EXAMPLE-----\nsesame\n";
         let login = ClientLogin { url: "rediss://db?tls_key=${secret:db/tls.key}".to_owned(), is_python: true };
         let url = url::Url::parse(&login.resolve(&secret("tls.key", key), &files).expect("resolved")).expect("a URL");
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn only_a_script_gets_a_jdbc_url_translated() {
         let place = tempfile::tempdir().expect("a directory");
-        let files = UserFiles::create(place.path(), None).expect("created");
+        let files = UserFiles::create(place.path()).expect("created");
         let jdbc = "jdbc:postgresql://db/app?user=app";
         for (is_python, expected) in [(true, "postgresql://app@db/app"), (false, jdbc)] {
             let login = ClientLogin { url: "${secret:db/uri}".to_owned(), is_python };

@@ -13,6 +13,7 @@ use crate::network::watches;
 use ktcw_adapters::kube::Api;
 use ktcw_adapters::netns::original_namespace_variable;
 use ktcw_adapters::ssh::Guest;
+use ktcw_engine::cluster::fork_namespace::SANDBOX_VARIABLE;
 use ktcw_engine::user_files::UserFiles;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::Plan;
@@ -133,6 +134,8 @@ impl ClusterNetwork {
         if nix::unistd::geteuid().is_root() {
             let (name, path) = original_namespace_variable();
             shell.environment.push((name.into(), path.into()));
+        } else {
+            shell.environment.push((SANDBOX_VARIABLE.into(), plan.name.as_str().into()));
         }
     }
 

@@ -3,7 +3,6 @@
 use crate::history::failure::Failure;
 use crate::network::sandbox::Sandbox;
 use crate::workload::world::{ClientPipes, keep_end};
-use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
@@ -20,15 +19,13 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 /// Linux allows one argument 128 KiB, including its final zero.
 const MAX_ARGUMENT_BYTES: usize = (128 << 10) - 1;
 
-/// Where, and as whom, the commands of a drill run.
+/// Where the commands of a drill run.
 #[derive(Debug, Clone)]
 pub struct Shell {
     /// The working directory. A relative path starts at that of this program.
     pub directory: PathBuf,
     /// Variables in addition to those of this program that concern no other cluster. A later entry overrides an earlier one.
     pub environment: Vec<(OsString, OsString)>,
-    /// The user as whom commands run, if that is not the user of this program.
-    pub caller: Option<Caller>,
     /// The sandbox in which commands run. Without one, they run in this program's own network.
     pub sandbox: Option<Arc<Sandbox>>,
 }
@@ -70,9 +67,6 @@ impl Shell {
         let directory = std::path::absolute(&self.directory)?;
         let mut command = self.sandbox.as_ref().map_or_else(|| Command::new("env"), |sandbox| sandbox.enter(&directory));
         command.arg("setpriv").current_dir(directory).isolate(&self.environment);
-        if let Some(caller) = &self.caller {
-            caller.add_setpriv_options(&mut command);
-        }
         // A loop in the command must end even if this process is killed.
         command.args(["--pdeathsig", "KILL", "--"]);
         Ok(command)
@@ -180,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
-        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), sandbox: None };
         let minute = Duration::from_secs(60);
         assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
         let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
@@ -189,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_blames_the_application_only_with_exit_code_1() {
-        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), sandbox: None };
         let blame =
             async |line, timeout| shell.check(line, "7\n".repeat(100_000), timeout).await.err().map(|failure| failure.blame);
         let minute = Duration::from_secs(60);
@@ -206,7 +200,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_may_be_longer_than_one_argument() {
-        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), sandbox: None };
         let minute = Duration::from_secs(60);
         for text in ["ä $a".to_owned(), "ä $a".repeat(60_000)] {
             assert_eq!(shell.run(&format!("echo $# '{text}'"), minute).await, Ok(format!("0 {text}\n")));
@@ -216,7 +210,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_does_not_use_the_kuberc_of_the_user() {
-        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), sandbox: None };
         assert_eq!(shell.run("echo $KUBERC", Duration::from_secs(60)).await, Ok("off\n".to_owned()));
     }
 }

@@ -3,7 +3,7 @@
 use super::drill::Drill;
 use super::passwords;
 use super::yaml_errors::without_quotes;
-use crate::user_program::{give_to_user, user_program};
+use crate::user_program::user_program;
 use ktcw_engine::error::OpError;
 use ktcw_model::input_file;
 use serde_json::Value;
@@ -73,7 +73,6 @@ fn echo_values(file: &Path, mut helm: Command) -> io::Result<Output> {
     for (name, text) in ECHO_CHART {
         std::fs::write(chart.path().join(name), text)?;
     }
-    give_to_user(chart.path())?;
     helm.arg("template").arg(chart.path()).arg("--values=-").stdin(input_file::open(file)?).output()
 }
 

@@ -6,6 +6,8 @@ use super::resolver_files::{hosts, nsswitch_conf, resolv_conf};
 use super::router::Router;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::user_files::UserFiles;
+use ktcw_host::apparmor;
+use ktcw_host::sudo::own_program;
 use ktcw_model::host_time;
 use ktcw_model::sanitize::one_line;
 use nix::unistd::geteuid;
@@ -95,7 +97,7 @@ impl Holder {
     async fn start(replaced_files: &[PathBuf]) -> io::Result<(Holder, Vec<OwnedFd>)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let user_namespace: &[&str] = if geteuid().is_root() { &[] } else { &["--map-current-user", "--keep-caps"] };
-        let process = Command::new("unshare")
+        let process = Command::from(ktcw_host::program::command("unshare"))
             .args(user_namespace)
             .args(["--net", "--mount", "--propagation=slave", "bash", "--norc", "-c", include_str!("sandbox.sh"), "ktcw-vm"])
             .args(replaced_files)
@@ -133,10 +135,11 @@ pub async fn check_host() -> Result<(), OpError> {
     }
     let hint = if geteuid().is_root() {
         "install iproute2, nftables and util-linux; a container also needs --privileged"
+    } else if own_program().is_ok_and(|program| apparmor::lacks_profile(&program)) {
+        "ktcw-vm setup, which installs an AppArmor profile that lets only this program use user namespaces"
     } else {
         "install iproute2 and nftables, and allow user namespaces: sudo sysctl --ignore user.max_user_namespaces=10000 \
-         kernel.unprivileged_userns_clone=1 kernel.apparmor_restrict_unprivileged_userns=0; \
-         or use only http, tcp and condition probes, and no command"
+         kernel.unprivileged_userns_clone=1; or use only http, tcp and condition probes, and no command"
     };
     Holder::start(&[]).await.map(drop).map_err(|error| no_sandbox(error).hint(hint))
 }

@@ -70,7 +70,7 @@ async fn cluster(names: Names) -> Arc<Router> {
 
 /// The output of a Python program in a new sandbox.
 async fn python(router: &Arc<Router>, program: &str) -> String {
-    let files = UserFiles::create(&std::env::temp_dir(), None).expect("a directory");
+    let files = UserFiles::create(&std::env::temp_dir()).expect("a directory");
     let sandbox = Sandbox::create(router, &write_resolver_files(router, &files).expect("written")).await.expect("a sandbox");
     let output =
         sandbox.enter("/usr".as_ref()).args(["python3", "-c", &format!("{PRELUDE}{program}")]).output().await.expect("started");

@@ -13,7 +13,6 @@ use crate::file::{TEMPLATE, catalogue, jdbc};
 use crate::series::files::relative;
 use crate::setup::{check_files, check_is_local, helm};
 use known_clients::KnownClient;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::output_file::OutputKind;
@@ -222,17 +221,12 @@ fn write_new(files: &[(&Path, &str)]) -> Result<Vec<PathBuf>, OpError> {
     Ok(created)
 }
 
-/// Creates a file and its directories, which belong to the user even under sudo. Adds the file to `created` as soon as it exists.
+/// Creates a file and its directories. Adds the file to `created` as soon as it exists.
 fn create_file(path: &Path, text: &str, created: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    let directory = path.with_file_name("");
-    let new_directories: Vec<&Path> =
-        directory.ancestors().take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists()).collect();
-    std::fs::create_dir_all(&directory)?;
+    std::fs::create_dir_all(path.with_file_name(""))?;
     let mut file = std::fs::File::create_new(path)?;
     created.push(path.to_owned());
-    file.write_all(text.as_bytes())?;
-    let Some(caller) = Caller::find() else { return Ok(()) };
-    new_directories.into_iter().chain([path]).try_for_each(|path| caller.give(path))
+    file.write_all(text.as_bytes())
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Reads and writes the files that sweeps, searches and shrinking keep: their progress, and the drill files of failures.
 
 use crate::file::drill::Drill;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::error::OpError;
 use ktcw_model::input_file;
 use ktcw_state::files;
@@ -31,13 +30,8 @@ fn unreadable(path: &Path, why: impl Display) -> OpError {
 /// Creates or replaces a file that only the user can read, because the commands of a drill may contain passwords.
 pub fn write(path: &Path, text: &str) -> Result<(), OpError> {
     let failed = |error| OpError::usage(format!("{}: {error}", path.display()));
-    let directory = path.with_file_name("");
-    let new_directories: Vec<&Path> =
-        directory.ancestors().take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists()).collect();
-    std::fs::create_dir_all(&directory).map_err(failed)?;
-    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)?;
-    let Some(caller) = Caller::find() else { return Ok(()) };
-    new_directories.into_iter().chain([path]).try_for_each(|path| caller.give(path)).map_err(failed)
+    std::fs::create_dir_all(path.with_file_name("")).map_err(failed)?;
+    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)
 }
 
 /// Writes a drill file. The drill's directory becomes relative to the file, so that the file also works in another checkout, as

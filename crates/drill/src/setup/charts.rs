@@ -4,7 +4,6 @@ use super::helm;
 use super::own_files::files_of_chart;
 use crate::file::drill::Drill;
 use crate::file::steps::Chart;
-use crate::user_program::give_to_user;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use std::io;
@@ -66,7 +65,6 @@ fn copy(source: &Path, target: &Path) -> io::Result<PathBuf> {
         std::fs::create_dir_all(copy.with_file_name(""))?;
         std::fs::copy(&file, &copy)?;
     }
-    give_to_user(target)?;
     Ok(target.to_owned())
 }
 

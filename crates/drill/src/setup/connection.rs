@@ -9,7 +9,6 @@ use crate::file::drill::Drill;
 use crate::history::failure::Failure;
 use crate::run::options::RunError;
 use crate::runs::explain;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
@@ -59,16 +58,14 @@ impl<'a> Connection<'a> {
 /// default. The shell works as long as the caller keeps the returned files.
 pub fn user_shell(session: &Session, namespace: &str, directory: &Path) -> Result<(Shell, Arc<UserFiles>), OpError> {
     let failed =
-        |error: std::io::Error| OpError::failed(format!("could not copy the credentials for the drill's commands: {error}"));
-    let caller = Caller::find();
+        |error: std::io::Error| OpError::failed(format!("could not write the kubeconfig for the drill's commands: {error}"));
     let mut environment = tools::environment(session)?;
-    let files = UserFiles::create(session.dir.path(), caller.clone()).map_err(failed)?;
-    files.copy_credentials(&mut environment).map_err(failed)?;
-    for (name, path) in environment.iter().filter(|(name, _)| name == "KUBECONFIG") {
-        let kubeconfig = with_namespace(&std::fs::read_to_string(path).map_err(failed)?, namespace)?;
-        files.write(&name.to_string_lossy(), kubeconfig.as_bytes()).map_err(failed)?;
+    let files = UserFiles::create(session.dir.path()).map_err(failed)?;
+    for (_, path) in environment.iter_mut().filter(|(name, _)| name == "KUBECONFIG") {
+        let kubeconfig = with_namespace(&std::fs::read_to_string(&path).map_err(failed)?, namespace)?;
+        *path = files.write("KUBECONFIG", kubeconfig.as_bytes()).map_err(failed)?.into();
     }
-    Ok((Shell { directory: directory.to_owned(), environment, caller, sandbox: None }, Arc::new(files)))
+    Ok((Shell { directory: directory.to_owned(), environment, sandbox: None }, Arc::new(files)))
 }
 
 /// The kubeconfig with another default namespace, as JSON.

@@ -6,7 +6,7 @@ use super::manifests::list_item;
 use crate::file::assignments::escape;
 use crate::file::references::Lookup;
 use crate::file::steps::Chart;
-use crate::user_program::{give_to_user, user_program};
+use crate::user_program::{download_with, user_program};
 use ktcw_adapters::ssh::quote;
 use ktcw_engine::error::OpError;
 use ktcw_engine::user_files::UserFiles;
@@ -31,7 +31,7 @@ pub(super) struct Download {
 
 /// Fails unless Helm is on the `PATH`.
 pub(super) fn check_installed() -> Result<(), OpError> {
-    if ktcw_image::installed("helm") {
+    if ktcw_host::program::installed("helm") {
         return Ok(());
     }
     Err(OpError::host("the setup needs Helm, which is not on your PATH").hint("install it: https://helm.sh/docs/intro/install"))
@@ -73,13 +73,12 @@ fn lacks_tls(error: &OpError) -> bool {
 
 /// Downloads a chart into an empty directory, with the user's own repositories and logins.
 pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download, OpError> {
-    give_to_user(directory).map_err(OpError::failed)?;
     let mut helm = user_program("helm");
     helm.current_dir(directory).args(["pull", &chart.reference]);
     helm.args(chart.version.iter().map(|version| format!("--version={version}")));
     helm.args(chart.repo.iter().map(|repo| format!("--repo={repo}")));
     helm.args(chart.plain_http.then_some("--plain-http"));
-    let output = host_time::timeout(DOWNLOAD_TIMEOUT, helm.output()).await;
+    let output = host_time::timeout(DOWNLOAD_TIMEOUT, download_with(&mut helm)).await;
     let output = output.map_err(|_| not_downloaded(chart, "Helm did not finish in time"))?.map_err(OpError::failed)?;
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -177,7 +176,7 @@ mod tests {
     #[test]
     fn a_password_stays_off_the_command_line_and_a_boolean_keeps_its_type() {
         let place = tempfile::tempdir().expect("a directory");
-        let files = UserFiles::create(place.path(), None).expect("created");
+        let files = UserFiles::create(place.path()).expect("created");
         let set = ["enabled=${P}", "password=${WORD}"].map(str::to_owned).to_vec();
         let chart = Chart { release: "db".to_owned(), set, ..Chart::default() };
         let lookup = |reference: Reference| Ok(if reference == Reference::Variable("P") { "false" } else { "sesame" }.into());
@@ -211,7 +210,7 @@ mod tests {
     #[test]
     fn a_string_reaches_helm_as_one() {
         let place = tempfile::tempdir().expect("a directory");
-        let files = UserFiles::create(place.path(), None).expect("created");
+        let files = UserFiles::create(place.path()).expect("created");
         let chart = Chart { set: vec!["a=1".to_owned()], set_string: vec!["b=2".to_owned()], ..Chart::default() };
         let command = install_command(&chart, Path::new("db"), "shop", &files, &|_| Ok(Vec::new())).expect("a command");
         let words = shlex::split(&command).expect("words");

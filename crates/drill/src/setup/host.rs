@@ -10,11 +10,9 @@ use crate::file::drill::Drill;
 use crate::file::references::{Reference, expand};
 use crate::file::steps::Chart;
 use crate::network::sandbox;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use std::fmt::Display;
 use std::time::Duration;
 
 /// Fails if this computer cannot run the drill's setup, probes, commands or client, and installs the client's packages.
@@ -51,22 +49,19 @@ async fn check_setup_files(env: &Env, session: &Session, drill: &Drill) -> Resul
 fn check_references(drill: &Drill) -> Result<(), OpError> {
     let lookup = |reference: Reference| reference.resolve_before_setup();
     for (index, probe) in drill.probes.iter().enumerate() {
-        probe.request(&lookup).map_err(|why| unresolved(format!("probe {:?}: {why}", probe.label(index))))?;
+        probe.request(&lookup).map_err(|why| OpError::usage(format!("probe {:?}: {why}", probe.label(index))))?;
     }
     for assignment in drill.charts().flat_map(Chart::assignments) {
-        expand(assignment, &lookup, &mut Vec::new()).map_err(|why| unresolved(format!("setup: set: {why}")))?;
+        expand(assignment, &lookup, &mut Vec::new()).map_err(|why| OpError::usage(format!("setup: set: {why}")))?;
     }
     // The host of a URL in a Secret is known only after the setup.
     let is_known = |url: &&str| !client_url::is_whole_reference(url) || drill.secret_keys_of_url().is_empty();
     if let Some(url) = drill.client_url().filter(is_known) {
-        client_url::resolve(url, &lookup).and_then(|_| client_url::host(url, &lookup)).map_err(unresolved)?;
+        client_url::resolve(url, &lookup)
+            .and_then(|_| client_url::host(url, &lookup))
+            .map_err(|why| OpError::usage(why.to_string()))?;
     }
     Ok(())
-}
-
-fn unresolved(why: impl Display) -> OpError {
-    let error = OpError::usage(why.to_string());
-    if Caller::find().is_some() { error.hint("sudo removes your variables; export them inside `make shell`") } else { error }
 }
 
 /// Fails if the shell does not know the program with which the setup's first command begins. That command may install later ones.

@@ -303,7 +303,7 @@ mod tests {
         let installed = std::process::Command::new("install").current_dir(root).args(["script", "kubectl"]).status();
         assert!(installed.expect("install").success());
         let environment = vec![("PATH".into(), format!("{}:/usr/bin:/bin", root.display()).into())];
-        Shell { directory: root.to_owned(), environment, caller: None, sandbox: None }
+        Shell { directory: root.to_owned(), environment, sandbox: None }
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use super::inputs::digest;
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
-use crate::user_program::user_program;
+use crate::user_program::{download_with, user_program};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -105,12 +105,12 @@ impl Interpreter {
         ))
     }
 
-    /// Runs `python.sh check` or `python.sh install` as the user, in the network that reaches the package index.
+    /// Runs `python.sh check` or `python.sh install` in the network that reaches the package index.
     async fn run(&self, verb: &str, directory: &Path) -> Result<Output, OpError> {
         let mut command = user_program("sh");
         command.args(["-ec", include_str!("python.sh"), "sh", verb]).arg(directory);
         command.arg(&self.requirements.requires_python).args(&self.requirements.dependencies);
-        command.output().await.map_err(OpError::failed)
+        download_with(&mut command).await.map_err(OpError::failed)
     }
 }
 

@@ -7,8 +7,11 @@ use crate::error::reason::Reason;
 pub use ktcw_adapters::netns::return_to_original_namespace as leave;
 use ktcw_adapters::netns::{self, Namespace, NamespaceNames, NetnsError};
 use ktcw_model::host::Owner;
-use ktcw_model::plan::Plan;
+use ktcw_model::plan::{Plan, identity};
 use ktcw_state::ClusterDir;
+
+/// In an ordinary user's sandbox for the commands of a drill, this variable names the network of the cluster that it leads to.
+pub const SANDBOX_VARIABLE: &str = "KTCW_SANDBOX_OF";
 
 /// Runs `work` in the namespace of a fork. A namespace belongs to a thread, so `work` gets its own thread and runtime.
 ///
@@ -36,7 +39,7 @@ pub async fn run_inside<T: Send + 'static>(
 /// `Kind::Host` if the namespace cannot be entered. The hint names missing requirements, if there are any.
 pub fn enter(env: &Env) -> Result<(), OpError> {
     let name = &env.cluster;
-    let Some(own) = namespace_of(env) else { return Ok(()) };
+    let Some(own) = namespace_of(env).filter(|_| !is_reached_through_sandbox(env)) else { return Ok(()) };
     own.enter().map_err(|error| {
         let missing = netns::missing_requirements();
         let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
@@ -46,6 +49,21 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
             None => refused.hint(format!("this needs {}", missing.join("; "))),
         }
     })
+}
+
+/// Whether the cluster of `env` is a fork.
+pub fn is_fork(env: &Env) -> bool {
+    namespace_of(env).is_some()
+}
+
+/// Whether this process must change its network namespace to reach the nodes of the cluster of `env`, which takes root.
+pub fn must_change(env: &Env) -> bool {
+    !is_reached_through_sandbox(env) && namespace_of(env).map_or_else(netns::has_inherited_namespace, |own| !own.is_here())
+}
+
+/// Whether this is a command of a drill in that cluster. It cannot leave its sandbox without root, and need not.
+fn is_reached_through_sandbox(env: &Env) -> bool {
+    std::env::var(SANDBOX_VARIABLE).is_ok_and(|network| network == identity::network(&env.cluster))
 }
 
 /// The namespace of the cluster of `env`. Returns `None` if it is no fork, or cannot be opened.

@@ -6,9 +6,9 @@ pub mod reason;
 use ktcw_adapters::kube::ApiError;
 use ktcw_adapters::libvirt::client::is_local;
 use ktcw_adapters::ssh::GuestError;
+use ktcw_host::distro::{self, Init};
+use ktcw_image::ImageError;
 use ktcw_image::bundle::BundleError;
-use ktcw_image::distro::Init;
-use ktcw_image::{ImageError, distro};
 use ktcw_model::host::{HostError, OutageCause};
 use ktcw_model::sanitize::chain;
 use ktcw_model::wait::TimedOut;
@@ -159,9 +159,15 @@ fn hint_without_systemd(uri: &str, reason: &str, init: Init) -> Option<&'static 
     let reason = reason.to_lowercase();
     let absent = reason.contains("no such file") || reason.contains("connection refused");
     (init == Init::None && absent && is_local(uri)).then_some(
-        "this host has no systemd to start libvirtd: as root, `ktcw-vm libvirt start` starts a private one in a separate network \
+        "this host has no systemd to start libvirtd: `ktcw-vm libvirt start` starts a private one in a separate network \
          namespace; `ktcw-vm doctor` checks the setup",
     )
+}
+
+impl From<ktcw_host::error::Unmet> for OpError {
+    fn from(unmet: ktcw_host::error::Unmet) -> Self {
+        OpError::host(unmet.message).hint(unmet.hint)
+    }
 }
 
 impl From<HostError> for OpError {

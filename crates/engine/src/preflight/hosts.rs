@@ -4,7 +4,7 @@ use super::refusal::{Refusal, Subject};
 use ktcw_adapters::hosts::SystemFacts;
 use ktcw_adapters::libvirt::fleet::version_numbers;
 use ktcw_adapters::libvirt::{HostFacts, MemberFacts};
-use ktcw_image::distro::{self, Family};
+use ktcw_host::distro::{self, Family};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::Plan;
 
@@ -53,7 +53,11 @@ pub fn system_refusals(system: &SystemFacts, encrypt: bool) -> Vec<Refusal> {
 /// A refusal if this computer lacks one of the programs with which it joins a cluster's network.
 pub fn own_programs(encrypt: bool) -> Option<Refusal> {
     let needed = ["ssh", "ip", "bridge", "nft", "ping"].into_iter().chain(encrypt.then_some("wg"));
-    programs(&needed.filter(|program| !ktcw_image::installed(program)).collect::<Vec<_>>(), distro::current(), "this computer")
+    programs(
+        &needed.filter(|program| !ktcw_host::program::installed(program)).collect::<Vec<_>>(),
+        distro::current(),
+        "this computer",
+    )
 }
 
 fn programs(missing: &[&str], family: Family, place: &str) -> Option<Refusal> {

@@ -21,7 +21,7 @@ pub use disk_space::golden;
 use ktcw_adapters::faketime;
 use ktcw_adapters::libvirt::HostFacts;
 use ktcw_adapters::libvirt::client::is_local;
-use ktcw_image::distro;
+use ktcw_host::distro;
 use ktcw_model::host::{ObservedHost, Owner};
 use ktcw_model::plan::{Accel, NodePlan, Plan};
 pub use refusal::{Refusal, Subject};

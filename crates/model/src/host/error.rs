@@ -231,9 +231,10 @@ fn is_disk_full(message: &str) -> bool {
 fn unreachable_hint(uri: &str, reason: &str) -> String {
     let mentions = |words: &str| reason.to_lowercase().contains(words);
     if mentions("no such file") {
-        "is libvirt installed and its daemon running? `systemctl start libvirtd` (or virtqemud.socket); `ktcw-vm doctor` checks the setup".to_owned()
+        "is libvirt installed and its daemon running? `ktcw-vm setup` installs and starts it; `ktcw-vm doctor` checks the setup"
+            .to_owned()
     } else if mentions("permission denied") || mentions("authentication") || mentions("polkit") {
-        "this user may not use libvirt: run `sudo usermod -aG libvirt $USER` and log in again, or run as root".to_owned()
+        "`ktcw-vm setup` adds you to the group libvirt, which takes effect at once".to_owned()
     } else if mentions("connection refused") {
         "the socket exists but the daemon is not running: `systemctl restart libvirtd`".to_owned()
     } else if mentions("no connection driver")
@@ -355,8 +356,8 @@ mod tests {
         let denied = hint("Failed to connect socket to '/var/run/libvirt/libvirt-sock': Permission denied");
         let dead = hint("Failed to connect socket to '/var/run/libvirt/libvirt-sock': Connection refused");
         let wrong = hint("no connection driver available for foo:///bar");
-        assert!(missing.contains("systemctl start"), "{missing}");
-        assert!(denied.contains("usermod -aG libvirt"), "{denied}");
+        assert!(missing.contains("ktcw-vm setup"), "{missing}");
+        assert!(denied.contains("group libvirt"), "{denied}");
         assert!(dead.contains("systemctl restart"), "{dead}");
         assert!(wrong.contains("qemu:///system"), "{wrong}");
     }

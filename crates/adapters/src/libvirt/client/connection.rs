@@ -152,12 +152,20 @@ fn connect(uri: &str) -> Result<Connect, HostError> {
     let timeout = if may_ask_for_passphrase { REMOTE_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
     let owned_uri = uri.to_owned();
     let Some(opened) = run_with_timeout(timeout, move || Connect::open(Some(&owned_uri))) else {
-        return Err(HostError::TimedOut { uri: uri.to_owned(), call: "connecting", seconds: timeout.as_secs() });
+        // libvirt waits as long as polkit's dialog is open.
+        let hangs = || HostError::TimedOut { uri: uri.to_owned(), call: "connecting", seconds: timeout.as_secs() };
+        return Err(forbidden(uri).unwrap_or_else(hangs));
     };
-    let conn = opened.map_err(|error| unreachable(uri, &error))?;
+    let conn = opened.map_err(|error| forbidden(uri).unwrap_or_else(|| unreachable(uri, &error)))?;
     // Drivers that run in this process do not support keepalives and do not need them.
     let _ = conn.set_keep_alive(KEEPALIVE_S, KEEPALIVES);
     Ok(conn)
+}
+
+/// The error for a connection to the system's libvirt, if this user may not use that.
+fn forbidden(uri: &str) -> Option<HostError> {
+    let lack = (uri == super::DEFAULT_URI).then(ktcw_host::access::to_libvirt)??;
+    Some(HostError::Unreachable { uri: uri.to_owned(), reason: format!("permission denied: {}", lack.cause()) })
 }
 
 /// Runs `work` in a new thread. Returns `None` if it takes longer than `timeout`; the thread then keeps running.
@@ -260,6 +268,6 @@ mod tests {
     fn a_missing_socket_is_reported_with_a_hint() {
         let error = Connections::open("qemu+unix:///system?socket=/nonexistent/libvirt-sock").err().expect("no such socket");
         assert!(matches!(&error, HostError::Unreachable { reason, .. } if reason.contains("No such file")), "{error}");
-        assert!(error.hint().is_some_and(|hint| hint.contains("systemctl start")), "{error}");
+        assert!(error.hint().is_some_and(|hint| hint.contains("ktcw-vm setup")), "{error}");
     }
 }

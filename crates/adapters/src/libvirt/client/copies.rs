@@ -56,7 +56,7 @@ fn open(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Res
     with_path(conn, plan, volume, |path| Snapshot::find(File::open(path)?, snapshot))
 }
 
-/// Runs `work` with the path of a volume's file, and adds that path to its error.
+/// Runs `work` with the path of a volume's file, and adds that path to its error. libvirt keeps its files from ordinary users.
 fn with_path<T>(
     conn: &Connect,
     plan: &StoragePlan,
@@ -66,6 +66,7 @@ fn with_path<T>(
     let path = format!("{}/{volume}", pool_access::directory(conn, &plan.pool, plan.pool_uuid)?);
     // A cluster's disks are useless without the image pool, so a missing one is an error too.
     pool_access::directory(conn, &plan.image_pool, plan.image_pool_uuid)?;
+    let _root = ktcw_host::root::borrow();
     work(&path).map_err(|source| HostError::File { path, source })
 }
 

@@ -16,6 +16,7 @@ use virt::sys;
 
 /// Deletes the parent directory of the pools if it is empty.
 pub(crate) fn remove_root(root: &Path) {
+    let _rights = ktcw_host::root::borrow();
     let _ = std::fs::remove_dir(root);
 }
 

@@ -6,7 +6,6 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_image::addon_programs::ON_DEMAND;
 use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, bundle};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::spec::ClusterName;
@@ -35,7 +34,7 @@ pub fn build_extras(
     Ok(directories)
 }
 
-/// Writes the node image, all add-ons and these releases to a new file. Builds what is missing. Returns the file's size and digest.
+/// Writes the node image, these releases and these add-ons to a new file. Builds what is missing. Returns the file's size and digest.
 ///
 /// # Errors
 /// `Kind::Usage`, before any build, if `file` exists (`Reason::AlreadyExists`) or its directory is not writable. Later, the errors of
@@ -43,6 +42,7 @@ pub fn build_extras(
 pub fn export(
     options: &BuildOptions,
     releases: &[(Product, Version)],
+    addons: &[&'static str],
     file: &Path,
     on_event: &mut dyn FnMut(ImageEvent),
 ) -> Result<FileRecord, OpError> {
@@ -54,7 +54,7 @@ pub fn export(
         Some(image) => image,
         None => ktcw_image::build(options, on_event)?,
     };
-    let extras = build_extras(options, releases, ON_DEMAND, on_event)?;
+    let extras = build_extras(options, releases, addons.iter().copied(), on_event)?;
     Ok(bundle::export(&options.cache, &image, &extras, file, on_event)?)
 }
 

@@ -101,7 +101,7 @@ start() {
                 mkdir -p "${pair#*:}"
                 mount --bind "$state/${pair%%:*}" "${pair#*:}"
             done
-            # Builds and downloads return to the outer network (crates/image/src/command.rs).
+            # Builds and downloads return to the outer network (crates/adapters/src/netns.rs).
             touch "$2" /run/libvirt/outer-network
             mount --bind "/proc/$3/ns/net" /run/libvirt/outer-network
             exec virtlogd --daemon --pid-file "$state/pids/virtlogd.pid"
@@ -135,6 +135,7 @@ stop() {
 }
 
 case $verb in start | stop | exec | status) ;; *) usage ;; esac
+[ "$verb" = exec ] || umask 022 # a user must find it, and reach its socket
 mkdir -p "$state"
 state=$(realpath "$state") pids=$state/pids marker=/run/libvirt/.private-$namespace
 if [ "$verb" = start ] || [ "$verb" = stop ]; then

@@ -4,13 +4,15 @@
 use ktcw_adapters::netns::CALLER_NETNS_VAR;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_image::distro::{self, Init};
+use ktcw_host::distro::{self, Init};
+use ktcw_host::root::{self, Caller};
 use ktcw_state::ClusterDir;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -44,12 +46,14 @@ impl PrivateLibvirt {
         ["etc/host-uuid", "pids"].iter().all(|name| self.directory.join(name).exists())
     }
 
-    /// Whether a command must run inside it. With `may_create`, the command needs a libvirt even if there is no cluster yet.
+    /// Whether a command that is outside must run inside it. With `may_create`, it needs a libvirt even if there is no cluster yet.
     pub fn must_enter(&self, may_create: bool) -> bool {
-        if !nix::unistd::geteuid().is_root() || is_inside() {
-            return false;
-        }
-        self.exists() || (may_create && host_needs_private_libvirt())
+        !is_inside() && (self.exists() || (may_create && host_needs_private_libvirt()))
+    }
+
+    /// Whether a user's shell inside it has started this command. Downloads then need root, to reach the outer network.
+    pub fn is_typed_inside(&self) -> bool {
+        self.is_entered() && Caller::of_environment().is_none()
     }
 
     /// Starts the daemons that do not run, and returns when libvirt answers.
@@ -58,6 +62,7 @@ impl PrivateLibvirt {
     /// `Kind::Usage` if the directory for a new libvirt contains other files. `Kind::Host` if the daemons do not start, for example without
     /// root; a new libvirt is then removed again.
     pub fn start(&self) -> Result<(), OpError> {
+        let _root = root::borrow();
         let is_new = !self.exists();
         let mut names = std::fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
         if is_new && names.any(|name| name != "lock" && name != "lost+found") {
@@ -91,6 +96,7 @@ impl PrivateLibvirt {
 
     /// Stops it, and deletes only its own files.
     fn remove(&self) -> Result<(), OpError> {
+        let _root = root::borrow();
         self.run(&["stop"])?;
         for path in SUBDIRECTORIES.map(|name| self.directory.join(name)).iter().filter(|path| path.exists()) {
             std::fs::remove_dir_all(path)
@@ -111,7 +117,8 @@ impl PrivateLibvirt {
     /// # Errors
     /// The errors of [`start`](Self::start), or `Kind::Failed` if the process cannot be replaced.
     pub fn continue_inside(&self) -> Result<Infallible, OpError> {
-        self.start_if_down()?;
+        self.open_to_user()?;
+        let _root = root::borrow();
         // Unlike a `File`, this descriptor is inherited.
         let caller = nix::fcntl::open("/proc/self/ns/net", OFlag::O_RDONLY, Mode::empty()).map_err(OpError::failed)?;
         let mut command = self.script(&["exec"]);
@@ -127,13 +134,19 @@ impl PrivateLibvirt {
         if !self.exists() || is_inside() {
             return replace_process(Command::new(program).args(args));
         }
-        self.start_if_down()?;
-        replace_process(self.script(&["exec"]).arg(program).args(args))
+        self.open_to_user()?;
+        let root = root::borrow();
+        let mut command = self.script(&["exec"]);
+        command.args(root.user().into_iter().flat_map(Caller::setpriv)).env_remove(Caller::VARIABLE);
+        replace_process(command.arg(program).args(args))
     }
 
-    /// Starts it unless its socket answers, which is quicker to find out than running `start`.
-    fn start_if_down(&self) -> Result<(), OpError> {
-        UnixStream::connect(self.directory.join("run/libvirt-sock")).map(drop).or_else(|_| self.start())
+    /// Starts it unless its socket answers, which is quicker to find out than running `start`. Gives that socket to the user.
+    fn open_to_user(&self) -> Result<(), OpError> {
+        let root = root::borrow();
+        let socket = self.directory.join("run/libvirt-sock");
+        UnixStream::connect(&socket).map(drop).or_else(|_| self.start())?;
+        root.user().map_or(Ok(()), |user| user.give(&socket).map_err(OpError::failed))
     }
 
     /// The command that runs `daemons.sh` for this libvirt.
@@ -145,6 +158,7 @@ impl PrivateLibvirt {
 
     /// Runs `daemons.sh`, and returns its standard output.
     fn run(&self, args: &[&str]) -> Result<String, OpError> {
+        let _root = root::borrow();
         let output = self.script(args).output().map_err(|error| OpError::host(format!("could not run bash: {error}")))?;
         if !output.status.success() {
             return Err(OpError::host(String::from_utf8_lossy(&output.stderr).trim()));
@@ -160,9 +174,22 @@ pub fn is_local(env: &Env) -> bool {
     uri.is_none_or(|uri| uri == "qemu:///system") && dir.is_none_or(|dir| dir.spec().placement.is_none())
 }
 
+/// Gives the user the clusters in their state directory that belong to root, as version 0.1.0 has left them beside a private libvirt.
+///
+/// # Errors
+/// `Kind::Failed` if an owner cannot be changed. The next command continues.
+pub fn hand_over_clusters(state_dir: &Path) -> Result<(), OpError> {
+    let is_roots = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.uid() == 0);
+    let mut clusters = std::fs::read_dir(state_dir).into_iter().flatten().flatten();
+    if !is_roots(state_dir) && !clusters.any(|cluster| is_roots(&cluster.path())) {
+        return Ok(());
+    }
+    root::hand_over(state_dir).map_err(|error| OpError::failed(format!("could not give you {}: {error}", state_dir.display())))
+}
+
 /// Whether libvirt is installed, but neither runs nor has an init system that could start it.
 fn host_needs_private_libvirt() -> bool {
-    distro::init_system() == Init::None && !system_libvirt_is_usable() && ktcw_image::installed("libvirtd")
+    distro::init_system() == Init::None && !system_libvirt_is_usable() && ktcw_host::program::installed("libvirtd")
 }
 
 fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
@@ -171,7 +198,7 @@ fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
 }
 
 /// Whether this process runs inside any private libvirt. `daemons.sh` leaves a marker there.
-fn is_inside() -> bool {
+pub fn is_inside() -> bool {
     let mut entries = std::fs::read_dir(RUN_DIR).into_iter().flatten().flatten();
     entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".private-"))
 }
@@ -179,7 +206,12 @@ fn is_inside() -> bool {
 /// Whether the system's libvirt runs, and not in another network namespace, where its VMs could not be reached.
 pub fn system_libvirt_is_usable() -> bool {
     let sockets = ["libvirt-sock", "virtqemud-sock"];
-    if !sockets.iter().any(|name| UnixStream::connect(Path::new(RUN_DIR).join(name)).is_ok()) {
+    // A socket that this user may not open is there all the same.
+    let answers = |name: &&str| {
+        UnixStream::connect(Path::new(RUN_DIR).join(name))
+            .map_or_else(|error| error.kind() == std::io::ErrorKind::PermissionDenied, |_| true)
+    };
+    if !sockets.iter().any(answers) {
         return false;
     }
     let pid_files = ["/run/libvirtd.pid", "/run/libvirt/libvirtd.pid", "/run/virtnetworkd.pid", "/run/libvirt/virtnetworkd.pid"];

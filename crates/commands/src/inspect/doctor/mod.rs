@@ -4,7 +4,8 @@ use ktcw_adapters::hosts::in_parallel;
 use ktcw_adapters::libvirt::client::is_local;
 use ktcw_adapters::libvirt::{Fleet, Host, HostFacts};
 use ktcw_engine::cluster::preconditions::command_to_finish;
-use ktcw_engine::cluster::routes;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::{firewall, routes};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::preflight::memory::Measured;
@@ -13,9 +14,10 @@ use ktcw_engine::preflight::{self, Subject, resolve};
 use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{SnapshotRecord, State};
+use ktcw_host::distro::{self, Family, Init};
+use ktcw_host::requirements;
+use ktcw_host::{apparmor, sudo};
 use ktcw_image::accel::{self, KvmVerdict};
-use ktcw_image::distro::{self, Family, Init};
-use ktcw_image::requirements::{self, Requirement};
 use ktcw_model::event::Events;
 use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::{Accel, CpuModel, plan};
@@ -49,6 +51,12 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
         },
     });
     Ok(findings)
+}
+
+/// Checks that the nodes reach other networks, if the cluster runs. A cluster works without that, so the finding is only a note.
+pub async fn examine_firewall(env: &Env) -> Option<Finding> {
+    let blocked = firewall::outside::test(&Session::open(env).ok()?).await?;
+    Some(Finding::note("firewall", blocked.message, blocked.hint))
 }
 
 /// What all checks of one `doctor` share.
@@ -86,7 +94,8 @@ impl Doctor<'_> {
 
     /// The programs and the processor that this computer lacks for running VMs.
     fn local_requirements(&self) -> impl Iterator<Item = Finding> {
-        programs(self.family, distro::init_system(), requirements::exists).into_iter().chain(processor())
+        let missing: Vec<&str> = requirements::missing(&["run"]).iter().map(|missing| missing.name).collect();
+        programs(self.family, distro::init_system(), &missing).into_iter().chain(processor()).chain(user_namespaces())
     }
 
     /// Checks a libvirt that answers: its versions, the host's programs, KVM, and whether the cluster would fit.
@@ -235,14 +244,11 @@ fn route_conflict(dir: &ClusterDir, host: &dyn Host) -> Option<Finding> {
 }
 
 /// Lists all missing programs, with one command that installs them.
-fn programs(family: Family, init: Init, exists: impl Fn(&str) -> bool) -> Option<Finding> {
-    let can_check = |requirement: &Requirement| family != Family::Other || !requirement.is_library();
-    let is_missing = |requirement: &Requirement| !requirement.candidates().iter().any(|candidate| exists(candidate));
-    let names: Vec<&str> = requirements::of("run").filter(can_check).filter(is_missing).map(|missing| missing.name).collect();
+fn programs(family: Family, init: Init, names: &[&str]) -> Option<Finding> {
     if names.is_empty() {
         return None;
     }
-    let mut solution = family.install(&names);
+    let mut solution = family.install(names);
     if names.contains(&"libvirtd") {
         solution.push_str(match init {
             Init::Systemd => "; then: sudo systemctl enable --now libvirtd",
@@ -250,6 +256,14 @@ fn programs(family: Family, init: Init, exists: impl Fn(&str) -> bool) -> Option
         });
     }
     Some(Finding::missing("programs", names.join(", "), solution))
+}
+
+/// Notes that AppArmor would stop the commands and clients of drills. A cluster works all the same.
+fn user_namespaces() -> Option<Finding> {
+    let program = sudo::own_program().ok().filter(|program| apparmor::lacks_profile(program))?;
+    let message =
+        format!("{} has no profile, so the commands and clients of drills cannot use user namespaces", program.display());
+    Some(Finding::note("apparmor", message, "ktcw-vm setup"))
 }
 
 /// Refuses a host that is not x86_64, like the guests.
@@ -319,19 +333,15 @@ mod tests {
 
     #[test]
     fn missing_programs_are_reported_together_with_one_install_command() {
-        let finding = programs(Family::Debian, Init::Systemd, |_| false).expect("everything is missing");
-        for Requirement { name, .. } in requirements::of("run") {
-            assert!(finding.message.contains(name), "{name}: {}", finding.message);
-        }
-        let lacking =
-            |family, init, absent: &[&str]| programs(family, init, |name| !absent.contains(&name)).and_then(|it| it.solution);
-        // Newer hosts have virtqemud and qemu-kvm instead.
-        let solution = lacking(Family::Suse, Init::Systemd, &["libvirtd", "qemu-system-x86_64", "dnsmasq"]);
-        assert_eq!(solution.as_deref(), Some("sudo zypper install dnsmasq"));
+        let finding = programs(Family::Suse, Init::Systemd, &["dnsmasq", "ip"]).expect("two are missing");
+        assert_eq!(
+            (&*finding.message, finding.solution.as_deref()),
+            ("dnsmasq, ip", Some("sudo zypper install dnsmasq iproute2"))
+        );
         let [with_systemd, without] =
-            [Init::Systemd, Init::None].map(|init| lacking(Family::Fedora, init, &["libvirtd", "virtqemud"]));
+            [Init::Systemd, Init::None].map(|init| programs(Family::Fedora, init, &["libvirtd"])?.solution);
         insta::assert_snapshot!([with_systemd, without].map(|solution| solution.expect("libvirt is missing")).join("\n"));
-        assert_eq!(programs(Family::Other, Init::None, |_| true).map(|finding| finding.message), None);
+        assert_eq!(programs(Family::Other, Init::None, &[]).map(|finding| finding.message), None);
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(crate) async fn ensure_host_fits(
     ensure_requirements()?;
     if let Some(taken) = netns::existing_namespace(&plan.network) {
         return Err(OpError::host(format!("network namespace {taken} already exists"))
-            .hint(format!("choose another name or, if it is unused: ip netns delete {taken}")));
+            .hint(format!("choose another name or, if it is unused: sudo ip netns delete {taken}")));
     }
     let host = origin.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
@@ -91,17 +91,13 @@ pub(crate) async fn ensure_host_fits(
 /// Refuses a host without the privileges and programs that a fork needs.
 fn ensure_requirements() -> Result<(), OpError> {
     let mut missing = netns::missing_requirements();
-    if !ktcw_image::installed("qemu-img") {
+    if !ktcw_host::program::installed("qemu-img") {
         missing.push("the program qemu-img (package qemu-utils)".to_owned());
     }
     if missing.is_empty() {
         return Ok(());
     }
-    let error = OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED);
-    if nix::unistd::geteuid().is_root() {
-        return Err(error);
-    }
-    Err(error.hint("root cannot use your clusters, so create the original as root too"))
+    Err(OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED))
 }
 
 /// Refuses a host without enough memory or disk space for the snapshot. Waits first if only memory is missing, and KSM, the kernel's

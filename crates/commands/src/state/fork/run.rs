@@ -2,7 +2,6 @@
 
 use crate::state::fork::create::{self, ForkOptions};
 use ktcw_adapters::netns;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::{fork_namespace, tools};
@@ -10,14 +9,13 @@ use ktcw_engine::env::{Env, Stop};
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
-use ktcw_engine::user_files::UserFiles;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -59,7 +57,8 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
                 .left("The command was not run.")
                 .hint("to run it anyway: --no-verify"));
         }
-        let (command, _credentials) = user_command(&Session::open(&fork_env)?, &request.program, &request.args)?;
+        let mut command = Command::new(&request.program);
+        command.args(&request.args).isolate(&tools::environment(&Session::open(&fork_env)?)?);
         let stop = stop.clone();
         fork_namespace::run_inside(&fork_env, async move || run_to_end(command, stop).await).await
     };
@@ -69,22 +68,6 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
         env.status(&format!("could not delete cluster {name}\nhint: ktcw-vm down -c {name}"));
     }
     result
-}
-
-/// The command, as the user for whom this program has become root. That user needs copies of the credentials while it runs.
-fn user_command(fork: &Session, program: &OsStr, args: &[OsString]) -> Result<(Command, Option<UserFiles>), OpError> {
-    let mut command = Command::new(program);
-    let mut environment = tools::environment(fork)?;
-    let mut credentials = None;
-    if let Some(caller) = Caller::find() {
-        let failed = |error| OpError::failed(format!("could not copy the credentials for the command: {error}"));
-        command = caller.setpriv();
-        command.arg("--").arg(program);
-        let files = credentials.insert(UserFiles::create(fork.dir.path(), Some(caller)).map_err(failed)?);
-        files.copy_credentials(&mut environment).map_err(failed)?;
-    }
-    command.args(args).isolate(&environment);
-    Ok((command, credentials))
 }
 
 /// Finds a misspelt name before the fork is created. The fork has the same programs on its `PATH` as the original.
@@ -106,9 +89,11 @@ fn check_program(origin: &Session, program: &Path) -> Result<(), OpError> {
 /// Starts a process that cleans up when its standard input closes, so also if this process is killed. It ends what still runs in the fork's
 /// network namespace, and retries `down` while the cluster is busy (exit code 75), for example with a drill that the command has started.
 fn spawn_cleaner(env: &Env) -> std::io::Result<Child> {
-    let mut command = Command::new("sh");
+    // It needs root later, when sudo could not ask for a password.
+    let _root = ktcw_host::root::borrow();
+    let mut command = Command::from(ktcw_host::program::command("sh"));
     command.args(["-c", include_str!("cleaner.sh"), &identity::network(&env.cluster)]).arg(std::env::current_exe()?);
-    command.args(["down", "--yes"]).args(env.arguments());
+    command.args(["down", "--yes"]).args(env.arguments()).env_remove(ktcw_host::sudo::WAITING);
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 

@@ -72,7 +72,7 @@ pub fn choose_accel(choice: AccelChoice, verdict: &KvmVerdict, listed: bool) -> 
 /// How to make KVM available.
 pub fn kvm_hint(verdict: &KvmVerdict, listed: bool) -> &'static str {
     match verdict {
-        KvmVerdict::Forbidden(_) => "run `sudo usermod -aG kvm $USER` and log in again",
+        KvmVerdict::Forbidden(_) => "run `ktcw-vm setup`",
         KvmVerdict::Unverified(_) => "run ktcw-vm on that host",
         KvmVerdict::Unusable(_) if !listed => "enable virtualization in the firmware",
         KvmVerdict::Unusable(_) | KvmVerdict::Boots(_) => "try another --kernel",

@@ -58,7 +58,7 @@ async fn collect_facts(observer: &Observer) -> Result<Facts, OpError> {
         free_disk_mib,
         pool: seen.pools.into_iter().find(|pool| pool.name == plan.storage.pool),
         snapshots: session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok()).collect(),
-        blocked: blocked.into_iter().flatten().collect(),
+        blocked: blocked.into_iter().flatten().chain(firewall::outside::test(session).await).collect(),
         route_conflict: observer.route_conflict().await,
     })
 }

@@ -21,13 +21,23 @@ pub enum Family {
     Other,
 }
 
-/// The host's distribution, from its os-release file. For tests, `KTCW_OS_RELEASE` names another file.
+/// The host's distribution.
 pub fn current() -> Family {
+    Family::of(&os_release())
+}
+
+/// The value of a key in the host's os-release file, such as `ID`.
+pub(crate) fn os_value(key: &str) -> String {
+    os_release_value(&os_release(), key)
+}
+
+/// For tests, `KTCW_OS_RELEASE` names another file.
+fn os_release() -> String {
     let text = match std::env::var_os("KTCW_OS_RELEASE") {
         Some(path) => read_to_string(path),
         None => read_to_string("/etc/os-release").or_else(|_| read_to_string("/usr/lib/os-release")),
     };
-    Family::of(&text.unwrap_or_default())
+    text.unwrap_or_default()
 }
 
 /// The host's service manager.
@@ -67,9 +77,17 @@ impl Family {
     }
 
     /// The package that contains the program, if known.
-    pub(crate) fn package(self, program: &str) -> Option<&'static str> {
+    pub fn package(self, program: &str) -> Option<&'static str> {
         let requirement = requirements::all().find(|requirement| requirement.name == program)?;
         requirement.packages.get(self.column()?).copied().filter(|name| *name != "-")
+    }
+
+    /// The known packages of these programs, sorted, and each once.
+    pub(crate) fn packages(self, programs: &[&str]) -> Vec<&'static str> {
+        let mut packages: Vec<&str> = programs.iter().filter_map(|program| self.package(program)).collect();
+        packages.sort_unstable();
+        packages.dedup();
+        packages
     }
 
     /// A hint that installs these programs, and names those without a known package.
@@ -77,9 +95,7 @@ impl Family {
         let Some(command) = self.command() else {
             return format!("install with your package manager: {}", programs.join(", "));
         };
-        let mut packages: Vec<&str> = programs.iter().filter_map(|program| self.package(program)).collect();
-        packages.sort_unstable();
-        packages.dedup();
+        let packages = self.packages(programs);
         let mut text = String::new();
         if !packages.is_empty() {
             let _ = write!(text, "{command} {}", packages.join(" "));

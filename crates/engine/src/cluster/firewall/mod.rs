@@ -1,6 +1,8 @@
 //! Finds out with real connections whether the host's packet filter blocks the VMs. Docker and ufw, for example, drop forwarded
 //! packets by default, and libvirt's own nftables rules cannot override that.
 
+pub mod outside;
+
 use ktcw_adapters::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -23,7 +25,7 @@ pub struct Blocked {
     pub hint: String,
 }
 
-/// Makes all test connections from `node`, and returns those that failed.
+/// Connects from `node` to another VM and to its host, and returns those that failed.
 pub async fn test(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Vec<Blocked> {
     let (peer, dns) = tokio::join!(between_vms(plan, node, guest), dns(plan, node, guest));
     peer.into_iter().chain(dns).collect()
@@ -31,18 +33,18 @@ pub async fn test(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Vec<Blocke
 
 /// Connects from `node` to another VM that this computer reaches. Returns `None` if that works, or if there is no such VM.
 async fn between_vms(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
-    let peer = reachable_peer(plan, node, guest).await?;
+    let peer = answering_node(plan.nodes.iter().filter(|peer| peer.name != node.name).collect(), guest).await?;
     // The peer may also go down during the test.
     let is_blocked = cannot_connect(guest, node, peer.ip, SSH_PORT).await && answers(guest, &peer.name).await;
     let message = format!("{} cannot connect to {}, although this computer reaches both", node.name, peer.name);
     is_blocked.then(|| Blocked { is_fatal: true, message, hint: hint(&plan.network.bridge) })
 }
 
-/// The first node other than `node` that answers over SSH.
-async fn reachable_peer<'a>(plan: &'a Plan, node: &NodePlan, guest: &dyn Guest) -> Option<&'a NodePlan> {
-    for peer in &plan.nodes {
-        if peer.name != node.name && answers(guest, &peer.name).await {
-            return Some(peer);
+/// The first of these nodes that answers over SSH.
+async fn answering_node<'a>(nodes: Vec<&'a NodePlan>, guest: &dyn Guest) -> Option<&'a NodePlan> {
+    for node in nodes {
+        if answers(guest, &node.name).await {
+            return Some(node);
         }
     }
     None

@@ -1,11 +1,14 @@
-//! What a host needs. The list is `setup/requirements.txt`, which `make` checks too, before anything is compiled.
+//! What a host needs. The list is `setup/requirements.txt`.
 
-use std::path::Path;
+use crate::distro::{self, Family};
+use crate::program::{self, answer, installed, system_file};
 
 const LIST: &str = include_str!("../../../setup/requirements.txt");
 
 /// Where the known distributions keep libraries.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/lib/x86_64-linux-gnu"];
+/// Where they keep headers.
+const HEADERS: [&str; 3] = ["/usr/include", "/usr/local/include", "/usr/include/x86_64-linux-gnu"];
 
 /// A program or a file that a host needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +32,13 @@ pub(crate) fn all() -> impl Iterator<Item = Requirement> {
 
 /// The requirements of a group, such as `run` or `image`. The list's header explains the groups.
 pub fn of(group: &str) -> impl Iterator<Item = Requirement> {
-    all().filter(move |requirement| requirement.groups.split(',').any(|own| own == group))
+    all().filter(move |requirement| requirement.is_in(group))
+}
+
+/// What this host lacks of these groups. Go is left out, because its version matters: see [`go`](crate::go).
+pub fn missing(groups: &[&str]) -> Vec<Requirement> {
+    let wanted = all().filter(|requirement| requirement.name != "go" && groups.iter().any(|group| requirement.is_in(group)));
+    wanted.filter(|requirement| !requirement.is_met()).collect()
 }
 
 impl Requirement {
@@ -37,22 +46,32 @@ impl Requirement {
     pub fn candidates(&self) -> Vec<String> {
         match self.test.split_once(':') {
             Some(("lib", file)) => LIBRARIES.map(|directory| format!("{directory}/{file}")).into(),
+            Some(("include", file)) => HEADERS.map(|directory| format!("{directory}/{file}")).into(),
             Some((_, names)) => names.split(',').map(str::to_owned).collect(),
             None => Vec::new(),
         }
     }
 
-    /// Whether it is a library, which an unknown distribution may keep anywhere.
-    pub fn is_library(&self) -> bool {
-        self.test.starts_with("lib:")
+    fn is_in(&self, group: &str) -> bool {
+        self.groups.split(',').any(|own| own == group)
     }
-}
 
-/// Whether one of [`Requirement::candidates`] exists on this host. For tests, `KTCW_SYSTEM_ROOT` goes before an absolute path.
-pub fn exists(candidate: &str) -> bool {
-    match candidate.strip_prefix('/') {
-        Some(path) => Path::new(&std::env::var_os("KTCW_SYSTEM_ROOT").unwrap_or_else(|| "/".into())).join(path).exists(),
-        None => crate::command::installed(candidate),
+    /// Whether this host has it.
+    pub fn is_met(&self) -> bool {
+        let succeeds = |name: &str, arguments: [&str; 2]| answer(program::command(name).args(arguments)).is_some();
+        match self.test.split_once(':') {
+            Some(("pc", library)) => succeeds("pkg-config", ["--exists", library]),
+            // Only the system's Python finds packaged modules, and it may not be the first on the PATH.
+            Some(("python", module)) => {
+                ["/usr/bin/python3", "python3"].iter().any(|python| succeeds(python, ["-c", &format!("import {module}")]))
+            }
+            // An unknown distribution may keep these anywhere.
+            Some(("lib" | "include", _)) if distro::current() == Family::Other => true,
+            _ => self
+                .candidates()
+                .iter()
+                .any(|name| if name.starts_with('/') { system_file(name).exists() } else { installed(name) }),
+        }
     }
 }
 

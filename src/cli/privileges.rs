@@ -1,0 +1,45 @@
+//! Decides which commands of an ordinary user must be repeated through sudo. They still run as that user: see `ktcw_host::root`.
+
+use crate::cli::args::{Cli, Down, ImageCommand, SnapshotCommand, Verb};
+use crate::cli::hosts::libvirt;
+use ktcw_engine::cluster::fork_namespace::{is_fork, must_change};
+use ktcw_engine::env::Env;
+
+/// What a command needs root for, after "ktcw-vm needs root to". Returns `None` if it needs none, or has it.
+pub(super) fn purpose(cli: &Cli, connects_to_nodes: bool) -> Option<&'static str> {
+    if ktcw_host::root::is_available() {
+        return None;
+    }
+    // Without sudo, the command says best what it lacks, and many work without libvirt.
+    if libvirt::needs_root(cli) && ktcw_host::program::installed("sudo") {
+        return Some("reach the private libvirt");
+    }
+    // The command itself reports a wrong name or directory.
+    let env = cli.global.env().ok()?;
+    match &cli.verb {
+        verb if creates_fork(verb) => {
+            ktcw_state::ClusterDir::exists(&env.state_dir, &env.cluster).then_some("create the network namespace of a fork")
+        }
+        Verb::Down(down) => deletes_fork(&env, down).then_some("delete the network namespace of a fork"),
+        verb if lacks_namespaces_for_build(verb) => Some("build the VM image, because you may not create user namespaces"),
+        _ => (connects_to_nodes && must_change(&env)).then_some("enter the network namespace of the cluster"),
+    }
+}
+
+fn creates_fork(verb: &Verb) -> bool {
+    matches!(verb, Verb::Fork(_) | Verb::Run(_))
+        || matches!(verb, Verb::Snapshot(args) if matches!(args.command, SnapshotCommand::Fork(_)))
+}
+
+fn deletes_fork(env: &Env, down: &Down) -> bool {
+    let Some(prefix) = &down.prefix else { return is_fork(env) };
+    let clusters = ktcw_state::list(&env.state_dir).unwrap_or_default();
+    clusters.iter().any(|listed| listed.name.as_str().starts_with(prefix) && is_fork(&env.of(&listed.name)))
+}
+
+fn lacks_namespaces_for_build(verb: &Verb) -> bool {
+    let Verb::Image(args) = verb else { return false };
+    let ImageCommand::Build { force, mirror, .. } = &args.command else { return false };
+    let has_image = ktcw_image::find(&ktcw_image::cache_dir()).is_ok_and(|image| image.is_some());
+    (*force || !has_image) && ktcw_host::program::installed("sudo") && ktcw_image::needs_root(mirror.as_deref())
+}
