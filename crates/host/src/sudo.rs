@@ -12,14 +12,14 @@ use crate::error::Unmet;
 use crate::program;
 use crate::root::Caller;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Pid, geteuid, setgroups};
 use rustix::io::fcntl_dupfd_cloexec;
-use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use rustix::process::{PidfdFlags, pidfd_open};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::OsStr;
@@ -28,7 +28,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 
 /// The first argument of the program that sudo starts. The ID of the waiting process follows.
@@ -171,23 +171,29 @@ fn give_streams_of_sudo(process: Pid, caller: Caller) {
 /// sudo closes all files but the standard streams. An argument may name another, as a shell's `<(…)` does.
 fn inherit_named_files(process: Pid, arguments: &[u8]) -> io::Result<()> {
     let number_in = |argument: &OsStr| argument.to_str()?.rsplit_once("/fd/")?.1.parse::<i32>().ok();
-    let is_open = |number: &i32| *number > 2 && Path::new(&format!("/proc/{process}/fd/{number}")).exists();
-    for number in strings(arguments).filter_map(number_in).filter(is_open).collect::<BTreeSet<i32>>() {
-        // Our own copy must not take that number.
-        let file = fcntl_dupfd_cloexec(pidfd_getfd(open_process(process)?, number, PidfdGetfdFlags::empty())?, number + 1)?;
+    for number in strings(arguments).filter_map(number_in).filter(|number| *number > 2).collect::<BTreeSet<i32>>() {
+        // The command opens it again by its name, so a path is enough.
+        let Ok(file) = open(format!("/proc/{process}/fd/{number}").as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
+        else {
+            continue;
+        };
+        // Our own copy must not keep that number.
+        let file = move_above(file, number)?;
         fcntl(&file, FcntlArg::F_DUPFD(number))?;
     }
     Ok(())
 }
 
-fn open_process(process: Pid) -> io::Result<OwnedFd> {
-    Ok(pidfd_open(rustix::process::Pid::from_raw(process.as_raw()).ok_or(io::ErrorKind::NotFound)?, PidfdFlags::empty())?)
+fn move_above(file: OwnedFd, number: i32) -> io::Result<OwnedFd> {
+    Ok(fcntl_dupfd_cloexec(file, number + 1)?)
 }
 
 /// The waiting process cannot pass SIGKILL on. So this one ends in the same way when that is gone.
 fn end_with_waiting_process() -> io::Result<()> {
-    let Some(id) = std::env::var(WAITING).ok().and_then(|id| id.parse().ok()) else { return Ok(()) };
-    let waiting = open_process(Pid::from_raw(id))?;
+    let Some(id) = std::env::var(WAITING).ok().and_then(|id| rustix::process::Pid::from_raw(id.parse().ok()?)) else {
+        return Ok(());
+    };
+    let waiting = pidfd_open(id, PidfdFlags::empty())?;
     std::thread::spawn(move || {
         while poll(&mut [PollFd::new(waiting.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE) == Err(Errno::EINTR) {}
         kill(Pid::this(), Signal::SIGKILL)
