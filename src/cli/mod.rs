@@ -64,6 +64,9 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     if let Verb::Setup(args) = &cli.verb {
         return hosts::setup::run(args);
     }
+    if let Some(note) = privileges::note_on_needless_sudo(cli) {
+        render::status(&note);
+    }
     if let Some(code) = hosts::setup::run_before_first_cluster(cli)? {
         return Ok(code);
     }

@@ -4,6 +4,7 @@ use crate::cli::args::{Cli, Down, ImageCommand, SnapshotCommand, Verb};
 use crate::cli::hosts::libvirt;
 use ktcw_engine::cluster::fork_namespace::{is_fork, must_change};
 use ktcw_engine::env::Env;
+use std::path::Path;
 
 /// What a command needs root for, after "ktcw-vm needs root to". Returns `None` if it needs none, or has it.
 pub(super) fn purpose(cli: &Cli, connects_to_nodes: bool) -> Option<&'static str> {
@@ -24,6 +25,17 @@ pub(super) fn purpose(cli: &Cli, connects_to_nodes: bool) -> Option<&'static str
         verb if lacks_namespaces_for_build(verb) => Some("build the VM image, because you may not create user namespaces"),
         _ => (connects_to_nodes && must_change(&env)).then_some("enter the network namespace of the cluster"),
     }
+}
+
+/// A note for a user who has typed `sudo`, and means a cluster of their own. Root has another state directory.
+pub(super) fn note_on_needless_sudo(cli: &Cli) -> Option<String> {
+    let env = cli.global.env().ok().filter(|_| nix::unistd::geteuid().is_root() && cli.global.state_dir.is_none())?;
+    let user = nix::unistd::User::from_name(&std::env::var("SUDO_USER").ok()?).ok()??;
+    let exists_in = |state_dir: &Path| ktcw_state::ClusterDir::exists(state_dir, &env.cluster);
+    let is_the_users = !exists_in(&env.state_dir) && exists_in(&user.dir.join(".local/state/ktcw-vm"));
+    is_the_users.then(|| {
+        format!("note: cluster {} belongs to {}. Leave out sudo; ktcw-vm asks for root when it needs it", env.cluster, user.name)
+    })
 }
 
 fn creates_fork(verb: &Verb) -> bool {

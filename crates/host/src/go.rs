@@ -38,7 +38,7 @@ pub(crate) fn check() -> Result<(), Unmet> {
         answer(program::command("go").args(["env", "GOVERSION"]).env("GOTOOLCHAIN", toolchain).current_dir("/"))
     };
     let hint = format!(
-        "install Go {required} or newer (https://go.dev/doc/install); or import a colleague's VM image, which needs no Go"
+        "install Go {required} or newer (https://go.dev/doc/install); or import a colleague's VM image, which needs no Go: make up IMAGE=FILE, or ktcw-vm image import FILE"
     );
     let Some(installed) = version_with("local") else { return Err(Unmet::new("go is missing", hint)) };
     let by_name = format!("go{required}");

@@ -180,6 +180,7 @@ pub(crate) fn the_package_creates_a_cluster_and_notices_dockers_firewall() {
     let warning = terminal.run("ktcw-vm up").exits(0).out;
     terminal.run(warning.rsplit_once("with Docker or ufw: ").expect("the rules").1.trim()).exits(0);
     assert_eq!(notices(&mut terminal), [false; 3]);
+    terminal.run("sudo ktcw-vm status").mentions("Leave out sudo");
     terminal.run("ktcw-vm down --yes").exits(0);
 }
 
