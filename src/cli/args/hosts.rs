@@ -116,11 +116,15 @@ pub(crate) struct Adopt {
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(
-    after_help = "It uses sudo, and changes nothing on a computer that is ready. Without apt, it names the packages instead."
-)]
+#[command(after_help = "\
+Purposes:
+  run     libvirt, QEMU and their tools
+  access  your use of libvirt, KVM and user namespaces
+  image   the tools that build the VM image
+
+It uses sudo, and prints only what it changes. Without apt, it names the packages instead.")]
 pub(crate) struct SetupArgs {
-    /// run: libvirt and QEMU. access: your use of libvirt, KVM and user namespaces. image: the tools that build the VM image
+    /// What to set this computer up for
     #[arg(value_name = "PURPOSE", default_values = ["run", "access"])]
     pub purposes: Vec<ktcw_host::setup::Purpose>,
 }

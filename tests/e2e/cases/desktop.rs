@@ -50,7 +50,7 @@ fn in_checkout(computer: &Computer) -> Terminal {
 #[track_caller]
 fn asks_once_before_the_build(made: &Finished) {
     let (before, after) = made.out.split_once("Step 2").expect("a second step");
-    assert_eq!((before.matches(PROMPT).count(), after.matches("assword").count()), (1, 0), "{}", made.out);
+    assert_eq!((before.matches(PROMPT).count(), after.matches(PROMPT).count()), (1, 0), "{}", made.out);
     assert!(!made.out.contains("AUTHENTICATING"), "polkit has asked:\n{}", made.out);
 }
 
@@ -173,11 +173,12 @@ pub(crate) fn the_package_creates_a_cluster_and_notices_dockers_firewall() {
     step("Docker's policy");
     computer.as_root("iptables --policy FORWARD DROP");
     assert_eq!(notices(&mut terminal), [true; 3]);
+    let warning = terminal.run("ktcw-vm up").exits(0).out;
     step("no router");
     computer.as_root("ip -n router link set lan down");
     assert_eq!(notices(&mut terminal), [false; 3]);
-    computer.as_root("ip -n router link set lan up");
-    let warning = terminal.run("ktcw-vm up").exits(0).out;
+    computer.as_root("ip -n router link set lan up; ping -c 1 -w 20 192.0.2.1");
+    assert_eq!(notices(&mut terminal), [true; 3]);
     terminal.run(warning.rsplit_once("with Docker or ufw: ").expect("the rules").1.trim()).exits(0);
     assert_eq!(notices(&mut terminal), [false; 3]);
     terminal.run("sudo ktcw-vm status").mentions("Leave out sudo");
@@ -187,7 +188,8 @@ pub(crate) fn the_package_creates_a_cluster_and_notices_dockers_firewall() {
 /// It installs the last commit, without the changes since.
 pub(crate) fn the_program_of_cargo_install_creates_a_cluster_with_and_without_systemd() {
     let computer = Computer::new();
-    let (url, root, build) = (format!("file://{ROOT}"), computer.file("cargo"), target().display().to_string());
+    let (url, root, build) =
+        (format!("file://{ROOT}"), computer.file("cargo"), target().join("e2e/cargo-install").display().to_string());
     command("cargo", &["install", "--locked", "--git", &url, "ktcw-vm", "--debug", "--root", &root, "--target-dir", &build])
         .exits(0);
     // cargo would have needed these.

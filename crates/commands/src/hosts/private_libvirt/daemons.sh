@@ -40,9 +40,9 @@ configure() {
     mkdir -p "$state"/{etc/libvirt/qemu/networks,lib/{images,qemu,dnsmasq,boot},log/qemu,cache,run,pids}
     chmod 0711 "$state" "$state/lib" "$state/lib/images"
     # VMs run as root, because other users may not have access to STATE_DIR.
-    # No cgroups: VMs with the same name and ID in two libvirts would share a group.
+    # No cgroups: VMs with the same name and ID in two libvirts would share a group. No core dumps: sudo may forbid them.
     printf '%s\n' 'user = "root"' 'group = "root"' 'security_driver = "none"' 'cgroup_controllers = []' \
-        'namespaces = []' >"$state/etc/libvirt/qemu.conf"
+        'namespaces = []' 'max_core = 0' >"$state/etc/libvirt/qemu.conf"
     printf '%s\n' 'unix_sock_rw_perms = "0700"' 'auth_unix_rw = "none"' 'auth_unix_ro = "none"' \
         "host_uuid = \"$(cat "$state/etc/host-uuid" 2>/dev/null || tee "$state/etc/host-uuid" </proc/sys/kernel/random/uuid)\"" \
         >"$state/etc/libvirt/libvirtd.conf"
@@ -85,20 +85,22 @@ start() {
         mkdir "$state/run"
         remove_stale_bridges
         # Mounts propagate only inwards, except in /run/netns: network namespaces that are created inside (for forks) must be visible outside.
-        # The check skips the mounts below /run/netns, because other processes may add one at any time.
+        # A mount that another one covers stays shared, so only those that get our mounts are checked.
         # shellcheck disable=SC2016
         nsenter --net="/run/netns/$namespace" unshare --mount --propagation unchanged -- bash -euc '
             state=$1
             while read -r _ _ _ _ at _; do
                 [ "$at" = /run/netns ] || mount --make-slave "$(printf %b "$at")" || true
             done <<<"$(</proc/self/mountinfo)"
-            if grep " shared:" /proc/self/mountinfo | grep -v " /run/netns[ /]"; then
-                echo "could not make these mounts private" >&2
-                exit 1
-            fi
+            check_private() {
+                id=$(sed -n "s/^mnt_id:\s*//p" /proc/self/fdinfo/0 <"$1")
+                if grep -q "^$id .* shared:" /proc/self/mountinfo; then echo "could not make the mount of $1 private" >&2 && exit 1; fi
+            }
+            check_private /sys
             mount -t sysfs sysfs /sys # show the interfaces of this namespace in /sys/class/net, as `ip netns exec` does
             for pair in run:/run/libvirt etc/libvirt:/etc/libvirt lib:/var/lib/libvirt log:/var/log/libvirt cache:/var/cache/libvirt; do
                 mkdir -p "${pair#*:}"
+                check_private "${pair#*:}"
                 mount --bind "$state/${pair%%:*}" "${pair#*:}"
             done
             # Builds and downloads return to the outer network (crates/adapters/src/netns.rs).
