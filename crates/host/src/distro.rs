@@ -1,6 +1,6 @@
 //! Suggests install commands: detects the host's Linux distribution, and knows its package names for the tools that we need.
 
-use crate::requirements;
+use crate::requirements::{self, Requirement};
 use std::fmt::Write as _;
 use std::fs::read_to_string;
 
@@ -74,6 +74,14 @@ impl Family {
             other if other.starts_with("opensuse") => Family::Suse,
             _ => return None,
         })
+    }
+
+    /// What this host, which is of this family, lacks of these groups. Go is left out, because its version matters.
+    pub fn missing(self, groups: &[&str]) -> Vec<Requirement> {
+        let can_check =
+            |requirement: &Requirement| requirement.name != "go" && !(self == Family::Other && requirement.is_library());
+        let wanted = requirements::all().filter(|requirement| groups.iter().any(|group| requirement.is_in(group)));
+        wanted.filter(|requirement| can_check(requirement) && !requirement.is_met()).collect()
     }
 
     /// The package that contains the program, if known.

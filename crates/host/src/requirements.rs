@@ -1,6 +1,5 @@
 //! What a host needs. The list is `setup/requirements.txt`.
 
-use crate::distro::{self, Family};
 use crate::program::{self, answer, installed, system_file};
 
 const LIST: &str = include_str!("../../../setup/requirements.txt");
@@ -35,12 +34,6 @@ pub fn of(group: &str) -> impl Iterator<Item = Requirement> {
     all().filter(move |requirement| requirement.is_in(group))
 }
 
-/// What this host lacks of these groups. Go is left out, because its version matters: see [`go`](crate::go).
-pub fn missing(groups: &[&str]) -> Vec<Requirement> {
-    let wanted = all().filter(|requirement| requirement.name != "go" && groups.iter().any(|group| requirement.is_in(group)));
-    wanted.filter(|requirement| !requirement.is_met()).collect()
-}
-
 impl Requirement {
     /// The names of programs and the absolute paths of which one must exist.
     pub fn candidates(&self) -> Vec<String> {
@@ -52,7 +45,12 @@ impl Requirement {
         }
     }
 
-    fn is_in(&self, group: &str) -> bool {
+    /// Whether it is a library or a header, which an unknown distribution may keep anywhere.
+    pub(crate) fn is_library(&self) -> bool {
+        self.test.starts_with("lib:") || self.test.starts_with("include:")
+    }
+
+    pub(crate) fn is_in(&self, group: &str) -> bool {
         self.groups.split(',').any(|own| own == group)
     }
 
@@ -65,8 +63,6 @@ impl Requirement {
             Some(("python", module)) => {
                 ["/usr/bin/python3", "python3"].iter().any(|python| succeeds(python, ["-c", &format!("import {module}")]))
             }
-            // An unknown distribution may keep these anywhere.
-            Some(("lib" | "include", _)) if distro::current() == Family::Other => true,
             _ => self
                 .candidates()
                 .iter()

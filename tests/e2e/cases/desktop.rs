@@ -177,7 +177,7 @@ pub(crate) fn the_package_creates_a_cluster_and_notices_dockers_firewall() {
     step("no router");
     computer.as_root("ip -n router link set lan down");
     assert_eq!(notices(&mut terminal), [false; 3]);
-    computer.as_root("ip -n router link set lan up; ping -c 1 -w 20 192.0.2.1");
+    computer.as_root("ip -n router link set lan up; for _ in $(seq 20); do ping -c 1 192.0.2.1 && break; sleep 1; done");
     assert_eq!(notices(&mut terminal), [true; 3]);
     terminal.run(warning.rsplit_once("with Docker or ufw: ").expect("the rules").1.trim()).exits(0);
     assert_eq!(notices(&mut terminal), [false; 3]);
@@ -206,9 +206,9 @@ pub(crate) fn the_program_of_cargo_install_creates_a_cluster_with_and_without_sy
     terminal.run(&format!("umask 077; export KTCW_SYSTEMD_DIR=/nonexistent; {UP_ONE_NODE}")).exits(0).mentions("private libvirt");
     let not_the_users = || computer.as_root("find /home/ann ! -user ann -o ! -group ann");
     assert_eq!(not_the_users(), "");
-    terminal
-        .run("ktcw-vm libvirt exec -- sh -c 'test $(id -un) = ann && virsh -c qemu:///system list && ktcw-vm verify'")
-        .exits(0);
+    let inside =
+        "sudo -k; ktcw-vm libvirt exec -- sh -c 'test $(id -un) = ann && virsh -c qemu:///system list && ktcw-vm verify'";
+    assert_eq!(terminal.run(inside).exits(0).out.matches(PROMPT).count(), 1);
     step("a cluster that version 0.1.0 has left to root");
     computer.as_root("chown -R root: /home/ann/.local/state/ktcw-vm");
     terminal.run("ktcw-vm verify").exits(0);

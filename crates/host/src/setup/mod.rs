@@ -12,7 +12,7 @@ use crate::access::{self, Lack};
 use crate::distro::{self, Family, Init};
 use crate::error::Unmet;
 use crate::program::{self, run_as_root, system_file};
-use crate::requirements::{self, Requirement};
+use crate::requirements::Requirement;
 use crate::{apparmor, go, mirror, qemu, root, sudo};
 use nix::sys::stat::{Mode, umask};
 use purpose::Situation;
@@ -56,7 +56,7 @@ impl Setup<'_> {
             is_root: nix::unistd::geteuid().is_root(),
         };
         let groups = purpose::groups(self.purposes, situation);
-        let missing = requirements::missing(&groups);
+        let missing = family.missing(&groups);
         let has_old_qemu = groups.contains(&"emulation") && is_unwanted(qemu::installed_version());
         let needs_packages = !missing.is_empty() || has_old_qemu;
         if needs_packages && !situation.can_install {
@@ -111,13 +111,13 @@ impl Setup<'_> {
             (self.say)("apt-get update has failed; using the existing lists of packages");
         }
         let would_get_old_qemu = || {
-            let lacks_qemu = packages(&requirements::missing(groups)).iter().any(|name| apt::QEMU_PACKAGES.contains(name));
+            let lacks_qemu = packages(&Family::Debian.missing(groups)).iter().any(|name| apt::QEMU_PACKAGES.contains(name));
             lacks_qemu && is_unwanted(apt::candidate(apt::QEMU_PACKAGES[0], &[]))
         };
         if (has_old_qemu || would_get_old_qemu()) && !apt::install_newer_qemu(self.say)? {
             (self.say)(&format!("apt has no QEMU {} or newer, so ktcw-vm can run VMs only with KVM", qemu::FIRST_SAFE));
         }
-        let missing = || -> Vec<Requirement> { requirements::missing(groups).into_iter().filter(is_obtainable).collect() };
+        let missing = || -> Vec<Requirement> { Family::Debian.missing(groups).into_iter().filter(is_obtainable).collect() };
         let wanted = packages(&missing());
         if !wanted.is_empty() {
             (self.say)(&format!("installing (about a minute): {}", wanted.join(" ")));

@@ -15,7 +15,6 @@ use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{SnapshotRecord, State};
 use ktcw_host::distro::{self, Family, Init};
-use ktcw_host::requirements;
 use ktcw_host::{apparmor, sudo};
 use ktcw_image::accel::{self, KvmVerdict};
 use ktcw_model::event::Events;
@@ -94,7 +93,7 @@ impl Doctor<'_> {
 
     /// The programs and the processor that this computer lacks for running VMs.
     fn local_requirements(&self) -> impl Iterator<Item = Finding> {
-        let missing: Vec<&str> = requirements::missing(&["run"]).iter().map(|missing| missing.name).collect();
+        let missing: Vec<&str> = self.family.missing(&["run"]).iter().map(|missing| missing.name).collect();
         programs(self.family, distro::init_system(), &missing).into_iter().chain(processor()).chain(user_namespaces())
     }
 
