@@ -21,6 +21,9 @@ export KTCW_IMAGE_SHA256 := $(call from_command_line,IMAGE_SHA256)
 
 ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh setup/debian/* images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+# The Python that runs on the nodes, and that of tests. Older files are not checked.
+python_sources := crates/engine/src/apply/time_source
+python_tests := tests/desktop tests/clients/test_tls_options.py
 target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)
@@ -155,6 +158,8 @@ lint: ## check formatting, layers, lints and licences
 	cargo clippy --locked --workspace --test drills_native -- -D warnings # `--all-targets` leaves it out, as `cargo test` does
 	@setup/go.sh fmt
 	shellcheck -x $(scripts)
+	"$$(setup/tool.sh ruff)" check --quiet --no-cache --target-version py313 $(python_sources) $(python_tests)
+	"$$(setup/tool.sh mypy)" --strict --no-error-summary --cache-dir $(target)/mypy --python-version 3.13 $(python_sources)
 	"$$(setup/tool.sh actionlint)" .github/workflows/*.yml
 	"$$(setup/tool.sh cargo-deny)" --locked --log-level error check --hide-inclusion-graph licenses bans sources
 

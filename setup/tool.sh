@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook
+# Usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook|mypy|ruff
 # Prints the path of a development tool. Builds it first if it is not in the cache.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -13,7 +13,9 @@ case $name in
   govulncheck) version=1.11.0 ;;
   helm) version=4.3.3 ;;
   mdbook) version=0.5.4 ;;
-  *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook" ;;
+  mypy) version=2.5.0 ;;
+  ruff) version=0.17.9 ;;
+  *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook|mypy|ruff" ;;
 esac
 dir=$cache/tools/$name-$version
 binary=$dir/bin/$name
@@ -29,6 +31,13 @@ if [ ! -x "$binary" ]; then
     # Build in / so that this project's settings do not apply. Optimising takes far longer than these tools run.
     cargo-deb | cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" CARGO_PROFILE_DEV_DEBUG=0 \
       cargo install --debug --quiet --locked --version "$version" --root "$fresh" "$name") >&2 ;;
+    mypy | ruff)
+      python3 -m venv "$fresh"
+      "$fresh/bin/pip" install --quiet --disable-pip-version-check "$name==$version" >&2
+      # The environment moves, so its script cannot name its Python.
+      # shellcheck disable=SC2016
+      [ "$name" = ruff ] || printf '#!/bin/sh\nexec "${0%%/*}/python3" -m mypy "$@"\n' >"$fresh/bin/mypy"
+      ;;
     actionlint) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "github.com/rhysd/actionlint/cmd/$name@v$version") >&2 ;;
     helm) (cd / && GOFLAGS='-gcflags=all=-l' GOBIN="$fresh/bin" go install "helm.sh/helm/v4/cmd/$name@v$version") >&2 ;;
     govulncheck) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "golang.org/x/vuln/cmd/$name@v$version") >&2 ;;

@@ -1,8 +1,8 @@
 """URLs as applications have them, with the options for TLS of their own drivers."""
-import re, socket
+import re
+import socket
 
 import pytest
-
 import servers
 from harness import Client, certificate, only
 
