@@ -383,6 +383,7 @@ fn output_of_nodes_is_shortened_and_control_characters_are_removed() {
     flood.resize(4 << 20, 0x1b);
     let shouts = FakeGuests::new()
         .then("true", [Reply::exit(1, "", flood.clone())])
+        .on("FOLLOW_HOST=", Reply::ok(""))
         .on("systemctl daemon-reload", Reply::exit(1, "", flood))
         .with("", move |node, cmd| lab.answer(node, cmd));
     let shouts = Arc::new(shouts);
