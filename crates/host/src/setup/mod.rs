@@ -62,7 +62,13 @@ impl Setup<'_> {
         if needs_packages && !situation.can_install {
             return Err(to_install_by_hand(family, &missing, has_old_qemu));
         }
-        self.check_what_only_the_user_can_provide()?;
+        if self.wants(Purpose::Image) || self.wants(Purpose::Test) {
+            go::check()?;
+        }
+        // Debian has a mirror, but apt may know that only after the update that comes with the packages.
+        if !(needs_packages && distro::os_value("ID") == "debian") {
+            self.check_mirror()?;
+        }
 
         if !root::is_available() {
             return if needs_packages { sudo::repeat_command("install packages") } else { self.make_changes_through_sudo() };
@@ -71,6 +77,7 @@ impl Setup<'_> {
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
         if needs_packages {
             self.install(&groups, has_old_qemu)?;
+            self.check_mirror()?;
         }
         self.make_changes().map(|()| 0)
     }
@@ -93,10 +100,7 @@ impl Setup<'_> {
         self.purposes.contains(&purpose)
     }
 
-    fn check_what_only_the_user_can_provide(&self) -> Result<(), Unmet> {
-        if self.wants(Purpose::Image) || self.wants(Purpose::Test) {
-            go::check()?;
-        }
+    fn check_mirror(&self) -> Result<(), Unmet> {
         if (self.wants(Purpose::Image) || self.wants(Purpose::Examples)) && mirror::default_url().is_none() {
             return Err(Unmet::new(
                 "the images are built from Debian packages, but apt has no Debian mirror configured",
