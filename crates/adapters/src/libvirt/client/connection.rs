@@ -126,19 +126,21 @@ pub(crate) fn sleep(duration: Duration) {
 /// Runs a call that validates XML, and retries it if libvirt could not load its own schema.
 ///
 /// This works around a race in libxml2 before 2.14: `xmlSchemaInitTypes` fills a global table without a lock. If a libvirtd that
-/// has just started gets two definitions at once, one of them can fail with "Unable to parse RNG". Nothing was changed then.
+/// has just started gets two definitions at once, it can find a type missing from that table. It then fails to parse its schema, or
+/// rejects a valid definition. Nothing was changed then.
 pub(crate) fn retry_schema_load<T>(mut define: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
     for delay in SCHEMA_RETRY_DELAYS {
         match define() {
-            Err(error) if is_schema_load_error(&error) => sleep(delay),
+            Err(error) if may_be_schema_race(&error) => sleep(delay),
             done => return done,
         }
     }
     define()
 }
 
-fn is_schema_load_error(error: &Error) -> bool {
-    error.code().is(ErrorNumber::InternalError) && error.message().contains("Unable to parse RNG")
+fn may_be_schema_race(error: &Error) -> bool {
+    let is_schema_unreadable = error.code().is(ErrorNumber::InternalError) && error.message().contains("Unable to parse RNG");
+    is_schema_unreadable || error.code().is(ErrorNumber::XmlInvalidSchema)
 }
 
 fn alive(conn: &Connect) -> bool {
@@ -255,6 +257,21 @@ mod tests {
             std::thread::scope(|scope| (0..CALLS).for_each(|_| drop(scope.spawn(call))));
             assert_eq!(lock(&connections.idle).len(), CALLS);
         }
+    }
+
+    #[test]
+    fn a_rejected_definition_is_retried_and_fails_only_if_libvirt_keeps_rejecting_it() {
+        let conn = Connect::open(Some("test:///default")).expect("libvirt's test driver");
+        let define = |element: &str| {
+            let text = format!("<pool type='dir'><name>retried</name>{element}<target><path>/retried</path></target></pool>");
+            conn.define_storage_pool_xml(&text, virt::sys::VIR_STORAGE_POOL_DEFINE_VALIDATE)
+        };
+        let error = retry_schema_load(|| define("<unknown/>")).expect_err("never valid");
+        assert!(error.message().contains("failed to validate"), "{error}");
+
+        let mut attempts = ["<unknown/>", ""].into_iter();
+        let pool = retry_schema_load(|| define(attempts.next().expect("two attempts"))).expect("the second attempt");
+        pool.undefine().expect("removed");
     }
 
     #[test]
