@@ -3,10 +3,11 @@
 //! an intended change, run `TRYCMD=overwrite cargo test --test cli` and read the diff.
 
 use kept::kept_cluster;
-use ktcw_engine::lab_format::catalogue::{self, Lab};
-use ktcw_engine::records::lab::{LabRecords, Open, Phase};
+use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Open, Phase};
 use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord, State};
 use ktcw_image::{FileRecord, Image, Inputs, Versions};
+use ktcw_lab::catalogue;
+use ktcw_lab::format::Lab;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::StepId;
 use ktcw_state::ClusterDir;

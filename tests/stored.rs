@@ -1,14 +1,13 @@
 //! Opens what a released version has stored: see `fixtures/stored/README.md`.
 
-use ktcw_commands::practice::tour::TourProgress;
-use ktcw_drill::report::{Report, Runs, SERIES_FORMAT, full_text, html};
-use ktcw_drill::series::progress::Saved;
 use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::output_file::OutputKind;
 use ktcw_engine::records::etcd_snapshot;
-use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::snapshot::SnapshotRecord;
 use ktcw_engine::samples::cluster_dir;
+use ktcw_explore::loops::progress::Saved;
+use ktcw_judge::report::{Report, Runs, SERIES_FORMAT, full_text, html};
+use ktcw_lab::tour::TourProgress;
 use ktcw_state::{ClusterDir, files, parse_plan};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -113,7 +112,7 @@ fn snapshots_still_fit_their_plan() {
 #[test]
 fn an_open_lab_and_the_progress_open() {
     let (parent, dir) = state();
-    assert_whole(&json("cluster/labs.json")["kept"], &load_lab_records(&dir).expect("readable"));
+    assert_whole(&json("cluster/labs.json")["kept"], &ktcw_lab::records::load(&dir).expect("readable"));
     assert_whole(&json("cluster/tour.json")["kept"], &dir.load_tour::<TourProgress>().expect("readable"));
     let status = run(parent.path(), &["lab", "status"]);
     assert!(status.contains("lab full-disk") && status.contains("hint 1: ") && status.contains("best score: 1 of"), "{status}");

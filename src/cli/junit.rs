@@ -1,10 +1,10 @@
 //! Writes results as JUnit XML, which CI systems display.
 
 use askama::Template;
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_engine::error::Kind;
 use ktcw_engine::output_file::OutputKind;
+use ktcw_judge::verdict::DrillOutcome;
 use std::collections::BTreeMap;
 use std::path::Path;
 

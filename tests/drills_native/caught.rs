@@ -6,9 +6,9 @@ use crate::faulty_store::{FaultyStore, StoreFault};
 use crate::injector::Native;
 use crate::passes::{DATA, NETWORKS, PROCESSES};
 use crate::runs::{drill, run_drill};
-use ktcw_drill::check::etcd::checker::Violation;
-use ktcw_drill::verdict::{DrillOutcome, Judgement};
 use ktcw_fault::etcd::await_healthy;
+use ktcw_judge::check::etcd::checker::Violation;
+use ktcw_judge::verdict::{DrillOutcome, Judgement};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! A benchmark: checking a history for lost writes takes at most twice as long as reading it.
 
 use crate::runs::results_dir;
-use ktcw_drill::history::ops::Outcome;
-use ktcw_drill::history::writes::{Add, Read, Writes};
 use ktcw_fault::model::clock::At;
+use ktcw_judge::history::ops::Outcome;
+use ktcw_judge::history::writes::{Add, Read, Writes};
 use ktcw_model::host_time;
 
 const OPERATIONS: u64 = 1_000_000;

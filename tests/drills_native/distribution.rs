@@ -6,7 +6,7 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_with_retries, timestamp};
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_judge::verdict::DrillOutcome;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

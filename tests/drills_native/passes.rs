@@ -5,10 +5,10 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_drill, run_with_retries};
-use ktcw_drill::file::catalogue::find;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_fault::etcd::{await_healthy, list_alarms};
+use ktcw_judge::file::catalogue::find;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::verdict::DrillOutcome;
 use ktcw_model::event::Verdict;
 use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;

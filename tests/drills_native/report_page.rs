@@ -5,7 +5,7 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_with_retries};
-use ktcw_drill::report::{Report, html};
+use ktcw_judge::report::{Report, html};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
@@ -116,7 +116,7 @@ fn the_slider_shows_the_cluster_of_an_application_at_each_moment() {
       byId("seen").textContent = JSON.stringify({ moments, lanes, marks, requests: performance.getEntriesByType("resource") });
     </script>"##;
     let Some(browser) = browser() else { return };
-    let record = ktcw_drill::history::sample::power_cut();
+    let record = ktcw_judge::history::samples::power_cut();
     let expected = serde_json::json!({
         "moments": [[0, 0, "web-0: Running, restarts: 0"], [1, 2, "web-0: the API still says Running"], [0, 0, "web-0: Running, restarts: 1"]],
         "lanes": ["power off worker-0", "http://web/", "the client's writes", "lost writes", "pod web-0", "Kubernetes events"],

@@ -1,17 +1,17 @@
 //! Runs single drills for the tests of this suite, and prints one line for each.
 
 use crate::cluster::Cluster;
-use ktcw_drill::check::excuse::{OVERLOADED, STALLED};
-use ktcw_drill::file::catalogue::find;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::record::Record;
 use ktcw_drill::run::options::Options;
 use ktcw_drill::run::run;
-use ktcw_drill::verdict::{DrillOutcome, Judgement, judge};
 use ktcw_fault::etcd::{EtcdCluster, await_healthy};
 use ktcw_fault::model::clock::human;
 use ktcw_fault::model::fault_log::{FaultLog, MemoryLog};
 use ktcw_fault::model::injector::Injector;
+use ktcw_judge::check::excuse::{OVERLOADED, STALLED};
+use ktcw_judge::file::catalogue::find;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::record::Record;
+use ktcw_judge::verdict::{DrillOutcome, Judgement, judge};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,9 +2,9 @@
 
 use crate::parts::suite;
 use crate::support::rig::ROOT;
-use ktcw_drill::file::catalogue::{built_in, schema};
-use ktcw_engine::lab_format::catalogue::labs;
 use ktcw_fault::kinds::PRESETS;
+use ktcw_judge::file::catalogue::{built_in, schema};
+use ktcw_lab::catalogue::labs;
 use ktcw_runner::{Place, Test, Tier};
 use std::collections::BTreeSet;
 

@@ -124,7 +124,7 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
     };
     let program = packages("Cargo.lock");
     let fuzz = packages("fuzz/Cargo.lock");
-    assert!(fuzz.contains_key("ktcw-drill"), "the fuzz targets must depend on the program's crates");
+    assert!(fuzz.contains_key("ktcw-judge"), "the fuzz targets must depend on the program's crates");
     for (name, versions) in &fuzz {
         // Some packages, such as libFuzzer, are only in the fuzz targets' lock file.
         let Some(known) = program.get(name) else { continue };
@@ -139,10 +139,10 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
 /// reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
     use ktcw_adapters::libvirt::{Host, fake::FakeHost};
-    use ktcw_engine::lab_format::catalogue;
     use ktcw_engine::records::lab::{LabRecords, Open, Phase};
     use ktcw_engine::records::snapshot::{Compatibility, Name, SnapshotRecord};
     use ktcw_health::ObservedMember;
+    use ktcw_lab::catalogue;
     use ktcw_model::spec::NodeName;
     let now = jiff::Timestamp::UNIX_EPOCH;
     let temp_dir = tempfile::tempdir().expect("a directory");
@@ -203,7 +203,7 @@ fn write_corpus() {
     put("journal", "eventful", eventful.as_bytes());
     let last = eventful.lines().next().expect("a line").replace("\"seq\":1,", &format!("\"seq\":{},", u64::MAX));
     put("journal", "last-number", format!("{last}\nno record\n").as_bytes());
-    let drills = String::from_utf8(read("crates/drill/src/file/catalogue.toml")).expect("text");
+    let drills = String::from_utf8(read("crates/judge/src/file/catalogue.toml")).expect("text");
     for (i, drill) in drills.split("[[drill]]").skip(1).take(6).enumerate() {
         put("drill", &format!("drill-{i}"), drill.replace("[drill.", "[").as_bytes());
     }

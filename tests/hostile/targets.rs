@@ -5,14 +5,14 @@
 use ktcw_adapters::libvirt::xml;
 use ktcw_adapters::ssh::client::{SshGuests, SshTarget};
 use ktcw_adapters::ssh::{clock, keys};
-use ktcw_engine::lab_format::catalogue;
-use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::{LabRecords, ResetFacts};
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
 use ktcw_health::observed::{HashRound, NodeAnswers, SshLink};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
+use ktcw_lab::catalogue;
+use ktcw_lab::templates::Placeholders;
 use ktcw_model::event::Verdict;
 use ktcw_model::host::Owner;
 use ktcw_model::plan::{Accel, Ca, Plan, plan, samples, user_data};
@@ -149,19 +149,21 @@ fn snapshot(bytes: &[u8]) {
 
 /// `labs.json`: any open lab can be queried, give hints and be closed.
 fn book(bytes: &[u8]) {
-    let Ok(mut book) = ktcw_state::parse_progress::<LabRecords>(&String::from_utf8_lossy(bytes)) else { return };
+    let Ok(mut book) = ktcw_state::parse_progress::<LabRecords<ktcw_lab::format::Lab>>(&String::from_utf8_lossy(bytes)) else {
+        return;
+    };
     let _ = book.may_start("nospace");
     let _ = book.may_reset(ResetFacts { has_snapshot: true, keep: false, mixed: false });
     let _ = book.may_reset(ResetFacts { has_snapshot: false, keep: true, mixed: true });
     if let Ok(open) = book.running_mut() {
-        let _ = open.next_hint();
+        let _ = ktcw_lab::records::next_hint(open);
     }
     book.close(jiff::Timestamp::UNIX_EPOCH);
     assert!(book.open.is_none());
 }
 
 fn drill(bytes: &[u8]) {
-    if let Err(message) = ktcw_drill::file::catalogue::parse(&String::from_utf8_lossy(bytes)) {
+    if let Err(message) = ktcw_judge::file::catalogue::parse(&String::from_utf8_lossy(bytes)) {
         assert!(!message.is_empty());
     }
 }
@@ -180,7 +182,7 @@ fn lab(bytes: &[u8]) {
 }
 
 fn report(bytes: &[u8]) {
-    if let Err(error) = ktcw_drill::report::Report::from_json("a-run", &String::from_utf8_lossy(bytes)) {
+    if let Err(error) = ktcw_judge::report::Report::from_json("a-run", &String::from_utf8_lossy(bytes)) {
         assert!(error.to_string().contains("a-run"));
     }
 }

@@ -1,29 +1,32 @@
-//! Fakes for tests of complete runs: gRPC servers that answer like etcd members, VMs that record what is done to them, and
-//! an API server. They have no Raft and store nothing.
+//! Fakes for tests of complete runs: gRPC servers that answer like etcd members, and VMs that record what is done to them.
+//! The members have no Raft and store nothing.
 
-use crate::run::options::{Options, Stage};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use h2::server::SendResponse;
 use h2::{RecvStream, server};
 use http::{HeaderMap, Request, Response};
-use ktcw_fault::etcd::{EtcdCluster, MemberUrls};
-use ktcw_fault::kube::{ApiEndpoint, ApiProbeRequest, Kube, KubeSample, KubeView, ObservedPod, ProbeConnection};
+use ktcw_application::interface::{Application, ClientPipes};
+use ktcw_application::secrets::Secrets;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::environment::Environment;
 use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Leftover, Proof, RepairScope};
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_model::cluster_time;
+use ktcw_fault::model::target::Chosen;
+use ktcw_fault::model::view::PodView;
+use ktcw_judge::file::application::Probe;
+use ktcw_judge::history::contacts::Contacts;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::pods::{Exit, Frame};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
 /// Reply of a fake member to a request.
 pub(crate) enum Reply {
@@ -137,49 +140,6 @@ pub(crate) fn unused_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 1))
 }
 
-pub(crate) fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
-    let endpoint = |(node, address): (NodeName, &SocketAddr)| MemberUrls {
-        node,
-        client_url: format!("http://{address}"),
-        peer_url: format!("http://{address}"),
-    };
-    EtcdCluster {
-        members: (0..).map(NodeName::controller).zip(members).map(endpoint).collect(),
-        tls: None,
-        quota_mib: 1638,
-        environment: Environment {
-            cluster: "lab".to_owned(),
-            acceleration: "processes".to_owned(),
-            time_dilation: Default::default(),
-            kubernetes: String::new(),
-            timing: Timing::native(),
-            host_load: 0.0,
-            host_cpus: 1,
-        },
-    }
-}
-
-pub(crate) fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
-    Options {
-        run: "a-run".to_owned(),
-        seed: 1,
-        started: jiff::Timestamp::UNIX_EPOCH,
-        directory: "/nonexistent".into(),
-        cancel: CancellationToken::new(),
-        kube: None,
-        application: None,
-        is_control: false,
-        is_shared: false,
-        healthy: Default::default(),
-        earlier_writes: Vec::new(),
-        warnings: Vec::new(),
-        may_have_leftovers: true,
-        control: Vec::new(),
-        contention: Arc::new(|| (0, 0)),
-        progress: Arc::new(move |stage, _| progress(stage)),
-    }
-}
-
 /// VMs without leftovers. Every claim about them is true.
 #[derive(Default)]
 pub(crate) struct Vms {
@@ -245,38 +205,61 @@ impl Injector for Vms {
     }
 }
 
-/// An API server that returns `view` after a delay and has no pods.
-#[derive(Default)]
-pub(crate) struct Kubernetes {
-    pub late: Duration,
-    pub view: KubeView,
-    /// How many requests for pods fail before one succeeds.
-    pub refusals: Mutex<u32>,
+/// An application without pods, for tests that talk to a scripted client.
+pub(crate) struct Absent;
+
+fn absent<'a, T: Send + 'a>() -> BoxFuture<'a, Result<T, Failure>> {
+    async { Err(Failure::ours("there is no application")) }.boxed()
 }
 
-impl Kube for Kubernetes {
-    fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>> {
-        cluster_time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
+impl Application for Absent {
+    fn probe<'a>(&'a self, _: &'a Probe, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        absent()
     }
-    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
-        self.view().map(|view| Ok(view?.unready)).boxed()
+    fn start_client(&self, _: &str, _: u8) -> Result<ClientPipes, Failure> {
+        Err(Failure::ours("there is no application"))
     }
-    fn endpoints(&self) -> Vec<ApiEndpoint> {
-        vec![]
+    fn run_check<'a>(&'a self, _: &'a str, _: String, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        absent()
     }
-    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: ProbeConnection, _: ApiProbeRequest) -> BoxFuture<'a, Result<(), FaultError>> {
+    fn run_command<'a>(&'a self, _: &'a str, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        absent()
+    }
+    fn client_contacts(&self) -> Contacts {
+        Contacts { application: true, ..Contacts::default() }
+    }
+    fn hidden_endpoints(&self) -> usize {
+        0
+    }
+    fn steer(&self, _: Option<usize>) {}
+    fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
+        absent()
+    }
+    fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
+        absent()
+    }
+    fn check_harm<'a>(&'a self, _: &'a Fault, _: &'a Chosen, _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>> {
-        async { Err(FaultError::unhealthy("not asked")) }.boxed()
+    fn exit_log<'a>(&'a self, _: &'a str, _: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
+        async { None }.boxed()
     }
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>> {
-        let mut refusals = self.refusals.lock().expect("refusals left");
-        let answer = if *refusals == 0 { Ok(vec![]) } else { Err(FaultError::unhealthy("connection timed out")) };
-        *refusals = refusals.saturating_sub(1);
-        async { answer }.boxed()
+    fn watch_events<'a>(&'a self, _: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
+        std::future::pending().boxed()
     }
-    fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>> {
-        async { Ok(()) }.boxed()
+    fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
+        async { BTreeMap::new() }.boxed()
+    }
+    fn secrets(&self) -> Arc<Secrets> {
+        Arc::default()
+    }
+    fn is_connected(&self) -> BoxFuture<'_, bool> {
+        async { true }.boxed()
+    }
+    fn fail_over(&self) -> BoxFuture<'_, ()> {
+        async {}.boxed()
+    }
+    fn avoid(&self, _: &BTreeSet<NodeName>) -> bool {
+        false
     }
 }

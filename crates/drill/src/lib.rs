@@ -1,37 +1,23 @@
-//! Failure drills: inject faults into a running cluster, prove that they took effect, measure the effects and judge them.
-//! One engine runs the catalogue, users' files, sweeps and searches. Data flows one way:
+//! Runs drills: injects faults into a running cluster, proves that they took effect, and records what follows. `ktcw_judge` judges that.
 //!
 //! ```text
-//! file, sweep, search ─► schedule ─► run ─┬─ faults (ktcw_fault) ─┬─► history ─► check ─► verdict ─► report
-//!                          data           └─ workload ────────────┘     data      pure
+//! runner ─► run ─┬─ faults (ktcw_fault) ─┬─► the record of the run
+//!                └─ workload ────────────┘
 //! ```
 //!
-//! A run reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
-//! `access`, `network` and `runs` connect it to real VMs. The commands drive a `runner`, which does the `setup` of an application, the
-//! control run and the runs with faults. `series` has what sweeps, searches and shrinking add to that.
+//! `run` is a single run. It reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
+//! The `runner` decides what comes before and after it: the setup of an application, snapshots, and a `control` run.
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
-pub mod access;
-pub mod check;
-pub mod choose;
+pub mod control;
+pub mod explain;
 #[cfg(test)]
 mod fake;
-pub mod file;
-pub mod history;
-pub mod network;
-pub mod report;
-mod roles;
+pub mod reports;
 pub mod run;
 pub mod runner;
-pub mod runs;
-pub mod scaffold;
-pub mod search;
-pub mod series;
-pub mod setup;
-#[cfg(test)]
-mod simulation;
-pub mod sweep;
-mod user_program;
-pub mod verdict;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
+pub mod vms;
 pub mod workload;

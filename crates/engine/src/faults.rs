@@ -6,6 +6,7 @@ use crate::cluster::preconditions::{ClusterState, Command};
 use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
+use crate::error::reason::Reason;
 use crate::power::state::Power;
 use jiff::Timestamp;
 use ktcw_adapters::libvirt::{Host, blocking};
@@ -22,6 +23,7 @@ use ktcw_model::plan::Plan;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
 use ktcw_state::{ClusterDir, Lock};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -269,6 +271,14 @@ fn host_load_and_cpus() -> (f64, usize) {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
     (load, std::thread::available_parallelism().map_or(0, |n| n.get()))
+}
+
+/// The error of a drill that has not begun, because the cluster has this `problem`.
+pub fn too_unhealthy(plan: &Plan, problem: impl Display) -> OpError {
+    let name = &plan.cluster;
+    OpError::failed(format!("no fault was injected: the cluster is not healthy: {problem}"))
+        .reason(Reason::Unhealthy)
+        .hint(format!("ktcw-vm verify -c {name}; ktcw-vm up -c {name}"))
 }
 
 /// Converts a failed repair to an error with hints for this cluster.

@@ -10,7 +10,6 @@ pub mod env;
 pub mod error;
 pub mod faults;
 pub mod images;
-pub mod lab_format;
 pub mod observe;
 pub mod output_file;
 pub mod port_forward;

@@ -4,9 +4,8 @@
 
 use crate::env::{Env, Frontend, RealSystems, Stop, Systems};
 use crate::error::OpError;
-use crate::lab_format::catalogue;
 use crate::records::lab::Phase;
-use crate::records::lab::{LabRecords, Open};
+use crate::records::lab::{LabOutline, LabRecords, Open};
 use jiff::Timestamp;
 use ktcw_adapters::ssh::keys;
 use ktcw_model::plan::Plan;
@@ -84,11 +83,16 @@ pub fn cluster_dir(parent: &Path, plan: &Plan) -> ClusterDir {
     dir
 }
 
-/// Creates a cluster directory in which the first lab is open.
+/// A lab with this name and one check.
+pub fn lab(name: &str) -> LabOutline {
+    serde_json::from_value(serde_json::json!({ "name": name, "check": [{ "points": 3 }] })).expect("an outline")
+}
+
+/// Creates a cluster directory in which the lab `lost-quorum` is open.
 pub fn with_open_lab(place: &Path) -> (ClusterDir, Lock) {
     let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
     let (dir, lock) = ClusterDir::create(place, &spec, "up", Timestamp::now()).expect("made");
-    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let lab = lab("lost-quorum");
     let phase = Phase::Open;
     let begun = Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };

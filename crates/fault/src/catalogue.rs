@@ -4,7 +4,7 @@ use crate::choose::TargetRequest;
 use std::collections::BTreeMap;
 
 pub(crate) fn built_in() -> Result<Vec<TargetRequest>, toml::de::Error> {
-    let mut file: BTreeMap<String, Vec<TargetRequest>> = toml::from_str(include_str!("../../drill/src/file/catalogue.toml"))?;
+    let mut file: BTreeMap<String, Vec<TargetRequest>> = toml::from_str(include_str!("../../judge/src/file/catalogue.toml"))?;
     Ok(file.remove("drill").unwrap_or_default())
 }
 

@@ -9,6 +9,7 @@ pub mod event;
 pub mod host;
 pub mod host_time;
 pub mod input_file;
+pub mod mutex;
 pub mod plan;
 pub mod plural;
 pub mod sanitize;

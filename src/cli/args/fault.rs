@@ -63,7 +63,7 @@ mod tests {
     fn the_help_and_the_template_of_a_drill_name_the_type_of_each_preset() {
         let help =
             FaultInject::augment_args(clap::Command::new("inject")).after_help(None::<&str>).render_long_help().to_string();
-        for (place, text) in [("the help of TYPE", help.as_str()), ("example.toml", ktcw_drill::file::TEMPLATE)] {
+        for (place, text) in [("the help of TYPE", help.as_str()), ("example.toml", ktcw_judge::file::TEMPLATE)] {
             let words: Vec<&str> = text.split(|letter: char| !letter.is_alphabetic() && letter != '-').collect();
             for (_, fault) in ktcw_fault::kinds::PRESETS {
                 let name = serde_json::json!(fault)["type"].clone();

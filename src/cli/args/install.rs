@@ -1,7 +1,7 @@
 //! The options of `drill new` that say what to install. Their order matters, and a derived parser would lose it.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use ktcw_drill::scaffold::{ChartOption, InstallOption};
+use ktcw_explore::scaffold::{ChartOption, InstallOption};
 
 /// The options, in the order of the command line.
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,7 @@
 //! Parsers for single option values. clap puts the option and the value before their messages.
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use ktcw_commands::practice::tour;
+use ktcw_lab::tour;
 use ktcw_model::input_file::expand_home;
 use ktcw_model::spec::parse_number;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_commands::practice::tour;
+    use ktcw_lab::tour;
 
     #[test]
     fn an_invalid_count_is_answered_with_the_range() {

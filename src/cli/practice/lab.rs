@@ -3,17 +3,19 @@
 use crate::cli::args::{Format, Global, LabArgs, LabCommand, LabList, LabReset, LabSolution};
 use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
-use ktcw_commands::practice::lab::check_and_hint;
-use ktcw_commands::practice::lab::lookup::{self, all, found, open_or_found, refused};
-use ktcw_commands::practice::lab::reset::{Closed, reset};
-use ktcw_commands::practice::lab::start;
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::lab_format::catalogue::{self, Lab};
-use ktcw_engine::lab_format::grade::Score;
-use ktcw_engine::lab_format::templates::Placeholders;
-use ktcw_engine::records::lab::{Open, Phase, Refused, ResetAction, load_lab_records};
+use ktcw_engine::records::lab::{LabDefinition as _, Open, Phase, Refused, ResetAction};
 use ktcw_engine::snapshot::restore::Verification;
+use ktcw_lab::catalogue;
+use ktcw_lab::check_and_hint;
+use ktcw_lab::format::Lab;
+use ktcw_lab::grade::Score;
+use ktcw_lab::lookup::{self, ClusterSize, all, found, open_or_found, refused};
+use ktcw_lab::records;
+use ktcw_lab::reset::{Closed, reset};
+use ktcw_lab::start;
+use ktcw_lab::templates::Placeholders;
 use ktcw_model::event::Verdict;
 use serde_json::json;
 use std::path::Path;
@@ -106,7 +108,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
         let rows = labs.iter().map(|lab| {
             json!({
                 "name": lab.name, "title": lab.title, "level": lab.level, "minutes": lab.minutes, "needs": lab.needs,
-                "lacking": spec.and_then(|(members, workers)| lab.needs.missing(members, workers)), "done": lab_records.done.get(&lab.name),
+                "lacking": spec.and_then(|ClusterSize { members, workers }| lab.needs.missing(members, workers)), "done": lab_records.done.get(&lab.name),
                 "open": lab_records.open.as_ref().is_some_and(|open| open.lab.name == lab.name),
             })
         });
@@ -116,7 +118,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
     }
     let mut table = render::table(["lab", "title", "level", "min", "members", "workers", "progress"]);
     for lab in &labs {
-        let missing = spec.and_then(|(members, workers)| lab.needs.missing(members, workers));
+        let missing = spec.and_then(|ClusterSize { members, workers }| lab.needs.missing(members, workers));
         let note = match (&lab_records.open, lab_records.done.get(&lab.name), missing) {
             (Some(open), _, _) if open.lab.name == lab.name => "open".to_owned(),
             (_, Some(done), _) if done.solved => format!("solved {}", with_hints(done.hints)),
@@ -139,7 +141,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
 }
 
 /// A table with a row for each check on each of its nodes, then the total and the commands to run next.
-fn score_text(session: &Session, open: &Open, score: &Score) -> String {
+fn score_text(session: &Session, open: &Open<Lab>, score: &Score) -> String {
     let cluster = &session.plan.cluster;
     let mut table = render::table(["points", "check", "node", "result"]);
     for check in &score.checks {
@@ -187,7 +189,7 @@ fn with_hints(hints: usize) -> String {
 fn status(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
-    let lab_records = load_lab_records(&session.dir)?;
+    let lab_records = records::load(&session.dir)?;
     let Some(open) = &lab_records.open else {
         match global.format {
             Format::Json => render::print_line(&json!({ "open": null, "done": lab_records.done }).to_string()),
@@ -203,7 +205,7 @@ fn status(global: &Global) -> Result<u8, OpError> {
         let value = json!({
             "open": {
                 "lab": open.lab.name, "phase": open.phase, "begun": open.begun, "hints": open.hints, "looks": open.looks,
-                "best": open.best, "of": total_points(&open.lab), "solved": open.solved,
+                "best": open.best, "of": open.lab.points(), "solved": open.solved,
             },
             "done": lab_records.done,
         });
@@ -215,7 +217,7 @@ fn status(global: &Global) -> Result<u8, OpError> {
 }
 
 /// The story of the lab, the shown hints, the progress, and what to run next.
-fn lab_text(session: &Session, open: &Open) -> String {
+fn lab_text(session: &Session, open: &Open<Lab>) -> String {
     let cluster = &session.plan.cluster;
     let lab = &open.lab;
     let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
@@ -231,17 +233,13 @@ fn lab_text(session: &Session, open: &Open) -> String {
         Phase::Rewinding | Phase::Closing => format!("the reset was interrupted; to finish it: ktcw-vm lab reset -c {cluster}"),
         Phase::Open if open.solved.is_some() => "solved".to_owned(),
         Phase::Open if open.looks == 0 => "not checked yet".to_owned(),
-        Phase::Open => format!("best score: {} of {} points", open.best, total_points(lab)),
+        Phase::Open => format!("best score: {} of {} points", open.best, lab.points()),
     };
     text.push_str(&format!("\n{progress}\n\n"));
     for (verb, what) in next_commands(open.phase) {
         text.push_str(&format!("  ktcw-vm lab {verb} -c {cluster}   {what}\n"));
     }
     text
-}
-
-fn total_points(lab: &Lab) -> u32 {
-    lab.checks.iter().map(|check| u32::from(check.points)).sum()
 }
 
 /// The commands that are allowed in a phase.
@@ -256,7 +254,7 @@ fn next_commands(phase: Phase) -> &'static [(&'static str, &'static str)] {
 fn solution(global: &Global, args: &LabSolution, labs: Option<&Path>) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
-    let lab_records = load_lab_records(&session.dir)?;
+    let lab_records = records::load(&session.dir)?;
     let (lab, hit) = match (&args.name, &lab_records.open) {
         (Some(name), Some(open)) if open.lab.name == *name => (open.lab.clone(), open.hit.clone()),
         (Some(name), _) => (found(labs, name)?, vec![]),

@@ -4,9 +4,9 @@
 use crate::cli::args::{Format, Global, Tour};
 use crate::cli::wrapping::paragraph;
 use crate::cli::{exit, render};
-use ktcw_commands::practice::tour::{Guide, TourProgress, TourStep, begin, kept, steps};
 use ktcw_engine::cluster::isolation::Isolate as _;
 use ktcw_engine::{OpError, Reason};
+use ktcw_lab::tour::{Guide, TourProgress, TourStep, begin, kept, steps};
 use ktcw_model::cluster_time;
 use std::ffi::OsString;
 use std::io::IsTerminal;

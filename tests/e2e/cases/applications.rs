@@ -5,9 +5,9 @@ use crate::support::examples::{copy_example, example, has_lost_writes, run_expec
 use crate::support::image_archives::{save_image, save_image_of};
 use crate::support::registry::Registry;
 use crate::support::rig::{Rig, eventually, image_programs, step};
-use ktcw_drill::report::text;
 use ktcw_drill::run::options::HOLDING;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::report::text;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;

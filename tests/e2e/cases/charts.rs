@@ -3,8 +3,8 @@
 use crate::support::chart_servers::{HelmUser, store_chart};
 use crate::support::examples::run_expecting;
 use crate::support::rig::{Finished, ROOT, Rig, command, command_with, host_time, step};
-use ktcw_drill::report::text;
-use ktcw_drill::verdict::DrillOutcome::Pass;
+use ktcw_judge::report::text;
+use ktcw_judge::verdict::DrillOutcome::Pass;
 use std::time::Duration;
 
 const STORE_RESOURCE: &str = "{apiVersion: test.example/v1, kind: Store, metadata: {name: db}}";

@@ -2,7 +2,7 @@
 
 use crate::support::application::{Application, reasons};
 use crate::support::rig::Rig;
-use ktcw_drill::verdict::DrillOutcome::{Invalid, Pass};
+use ktcw_judge::verdict::DrillOutcome::{Invalid, Pass};
 
 /// Passes the requests on, and keeps each written value in the file `archive`, as an archive of logs would.
 const ARCHIVER: &str = r#"

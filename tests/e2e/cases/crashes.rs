@@ -5,9 +5,9 @@ use crate::support::deployments::{Deployed, busybox};
 use crate::support::examples::{copy_with_crashes, example, has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, eventually, step};
 use crate::support::running_drill::{RunningDrill, residue};
-use ktcw_drill::report::{Report, text};
-use ktcw_drill::verdict::DrillOutcome::{self, Fail, Pass};
 use ktcw_fault::model::clock::At;
+use ktcw_judge::report::{Report, text};
+use ktcw_judge::verdict::DrillOutcome::{self, Fail, Pass};
 use serde_json::{Value, json};
 use std::time::Duration;
 

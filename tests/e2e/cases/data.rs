@@ -2,8 +2,8 @@
 
 use crate::support::examples::{Generated, has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, step};
-use ktcw_drill::report::Report;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::report::Report;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;

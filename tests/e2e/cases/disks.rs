@@ -4,7 +4,7 @@ use crate::cases::upgrades::upgrade;
 use crate::support::examples::{has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, eventually, step, timeout_flag, virsh};
 use ktcw_drill::run::options::HOLDING;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use std::path::Path;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use crate::support::application::{Application, reasons, report_of};
 use crate::support::rig::{Rig, virsh};
-use ktcw_drill::check::excuse::OVERLOADED;
-use ktcw_drill::history::failure::Blame;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use ktcw_judge::check::excuse::OVERLOADED;
+use ktcw_judge::history::failure::Blame;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) fn a_service_is_watched_while_the_leader_dies_and_a_follower_is_slow(rig: &Rig) {

@@ -6,10 +6,10 @@ use crate::support::deployments::{Deployed, busybox, workload};
 use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{PROGRAM, Rig, command, command_with, eventually, host_time, timeout_flag};
 use crate::support::running_drill::residue;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_engine::error::reason::Reason;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use serde_json::json;
 use std::time::{Duration, Instant};
 

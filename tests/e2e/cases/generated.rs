@@ -3,9 +3,9 @@
 use crate::support::deployments::busybox;
 use crate::support::examples::{Generated, has_lost_writes, run_expecting};
 use crate::support::rig::{ROOT, Rig, host_time, step};
-use ktcw_drill::history::ops::Outcome;
-use ktcw_drill::report::{Report, text};
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::history::ops::Outcome;
+use ktcw_judge::report::{Report, text};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;

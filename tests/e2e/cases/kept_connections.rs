@@ -3,7 +3,7 @@
 use crate::support::application::report_of;
 use crate::support::deployments::{Deployed, busybox};
 use crate::support::rig::Rig;
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_judge::verdict::DrillOutcome;
 use serde_json::json;
 
 /// Answers each request of a connection after 0.2 s. Once `/tmp/stopping` exists, it says that this answer is the last.

@@ -7,8 +7,8 @@ use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{Rig, eventually, step, virsh};
 use crate::support::running_drill::{CONTROLLERS, RunningDrill, on, residue};
 use Next::{Drill, KilledRepair, Repair, Up};
-use ktcw_drill::file::catalogue::built_in;
 use ktcw_drill::run::options::HOLDING;
+use ktcw_judge::file::catalogue::built_in;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub(crate) const BY_FAULT: [Row; 17] = [
 pub(crate) fn every_kind_of_fault_has_a_row() {
     let rows = [&BY_REPAIRER[..], &BY_FAULT].concat();
     let drills = built_in().expect("the catalogue");
-    let kind = |drill: &ktcw_drill::file::drill::Drill| kind_of(drill.fault.as_ref().expect("a fault"));
+    let kind = |drill: &ktcw_judge::file::drill::Drill| kind_of(drill.fault.as_ref().expect("a fault"));
     let killed: BTreeSet<String> = drills.iter().filter(|drill| rows.iter().any(|row| row.0 == drill.name)).map(kind).collect();
     assert_eq!(killed, drills.iter().map(kind).collect());
 }

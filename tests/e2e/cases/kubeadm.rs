@@ -6,7 +6,7 @@ use crate::support::image_archives::save_image;
 use crate::support::kernel_crashes::healthy;
 use crate::support::registry::Registry;
 use crate::support::rig::{PROGRAM, Rig, command_with, eventually, host_time, step, timeout_flag, virsh};
-use ktcw_drill::verdict::DrillOutcome::Pass;
+use ktcw_judge::verdict::DrillOutcome::Pass;
 use serde_json::{Value, json};
 use std::time::Duration;
 

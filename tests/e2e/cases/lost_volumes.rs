@@ -5,7 +5,7 @@ use crate::support::deployments::{Deployed, busybox};
 use crate::support::examples::{example, has_lost_writes, run_expecting};
 use crate::support::rig::{Rig, eventually, step};
 use crate::support::running_drill::{RunningDrill, residue};
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::time::Duration;
 

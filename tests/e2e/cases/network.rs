@@ -2,8 +2,8 @@
 
 use crate::support::application::{Application, reasons, report_of};
 use crate::support::rig::{Finished, PROGRAM, Rig, command_with, eventually, step, timeout_flag};
-use ktcw_drill::report::html;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::report::html;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::time::Duration;
 

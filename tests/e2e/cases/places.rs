@@ -3,8 +3,8 @@
 use crate::support::deployments::busybox;
 use crate::support::examples::{Generated, has_lost_writes, run_expecting};
 use crate::support::rig::Rig;
-use ktcw_drill::report::text;
-use ktcw_drill::verdict::DrillOutcome::Fail;
+use ktcw_judge::report::text;
+use ktcw_judge::verdict::DrillOutcome::Fail;
 use serde_json::{Value, json};
 
 /// A Redis server that keeps its log in `directory`. `mounts` has the name and the path of each volume.

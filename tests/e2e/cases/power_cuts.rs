@@ -3,7 +3,7 @@
 
 use crate::support::examples::{example, run_expecting, search_until_it_fails};
 use crate::support::rig::Rig;
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_judge::verdict::DrillOutcome;
 
 pub(crate) fn redis_loses_data_only_if_it_flushes_once_a_second(rig: &Rig) {
     let directory = tempfile::tempdir().expect("a directory");

@@ -2,9 +2,9 @@
 
 use crate::support::examples::{copy_example, example, run_expecting};
 use crate::support::rig::Rig;
-use ktcw_drill::check::recovery_point::Loss;
-use ktcw_drill::report::{Report, headline};
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::check::recovery_point::Loss;
+use ktcw_judge::report::{Report, headline};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use std::path::Path;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use crate::support::examples::{Generated, run_expecting};
 use crate::support::rig::Rig;
-use ktcw_drill::report::{Report, text};
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_judge::report::{Report, text};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::json;
 
 /// The Secret of the fixture has it.

@@ -4,8 +4,8 @@ use crate::support::application::report_of;
 use crate::support::deployments::{busybox, workload};
 use crate::support::examples::{example, has_lost_writes, run_expecting};
 use crate::support::rig::Rig;
-use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use ktcw_engine::Reason;
+use ktcw_judge::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -1,8 +1,8 @@
-//! Ways to a wrong verdict that only real pods can show, each beside its healthy twin. `ktcw_drill::simulation` has many more.
+//! Ways to a wrong verdict that only real pods can show, each beside its healthy twin. `ktcw_simulation::simulation` has many more.
 
 use crate::support::application::Application;
 use crate::support::rig::{PROGRAM, Rig, command, timeout_flag};
-use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use ktcw_judge::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use serde_json::json;
 
 const KILL_REPLICA: &str = "fault = { type = 'kill-pod' }\ntarget = { pod = 'db-1' }\nhold = '1 s'";

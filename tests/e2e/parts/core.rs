@@ -9,11 +9,12 @@ use crate::cases::{
     software, tools, upgrades, users_work, verdicts,
 };
 use crate::support::drill_runs::kind_of;
-use ktcw_drill::file::catalogue::built_in;
-use ktcw_drill::file::drill::Drill;
-use ktcw_engine::lab_format::catalogue::{self as lab_catalogue, Lab};
 use ktcw_fault::kinds::PRESETS;
 use ktcw_fault::model::fault::Fault;
+use ktcw_judge::file::catalogue::built_in;
+use ktcw_judge::file::drill::Drill;
+use ktcw_lab::catalogue as lab_catalogue;
+use ktcw_lab::format::Lab;
 use ktcw_runner::{Part, Shape, Test, Tier};
 
 pub(super) fn parts() -> Vec<Part> {

@@ -2,8 +2,8 @@
 
 use super::drill_runs::expect_verdict;
 use super::rig::{Finished, Rig, step, timeout_flag};
-use ktcw_drill::report::{Report, text};
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_judge::report::{Report, text};
+use ktcw_judge::verdict::DrillOutcome;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,8 +3,8 @@
 use super::body::{self, Cause};
 use super::kernel_crashes::healthy;
 use super::rig::{Finished, Rig, step};
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_fault::model::fault::Fault;
+use ktcw_judge::verdict::DrillOutcome;
 use serde_json::Value;
 
 /// Runs a drill that must pass and returns its table row.

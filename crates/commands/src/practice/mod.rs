@@ -2,5 +2,3 @@
 
 pub mod drill;
 pub mod fault;
-pub mod lab;
-pub mod tour;

@@ -2,14 +2,14 @@
 //!
 //! The limits of the drill's checks depend on this latency. A cluster that stays slow is drilled anyway.
 
-use crate::check::etcd::SLOWEST_WRITE;
-use crate::check::etcd::gaps::percentile;
-use crate::history::etcd::{Baseline, MIN_BASELINE_WRITES};
-use crate::history::failure::Failure;
 use crate::run::options::Stage;
 use crate::run::state::{ClusterLoad, RunState};
 use crate::workload::etcd_load::{self as load, WriteStats};
 use ktcw_fault::model::clock::human;
+use ktcw_judge::check::etcd::SLOWEST_WRITE;
+use ktcw_judge::check::etcd::gaps::percentile;
+use ktcw_judge::history::etcd::{Baseline, MIN_BASELINE_WRITES};
+use ktcw_judge::history::failure::Failure;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
 //! Finds the pods that the targets `each-data-node` and `pod-taking-writes` mean. No label selector can name them.
 
-use crate::file::drill::Drill;
-use crate::history::write_pod::{UnknownWritePod, WritePod};
 use crate::run::state::RunState;
-use crate::workload::world::Application;
+use ktcw_application::interface::Application;
 use ktcw_fault::choose::data_turns;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{FaultTarget, TargetPod};
 use ktcw_fault::model::view::PodView;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::write_pod::{UnknownWritePod, WritePod};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! The last phase of a run: it ends the workloads, reads the final state, and undoes the preparations.
 
-use crate::history::etcd::LogSource;
-use crate::history::record::Record;
 use crate::run::state::RunState;
 use crate::workload::api_load::KubeLoad;
 use crate::workload::telemetry::Telemetry;
@@ -9,6 +7,8 @@ use crate::workload::{etcd_load, final_state};
 use ktcw_fault::etcd::delete_keys;
 use ktcw_fault::inject::repair::perform_each;
 use ktcw_fault::model::error::FaultError;
+use ktcw_judge::history::etcd::LogSource;
+use ktcw_judge::history::record::Record;
 use std::sync::PoisonError;
 
 /// Whether the end of a run reads the data of etcd and of the application.

@@ -11,7 +11,7 @@ mod data_targets;
 mod finish;
 mod load_backoff;
 pub mod options;
-pub(crate) mod overlap;
+pub mod overlap;
 mod planning;
 pub(crate) mod precheck;
 #[cfg(test)]
@@ -28,21 +28,21 @@ mod state;
 pub(crate) mod timeline;
 pub mod upgrade;
 
-use crate::file::drill::Drill;
-use crate::history::failure::Failure;
-use crate::history::record::Record;
 use crate::run::finish::FinalReads;
 use crate::run::options::{Options, RunError, Stage};
 use crate::run::settle::Patience;
 use crate::run::state::RunState;
 use crate::run::timeline::{Stop, Timeline};
-use crate::verdict::{DrillOutcome, judge};
 use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::undo_leftovers;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault_log::FaultLog;
 use ktcw_fault::model::injector::{Injector, RepairScope};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::record::Record;
+use ktcw_judge::verdict::{DrillOutcome, judge};
 use std::panic::AssertUnwindSafe;
 
 /// Runs one drill. Also returns a record if the run ended early.

@@ -1,15 +1,15 @@
 //! The parameters and the errors of a run.
 
-use crate::history::attempts::Tally;
-use crate::history::failure::Failure;
-use crate::history::record::Record;
 use crate::workload::host::Contention;
-use crate::workload::world::Application;
+use ktcw_application::interface::Application;
 use ktcw_fault::kube::Kube;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault_log::FaultLogError;
 use ktcw_fault::model::target::NoTarget;
+use ktcw_judge::history::attempts::Tally;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

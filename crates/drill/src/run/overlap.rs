@@ -1,13 +1,13 @@
 //! Which faults can share a node without spoiling each other's proof or repair. A search draws its schedules by these rules, and
 //! an optional step checks them again when it knows where the pods run.
 
-use crate::history::step::StepRecord;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::TargetPod;
+use ktcw_judge::history::step::StepRecord;
 
 /// Whether the fault `later` can begin on a pod on which `earlier` is active.
-pub(crate) fn can_overlap_on_pod(earlier: &Fault, later: &Fault) -> bool {
+pub fn can_overlap_on_pod(earlier: &Fault, later: &Fault) -> bool {
     can_overlap_on_node(earlier, later) && !(is_within_pod(earlier) && is_within_pod(later))
 }
 

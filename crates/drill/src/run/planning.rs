@@ -1,14 +1,10 @@
 //! Plans one fault: chooses its nodes or pods, and compiles its script. The first fault is planned before the run, and each later
 //! one at its own moment, for the cluster as it is then.
 
-use crate::check::etcd::figures::silence;
-use crate::check::etcd::targets::{TargetRole, members_between, target_role};
-use crate::file::drill::Drill;
-use crate::history::step::{CrashRecord, StallRecord, StallSample, StepRecord};
 use crate::run::data_targets::same_turn;
 use crate::run::options::Options;
 use crate::run::state::RunState;
-use crate::workload::world::Application;
+use ktcw_application::interface::Application;
 use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::kinds::Scene;
@@ -22,6 +18,10 @@ use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::sample::{DiskSample, SampledContainer};
 use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView, PodView};
+use ktcw_judge::check::etcd::figures::silence;
+use ktcw_judge::check::etcd::targets::{TargetRole, members_between, target_role};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::step::{CrashRecord, StallRecord, StallSample, StepRecord};
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::spec::NodeName;
 use std::time::Duration;

@@ -2,17 +2,13 @@
 //!
 //! These checks change nothing that needs a repair, so the caller may cancel them at any time.
 
-use crate::file::drill::Drill;
-use crate::history::attempts::STEADY;
-use crate::history::failure::{Blame, Failure};
-use crate::history::pods::Frame;
-use crate::history::step::StepRecord;
 use crate::run::data_targets::match_pods_behind_url;
 use crate::run::options::{Options, RunError, Stage};
 use crate::run::planning::{StepPlanner, check_effect};
-use crate::workload::application::await_working;
-use crate::workload::world::Application;
+use crate::run::state::Prechecked;
 use futures::future::try_join_all;
+use ktcw_application::interface::Application;
+use ktcw_application::working::await_working;
 use ktcw_fault::choose::{choose, data_turns};
 use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, state, statuses, views};
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
@@ -23,6 +19,11 @@ use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, RepairScope};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::view::{ClusterView, MemberView, PodView, etcd_problem};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::attempts::STEADY;
+use ktcw_judge::history::failure::{Blame, Failure};
+use ktcw_judge::history::pods::Frame;
+use ktcw_judge::history::step::StepRecord;
 use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{self, Readiness, TimedOut};
@@ -32,17 +33,6 @@ use std::time::Duration;
 /// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds
 /// later, and must then start again and win an election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// What the checks before a drill have found.
-pub(crate) struct Prechecked {
-    pub view: ClusterView,
-    /// The first fault, if the drill has one. It has a failure if it would have no effect.
-    pub first: Option<StepRecord>,
-    /// How many rounds the target `each-data-node` needs to hit everything once. It is 0 for other targets.
-    pub data_turns: usize,
-    /// The nodes whose kubelets were restarted to reset their back-off.
-    pub back_off_reset: Vec<NodeName>,
-}
 
 /// Checks for leftovers, health, targets and disk space. The error says why the drill cannot run.
 pub(crate) async fn precheck(
@@ -267,7 +257,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, on_problem: impl FnMut(&str)) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Kubernetes;
+    use crate::samples::Kubernetes;
 
     #[tokio::test(start_paused = true)]
     async fn kubernetes_gets_time_to_recover_from_the_previous_drill() {

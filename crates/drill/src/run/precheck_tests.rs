@@ -1,12 +1,13 @@
 //! Reasons to refuse a drill before anything is changed, tested on fake etcd members.
 
-use crate::fake::{Reply, Vms, etcd_cluster, member, member_list, message, number, options, unused_address};
-use crate::file::catalogue::find;
+use crate::fake::{Reply, Vms, member, member_list, message, number, unused_address};
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
+use crate::samples::{etcd_cluster, options};
 use ktcw_fault::model::fault_log::{FaultLog as _, MemoryLog};
 use ktcw_fault::model::restore_limits::InsufficientSpace;
 use ktcw_fault::model::target::NoTarget;
+use ktcw_judge::file::catalogue::find;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

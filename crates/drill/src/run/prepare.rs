@@ -1,24 +1,25 @@
 //! The phase before the schedule: it prepares the cluster, starts the workloads, and measures the baseline.
 
-use crate::file::application::Client;
-use crate::history::application::ApplicationHistory;
-use crate::history::attempts::{Attempt, STEADY};
-use crate::history::failure::{Blame, Failure};
 use crate::run::options::Stage;
 use crate::run::settle::kube_timeout;
 use crate::run::state::{ClusterLoad, RunState};
 use crate::workload::api_load::{ApiProbing, KubeLoad};
-use crate::workload::application::{ApplicationLoad, await_working};
+use crate::workload::application::ApplicationLoad;
 use crate::workload::client::trial_writes::trial_writes_limit;
 use crate::workload::etcd_keys::read_prefix;
 use crate::workload::etcd_load::{self, EtcdLoad, LoadPlan};
 use crate::workload::final_state;
 use crate::workload::telemetry::{self, Telemetry};
 use futures::future::{join_all, try_join_all};
+use ktcw_application::working::await_working;
 use ktcw_fault::inject::perform;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::application::Client;
+use ktcw_judge::history::application::ApplicationHistory;
+use ktcw_judge::history::attempts::{Attempt, STEADY};
+use ktcw_judge::history::failure::{Blame, Failure};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait::{Readiness, retry};
 use std::sync::Arc;

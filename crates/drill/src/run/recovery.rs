@@ -5,12 +5,12 @@
 mod rules;
 mod waiter;
 
-use crate::history::application::{ApplicationHistory, Wait};
-use crate::history::attempts::STEADY;
-use crate::history::record::Record;
 use crate::run::state::RunState;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_judge::history::application::{ApplicationHistory, Wait};
+use ktcw_judge::history::attempts::STEADY;
+use ktcw_judge::history::record::Record;
 use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::plural::examples;
 use rules::{FinalRecovery, WritingPause, has_enough_attempts, has_its_pods, passes_since};

@@ -1,11 +1,9 @@
 //! The repair at the end of a run, on a node that does not respond for a while.
 
 use super::*;
-use crate::file::catalogue::find;
-use crate::history::step::StepRecord;
-use crate::run::precheck::Prechecked;
 use crate::run::settle::kube_timeout;
 use crate::run::state::ClusterLoad;
+use crate::run::state::Prechecked;
 use crate::run::timeline::dead_man_timeout;
 use crate::workload::etcd_load::{EtcdLoad, LoadPlan};
 use crate::workload::telemetry::Telemetry;
@@ -21,6 +19,8 @@ use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_fault::model::view::ClusterView;
+use ktcw_judge::file::catalogue::find;
+use ktcw_judge::history::step::StepRecord;
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -106,7 +106,7 @@ fn before(chosen: Chosen, script: Script) -> Prechecked {
 }
 
 fn options() -> Options {
-    crate::fake::options(|_| ())
+    crate::samples::options(|_| ())
 }
 
 #[tokio::test]

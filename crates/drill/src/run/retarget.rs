@@ -2,9 +2,6 @@
 //!
 //! On a busy host etcd may elect a new leader at any time; `leader-kill` must still hit the leader.
 
-use crate::check::etcd::targets::{TargetChange, TargetRole, target_changed, target_role};
-use crate::file::drill::Drill;
-use crate::history::failure::Failure;
 use crate::run::options::Stage;
 use crate::run::planning::ROLE_WAIT_ELECTIONS;
 use crate::run::state::RunState;
@@ -13,6 +10,9 @@ use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView, etcd_problem};
+use ktcw_judge::check::etcd::targets::{TargetChange, TargetRole, target_changed, target_role};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::failure::Failure;
 use ktcw_model::wait::{self, Readiness, TimedOut};
 use std::fmt::Display;
 use std::time::Duration;
@@ -125,8 +125,8 @@ fn vacancy(role: &TargetRole, view: &KubeView) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Kubernetes, etcd_cluster};
-    use crate::file::catalogue::find;
+    use crate::samples::{Kubernetes, etcd_cluster};
+    use ktcw_judge::file::catalogue::find;
     use ktcw_model::spec::NodeName;
 
     #[tokio::test(start_paused = true)]
@@ -160,7 +160,7 @@ mod tests {
     async fn a_recheck_waits_for_an_election_until_the_timeout() {
         let drill = find("leader-kill").expect("there");
         let etcd_cluster = etcd_cluster(&[]);
-        let found = crate::history::sample::leader_kill().before;
+        let found = ktcw_judge::history::samples::leader_kill().before;
         let mut leaderless = found.members.clone();
         leaderless[0].leader = false;
         let mut elected = leaderless.clone();

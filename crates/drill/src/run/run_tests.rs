@@ -1,19 +1,20 @@
 //! Complete runs on fake etcd members.
 
-use crate::check::etcd::targets::TargetChange;
-use crate::fake::{Handler, Reply, Vms, etcd_cluster, first_field, member, member_list, message, number, options};
-use crate::file::catalogue::find;
-use crate::file::drill::Drill;
+use crate::fake::{Handler, Reply, Vms, first_field, member, member_list, message, number};
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
 use crate::run::timeline::dead_man_timeout;
-use crate::verdict::judge;
+use crate::samples::{etcd_cluster, options};
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::fault_log::{FaultLog, FaultLogError, MemoryLog, Pending};
 use ktcw_fault::model::injector::RepairScope;
+use ktcw_judge::check::etcd::targets::TargetChange;
+use ktcw_judge::file::catalogue::find;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::verdict::judge;
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

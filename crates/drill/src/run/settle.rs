@@ -3,12 +3,12 @@
 //!
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
-use crate::file::drill::PodExpectation;
 use crate::run::state::RunState;
 use crate::workload::api_load::KubeLoad;
 use ktcw_fault::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use ktcw_fault::kube::{Kube, Lease, ObservedPod};
 use ktcw_fault::model::clock::At;
+use ktcw_judge::file::drill::PodExpectation;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::ELECTIONS;
 use ktcw_model::wait::{self, Readiness, TimedOut};

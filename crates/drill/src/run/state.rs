@@ -1,17 +1,10 @@
 //! The state of a run, shared by all its phases.
 
-use crate::file::drill::Drill;
-use crate::history::application::{ApplicationHistory, Note};
-use crate::history::failure::Failure;
-use crate::history::record::Record;
-use crate::history::writes::Writes;
 use crate::run::options::{Options, Stage};
-use crate::run::precheck::Prechecked;
 use crate::workload::api_load::KubeLoad;
 use crate::workload::application::ApplicationLoad;
 use crate::workload::etcd_load::EtcdLoad;
 use crate::workload::host::HostMeter;
-use crate::workload::lock;
 use crate::workload::telemetry::Telemetry;
 use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
@@ -19,12 +12,31 @@ use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::fault_log::{FaultLog, Pending};
 use ktcw_fault::model::injector::Injector;
 use ktcw_fault::model::time_bounds::DurationExpr;
+use ktcw_fault::model::view::ClusterView;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::application::{ApplicationHistory, Note};
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::record::Record;
+use ktcw_judge::history::step::StepRecord;
+use ktcw_judge::history::writes::Writes;
+use ktcw_model::mutex::lock;
 use ktcw_model::spec::NodeName;
 use std::sync::Mutex;
 use std::time::Duration;
 
 /// The timeout of a command that has none of its own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What the checks before a drill have found.
+pub(crate) struct Prechecked {
+    pub view: ClusterView,
+    /// The first fault, if the drill has one. It has a failure if it would have no effect.
+    pub first: Option<StepRecord>,
+    /// How many rounds the target `each-data-node` needs to hit everything once. It is 0 for other targets.
+    pub data_turns: usize,
+    /// The nodes whose kubelets were restarted to reset their back-off.
+    pub back_off_reset: Vec<NodeName>,
+}
 
 /// The load on etcd and on the Kubernetes API, and the observation of etcd.
 pub(crate) struct ClusterLoad {

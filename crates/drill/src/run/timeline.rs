@@ -13,13 +13,6 @@ mod steps;
 
 pub(crate) use repair::dead_man_timeout;
 
-use crate::file::schedule::{Action, Step};
-use crate::history::failure::{Blame, Failure};
-use crate::history::marks::Marks;
-use crate::history::ops::Restored;
-use crate::history::pods::{Frame, PodHistory};
-use crate::history::record::Record;
-use crate::history::step::{StepRecord, crashed_containers, injected_acts};
 use crate::run::overlap::can_hit;
 use crate::run::planning::check_effect;
 use crate::run::state::RunState;
@@ -32,6 +25,13 @@ use ktcw_fault::model::injector::Leftover;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
 use ktcw_fault::model::view::PodView;
+use ktcw_judge::file::schedule::{Action, Step};
+use ktcw_judge::history::failure::{Blame, Failure};
+use ktcw_judge::history::marks::Marks;
+use ktcw_judge::history::ops::Restored;
+use ktcw_judge::history::pods::{Frame, PodHistory};
+use ktcw_judge::history::record::Record;
+use ktcw_judge::history::step::{StepRecord, crashed_containers, injected_acts};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
 use outstanding::OutstandingRepairs;

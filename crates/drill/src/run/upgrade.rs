@@ -1,10 +1,5 @@
 //! Measures an upgrade. The caller performs the steps, and there is nothing to repair afterwards.
 
-use crate::file::drill::Drill;
-use crate::history::failure::Failure;
-use crate::history::marks::Marks;
-use crate::history::record::Record;
-use crate::history::upgrade::{TimedStep, UpgradeRecord};
 use crate::run::finish::FinalReads;
 use crate::run::options::{Options, RunError};
 use crate::run::precheck::precheck;
@@ -17,6 +12,11 @@ use ktcw_fault::kube::Kube;
 use ktcw_fault::model::clock::{At, Clock, Gap};
 use ktcw_fault::model::fault_log::MemoryLog;
 use ktcw_fault::model::injector::{Injector, RepairScope};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::marks::Marks;
+use ktcw_judge::history::record::Record;
+use ktcw_judge::history::upgrade::{TimedStep, UpgradeRecord};
 use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;

@@ -3,22 +3,21 @@
 //! Within [`Runner::drive`], a command calls [`Runner::set_up`] (`setup_snapshot`) for each drill, and then
 //! [`Runner::run_against`] (`control`) for each run.
 
-pub mod control;
+pub mod control_run;
 mod setup_snapshot;
 pub mod snapshots;
-pub mod watchdog;
 
-use crate::access::caveats;
-use crate::file::drill::Drill;
-use crate::history::record::Record;
-use crate::report::{Report, RunSummary};
+use crate::control::Control;
+use crate::explain::explain;
+use crate::reports::{RunObserver, judged};
 use crate::run::options::{Options, RunError};
-use crate::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
-use crate::search::result::{Control, RunResult};
-use crate::setup::connection::Connection;
-use crate::setup::host::prepare_host;
-use crate::workload::world::Application as _;
+use crate::vms::options::{cancel_on_interrupt, options};
+use crate::vms::watchdog::WatchdogLog;
 use jiff::Timestamp;
+use ktcw_application::access::caveats;
+use ktcw_application::interface::Application as _;
+use ktcw_application::setup::connection::Connection;
+use ktcw_application::setup::host::prepare_host;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -30,11 +29,14 @@ use ktcw_engine::observe::health::{await_healthy, run_checks};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_health::Since;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::record::Record;
+use ktcw_judge::report::{Report, RunSummary};
+use ktcw_judge::verdict::DrillOutcome;
 use ktcw_model::event::{Events, Verdict};
 use snapshots::Snapshots;
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
-use watchdog::WatchdogLog;
 
 /// Runs drills, and holds the cluster's lock for a whole series of them.
 pub struct Runner<'a> {
@@ -48,8 +50,8 @@ pub struct Runner<'a> {
     pub for_real: bool,
     /// All runs so far, except control runs that have passed.
     pub runs: Vec<RunSummary>,
-    /// The verdict of the current run, which an error of its repair would hide.
-    pub(crate) last_result: Option<RunResult>,
+    /// The report of the current run if it is a FAIL, which an error of its repair would hide.
+    last_failure: Option<Report>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     /// What the runner knows about snapshots, and which of them it may reuse.
@@ -93,7 +95,7 @@ impl<'a> Runner<'a> {
             observer,
             for_real: false,
             runs: Vec::new(),
-            last_result: None,
+            last_failure: None,
             must_settle: false,
             snapshots: Snapshots::default(),
             control_writes: Vec::new(),
@@ -128,7 +130,7 @@ impl<'a> Runner<'a> {
         seed: u64,
         purpose: Purpose<'_>,
     ) -> Result<Result<Report, NoTarget>, OpError> {
-        self.last_result = None;
+        self.last_failure = None;
         if let Some(start) = start {
             self.restore(start).await?;
         }
@@ -245,7 +247,12 @@ impl<'a> Runner<'a> {
         if !report.is_passing_control() {
             self.runs.push(summary);
         }
-        self.last_result = Some(RunResult::of(report));
+        self.last_failure = (report.judgement.result == DrillOutcome::Fail).then(|| report.clone());
+    }
+
+    /// The report of the last run, if it is a FAIL. It also exists if the run has ended with an error.
+    pub fn take_last_failure(&mut self) -> Option<Report> {
+        self.last_failure.take()
     }
 }
 

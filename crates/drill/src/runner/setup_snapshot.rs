@@ -7,18 +7,16 @@
 
 use super::Runner;
 use super::snapshots::snapshot_name;
-use crate::access::caveats;
-use crate::file::application::Setup;
-use crate::file::drill::Drill;
-use crate::runs::explain;
-use crate::setup::charts::Charts;
-use crate::setup::connection::Connection;
-use crate::setup::inputs::{digest, file_digests, is_offline, pulled_tags, refresh_tag, steps_digest};
-use crate::setup::install::install;
-use crate::setup::{archive_path, check_files};
+use crate::explain::explain;
 use futures::future::try_join_all;
 use jiff::{Timestamp, Unit};
 use ktcw_adapters::kube::{ImageSet, retry_read};
+use ktcw_application::access::caveats;
+use ktcw_application::setup::charts::Charts;
+use ktcw_application::setup::connection::Connection;
+use ktcw_application::setup::inputs::{digest, file_digests, is_offline, pulled_tags, refresh_tag, steps_digest};
+use ktcw_application::setup::install::install;
+use ktcw_application::setup::{archive_path, check_files};
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
@@ -33,6 +31,8 @@ use ktcw_engine::snapshot::restore::may_restore;
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_engine::snapshot::unsaved_work::BEFORE_DRILLS;
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::application::Setup;
+use ktcw_judge::file::drill::Drill;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Saves, restores and deletes the snapshots from which runs start, and asks or saves before the user's work is discarded.
 
 use super::Runner;
-use crate::file::drill::Drill;
+use crate::explain::explain;
 use crate::run::options::RunError;
-use crate::runs::explain;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_adapters::ssh::{Cmd, run_ok};
@@ -16,6 +15,7 @@ use ktcw_engine::snapshot::restore::{Verification, discard_question, may_restore
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_engine::snapshot::{lookup, unsaved_work};
 use ktcw_fault::model::injector::{Injector as _, RepairScope};
+use ktcw_judge::file::drill::Drill;
 use std::time::Duration;
 
 /// How long a node may take to write its cache to its disks.
@@ -111,6 +111,23 @@ impl Runner<'_> {
         let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
         self.save(&name, &format!("your installation before a {verb}"), Checks::MustPass).await?;
         Ok(name)
+    }
+
+    /// Says how to get back to `installed`, which a command that ends with an error does not restore.
+    pub fn show_way_back(&self, installed: &Name) {
+        let undo = format!("ktcw-vm snapshot restore {installed} -c {}", self.env.cluster);
+        self.env.status(&format!("to get your installation back as it was: {undo}"));
+    }
+
+    /// Restores `installed`. Repeating a failure may destroy data, so the snapshot stays if there was one.
+    pub async fn end_with(&mut self, installed: &Name, has_failed: bool) -> Result<(), OpError> {
+        self.restore(installed).await?;
+        if !has_failed {
+            return self.delete(installed).await;
+        }
+        self.env
+            .status(&format!("your installation is restored; snapshot {installed} can undo the damage if you repeat a failure"));
+        Ok(())
     }
 
     /// Makes sure that there is a snapshot to return to, if a drill without a setup loses volumes. Returns a warning that names it.

@@ -1,9 +1,9 @@
 //! Probes the Kubernetes API during a drill, and samples its leases, nodes and pods.
 
-use super::lock;
-use crate::history::kube::{ApiProbe, KubeRecord};
 use ktcw_fault::kube::{ApiEndpoint, ApiProbeRequest, Kube, KubeSample, ObservedPod, ProbeConnection};
 use ktcw_fault::model::clock::{At, Clock, micros};
+use ktcw_judge::history::kube::{ApiProbe, KubeRecord};
+use ktcw_model::mutex::lock;
 use ktcw_model::{cluster_time, wait};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -233,7 +233,7 @@ impl Prober {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Kubernetes;
+    use crate::samples::Kubernetes;
 
     #[test]
     fn the_probe_interval_grows_with_the_response_time() {

@@ -3,16 +3,15 @@
 use super::client;
 use super::client::signals::Signals;
 use super::context::{LoadContext, Show};
-use crate::file::drill::Drill;
-use crate::history::application::{ApplicationHistory, LostRequest, Note, SecretChange};
-use crate::history::attempts::Attempt;
-use crate::history::failure::{Blame, Failure};
-use crate::history::pods::{Exit, Frame, NewExit, PodHistory, new_exits};
-use crate::history::write_pod::{UnknownWritePod, WritePod, identify};
-use crate::workload::world::Application;
-use futures::future::try_join_all;
-use ktcw_fault::model::clock::{At, Clock, Gap};
+use ktcw_application::interface::Application;
+use ktcw_fault::model::clock::{Clock, Gap};
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::application::{ApplicationHistory, LostRequest, Note, SecretChange};
+use ktcw_judge::history::attempts::Attempt;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::pods::{Exit, Frame, NewExit, new_exits};
+use ktcw_judge::history::write_pod::{UnknownWritePod, WritePod, identify};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
@@ -318,61 +317,4 @@ fn exits_without_log(history: &ApplicationHistory) -> Vec<(String, Exit)> {
         }
     }
     missing
-}
-
-/// Waits until all probes pass and no owner lacks replicas. Calls `on_problem` as soon as there is one, and when it changes.
-///
-/// A run does not judge what is broken at its start. So this also waits for what is known to have worked: everything after a
-/// setup, and otherwise the names in `healthy`.
-///
-/// # Errors
-/// The last problem after `deadline`. A mistake in the drill file ends the wait at once.
-pub async fn await_working(
-    application: &dyn Application,
-    drill: &Drill,
-    timing: &Timing,
-    healthy: &BTreeSet<String>,
-    deadline: Duration,
-    on_problem: impl Fn(&Failure),
-) -> Result<Frame, Failure> {
-    let clock = Clock::start();
-    let mut last_message = String::new();
-    loop {
-        let problem = match check_working(application, drill, timing, healthy).await {
-            Ok(frame) => return Ok(frame),
-            Err(problem) => problem,
-        };
-        if problem.blame == Blame::User || clock.now() >= At::after(deadline) {
-            return Err(problem);
-        }
-        if problem.message != last_message {
-            on_problem(&problem);
-            last_message = problem.message;
-        }
-        sleep(POLL_PAUSE).await;
-    }
-}
-
-/// Takes one look for [`await_working`]. Returns the pods, or the first problem.
-async fn check_working(
-    application: &dyn Application,
-    drill: &Drill,
-    timing: &Timing,
-    healthy: &BTreeSet<String>,
-) -> Result<Frame, Failure> {
-    let attempts = drill.probes.iter().enumerate().map(async |(index, probe)| {
-        application.probe(probe, probe.timeout.of(timing)).await.map_err(|failure| failure.during(probe.label(index)))
-    });
-    try_join_all(attempts).await?;
-
-    let frame = application.frame().await?;
-    let pods = PodHistory::new(std::slice::from_ref(&frame), At::ZERO, &[], Vec::new());
-    if let Some(lacking) = pods.lacking(Gap { from: At::ZERO, to: At::ZERO }).first() {
-        return Err(Failure::application(lacking));
-    }
-    let broken = frame.broken().into_iter().find(|(name, _)| drill.setup.is_some() || healthy.contains(name));
-    match broken {
-        Some((_, why)) => Err(Failure::application(why)),
-        None => Ok(frame),
-    }
 }

@@ -1,12 +1,12 @@
 //! The state that the probes, the client and the observers of an application share during a run.
 
-use super::lock;
-use super::world::Application;
-use crate::file::drill::Drill;
-use crate::history::application::ApplicationHistory;
-use crate::history::write_pod::WriteTrace;
+use ktcw_application::interface::Application;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::application::ApplicationHistory;
+use ktcw_judge::history::write_pod::WriteTrace;
+use ktcw_model::mutex::lock;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 

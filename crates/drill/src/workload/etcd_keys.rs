@@ -1,8 +1,8 @@
 //! Reads what etcd has stored of a drill's keys.
 
-use crate::history::ops::Change;
 use etcd_client::{EventType, GetOptions, WatchOptions};
 use ktcw_adapters::etcd::link::{EtcdError, Link};
+use ktcw_judge::history::ops::Change;
 use ktcw_model::cluster_time;
 use std::time::Duration;
 

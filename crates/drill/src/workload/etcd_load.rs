@@ -2,14 +2,14 @@
 //!
 //! Clients never wait for their previous request and never retry, and every written value is unique.
 
-use super::lock;
-use crate::file::drill::Keys;
-use crate::history::ops::{Answer, Code, Member, Op, OpKind, Outcome, Session, classify};
 use etcd_client::GetOptions;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::clock::{At, Clock, micros};
+use ktcw_judge::file::drill::Keys;
+use ktcw_judge::history::ops::{Answer, Code, Member, Op, OpKind, Outcome, Session, classify};
 use ktcw_model::cluster_time;
+use ktcw_model::mutex::lock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -479,7 +479,7 @@ mod tests {
     #[test]
     fn writes_as_slow_as_the_baseline_can_finish_in_the_grace_period() {
         for election in [Duration::from_secs(1), Duration::from_secs(5)] {
-            assert!(grace_period(election) >= election.mul_f64(crate::check::etcd::SLOWEST_WRITE) * 2);
+            assert!(grace_period(election) >= election.mul_f64(ktcw_judge::check::etcd::SLOWEST_WRITE) * 2);
         }
     }
 

@@ -1,16 +1,16 @@
 //! Reads the state of the cluster after the load has ended (log, hashes, member lists, alarms).
 
-use crate::check::id::CheckId;
-use crate::file::drill::Keys;
-use crate::history::etcd::{FinalState, Hashed, LogSource, WatchLog};
-use crate::history::ops::{Change, Member};
-use crate::history::record::Record;
 use crate::workload::etcd_keys::{Replay, read_prefix, replay};
 use crate::workload::telemetry::Telemetry;
 use futures::future::join_all;
 use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::{EtcdCluster, list_alarms, statuses};
 use ktcw_fault::model::injector::Injector;
+use ktcw_judge::check::id::CheckId;
+use ktcw_judge::file::drill::Keys;
+use ktcw_judge::history::etcd::{FinalState, Hashed, LogSource, WatchLog};
+use ktcw_judge::history::ops::{Change, Member};
+use ktcw_judge::history::record::Record;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
@@ -176,7 +176,7 @@ pub(crate) async fn incarnations(etcd_cluster: &EtcdCluster, injector: &dyn Inje
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::sample::leader_kill;
+    use ktcw_judge::history::samples::leader_kill;
     use std::cell::Cell;
 
     /// The result when the first `silent` members do not respond, and how many members were asked.

@@ -1,8 +1,9 @@
 //! Measures the host during every run: when this process was not scheduled, and when threads had to wait for a processor.
 
-use crate::history::host::{HostHistory, Overload};
 use ktcw_fault::model::clock::{Clock, Gap};
+use ktcw_judge::history::host::{HostHistory, Overload};
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::mutex::lock;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -39,9 +40,9 @@ impl HostMeter {
                 let time = Gap { from, to: clock.now() };
                 let (waiting_percent, workers_percent) = contention();
                 if time.length() > STALL {
-                    super::lock(&shared).stalls.push(time);
+                    lock(&shared).stalls.push(time);
                 } else if waiting_percent > 0 {
-                    super::lock(&shared).overload.push(Overload { time, waiting_percent, workers_percent });
+                    lock(&shared).overload.push(Overload { time, waiting_percent, workers_percent });
                 }
                 from = time.to;
             }
@@ -50,7 +51,7 @@ impl HostMeter {
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, HostHistory> {
-        super::lock(&self.history)
+        lock(&self.history)
     }
 }
 
@@ -59,7 +60,7 @@ impl HostMeter {
 pub fn of_this_computer(workers: Vec<String>) -> Contention {
     let meter =
         Mutex::new(ContentionMeter { workers, last: Processors::read(), overloaded_beats: 0, worker_threads: Vec::new() });
-    Arc::new(move || super::lock(&meter).measure(Processors::read()))
+    Arc::new(move || lock(&meter).measure(Processors::read()))
 }
 
 /// What is remembered from one measurement of the contention to the next.

@@ -2,16 +2,16 @@
 //!
 //! Uses its own connections, separate from the load.
 
-use super::lock;
-use crate::history::etcd::{Sample, WatchLog};
-use crate::history::ops::Member;
 use crate::workload::etcd_keys::puts;
 use etcd_client::{WatchOptions, WatchResponse, WatchStream};
 use ktcw_adapters::etcd::link::{EtcdError, Link};
 use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::clock::Clock;
+use ktcw_judge::history::etcd::{Sample, WatchLog};
+use ktcw_judge::history::ops::Member;
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::mutex::lock;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;

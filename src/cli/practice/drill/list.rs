@@ -4,14 +4,14 @@
 use crate::cli::args::{DrillList, Format, Global};
 use crate::cli::wrapping::{width, wrap};
 use crate::cli::{exit, render};
-use ktcw_drill::choose::drills;
-use ktcw_drill::file::application::{Consistency, Recovery};
-use ktcw_drill::file::catalogue::schema;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::schedule::{Action, Step};
-use ktcw_drill::setup::check_files;
+use ktcw_application::setup::check_files;
 use ktcw_engine::OpError;
+use ktcw_explore::choose::drills;
 use ktcw_fault::model::fault::Fault;
+use ktcw_judge::file::application::{Consistency, Recovery};
+use ktcw_judge::file::catalogue::schema;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::file::schedule::{Action, Step};
 use ktcw_model::plural::counted;
 use serde_json::Value;
 

@@ -10,8 +10,8 @@ mod sweep;
 use crate::cli::args::{DrillCommand, DrillNew, Global};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::{exec, watch};
-use ktcw_drill::scaffold;
 use ktcw_engine::OpError;
+use ktcw_explore::scaffold;
 
 pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
     match command {
@@ -34,7 +34,7 @@ pub(crate) async fn run(global: &Global, command: &DrillCommand) -> Result<u8, O
 }
 
 pub(crate) fn send_sockets() -> Result<u8, OpError> {
-    ktcw_drill::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
+    ktcw_application::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
 }
 
 async fn new(args: &DrillNew) -> Result<u8, OpError> {

@@ -3,9 +3,9 @@
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::rehearse::rehearse;
-use ktcw_drill::choose::drills;
-use ktcw_drill::history::failure::Failure;
 use ktcw_engine::OpError;
+use ktcw_explore::choose::drills;
+use ktcw_judge::history::failure::Failure;
 use serde_json::json;
 
 /// Tries the probes, clients and checks of a drill file without a fault. Fails if any of them fails.

@@ -3,8 +3,8 @@
 use crate::cli::args::{DrillReport, Format, Global};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::reports::{latest, load, write_page};
-use ktcw_drill::report::{compare, full_text, schema, series_schema};
 use ktcw_engine::{Env, OpError};
+use ktcw_judge::report::{compare, full_text, schema, series_schema};
 
 /// Prints a saved report, by default the last one, or compares two, or prints the schema of reports.
 pub(crate) fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {

@@ -6,15 +6,15 @@ use crate::cli::{exit, junit, render};
 use ktcw_commands::practice::drill;
 use ktcw_commands::practice::drill::run;
 use ktcw_commands::practice::drill::run::RunRequest;
-use ktcw_drill::choose::{drills, each_adjusted};
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, full_text, headline, text};
-use ktcw_drill::runs::RunObserver;
-use ktcw_drill::series::check_has_steps;
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_drill::reports::RunObserver;
 use ktcw_engine::OpError;
 use ktcw_engine::env::Env;
+use ktcw_explore::choose::check_has_steps;
+use ktcw_explore::choose::{drills, each_adjusted};
 use ktcw_fault::model::clock::{human, micros};
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, full_text, headline, text};
+use ktcw_judge::verdict::DrillOutcome;
 use std::path::PathBuf;
 
 pub(crate) async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
@@ -252,12 +252,12 @@ pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::history::sample::leader_kill;
-    use ktcw_drill::report::series_schema;
-    use ktcw_drill::verdict::judge;
+    use ktcw_judge::history::samples::leader_kill;
+    use ktcw_judge::report::series_schema;
+    use ktcw_judge::verdict::judge;
 
     fn ran(result: DrillOutcome) -> RunSummary {
-        let judgement = ktcw_drill::verdict::Judgement { result, ..judge(&leader_kill()) };
+        let judgement = ktcw_judge::verdict::Judgement { result, ..judge(&leader_kill()) };
         RunSummary::of(&leader_kill(), &judgement, Some("/reports/leader-kill-1.json".to_owned()))
     }
 

@@ -4,20 +4,22 @@ use super::run::{Printer, exit_code_of, report_error, report_if_outranked};
 use crate::cli::args::{DrillSearch, DrillShrink, Format, Global};
 use crate::cli::junit::Case;
 use crate::cli::{exit, junit, render};
-use ktcw_commands::practice::drill::search::{PAGE, SearchRequest, Searcher};
-use ktcw_commands::practice::drill::shrink;
-use ktcw_drill::file::catalogue::find;
-use ktcw_drill::search::result::Stuck;
-use ktcw_drill::search::summary::{RunRow, Summary, describe};
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::{Env, OpError};
+use ktcw_explore::choose;
+use ktcw_explore::loops::search::{PAGE, SearchRequest, Searcher};
+use ktcw_explore::loops::shrink;
+use ktcw_explore::search::result::Stuck;
+use ktcw_explore::search::summary::{RunRow, Summary, describe};
+use ktcw_judge::verdict::DrillOutcome;
 use ktcw_model::plural::counted;
 use serde_json::json;
 
 pub(crate) async fn search(global: &Global, args: &DrillSearch) -> Result<u8, OpError> {
     let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
-    let searcher =
-        Searcher::open(find(&file)?, SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup })?;
+    let searcher = Searcher::open(
+        choose::drill(&file)?,
+        SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup },
+    )?;
     let env = global.env()?;
     junit::record(args.junit.as_deref(), "search", async |cases| Box::pin(run_search(global, env, args, searcher, cases)).await)
         .await
@@ -86,7 +88,7 @@ async fn run_search(
 pub(crate) async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
     let file = args.out.clone().unwrap_or_else(|| format!("{}-shrunk.toml", args.file.trim_end_matches(".toml")).into());
     // `shrink::run` below writes the smallest failing drill so far to `file`, which must not exist yet.
-    let mut shrinker = shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?;
+    let mut shrinker = shrink::open(choose::drill(&args.file)?, args.check.clone(), args.runs, &file)?;
     let env = global.env()?;
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;
     let best = &shrinker.best;

@@ -3,7 +3,8 @@
 //! timeout while connecting, and by libvirt's keepalives afterwards.
 
 use ktcw_model::host::HostError;
-use std::sync::{Condvar, Mutex, MutexGuard, Once, PoisonError, mpsc};
+use ktcw_model::mutex::lock;
+use std::sync::{Condvar, Mutex, Once, PoisonError, mpsc};
 use std::time::Duration;
 use virt::connect::Connect;
 use virt::error::{Error, ErrorNumber};
@@ -111,10 +112,6 @@ impl Connections {
         }
         connect(&self.wanted)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Blocks the thread, for polling loops.

@@ -4,11 +4,9 @@ use crate::cluster::upgrade::node::NodeUpgrader;
 use crate::cluster::upgrade::prepare::{Prepared, drill_context};
 use crate::cluster::upgrade::steps::UpgradeStep;
 use futures::future::try_join_all;
-use ktcw_drill::check::id::CheckId;
-use ktcw_drill::report::Report;
+use ktcw_drill::reports::{RunObserver, judged};
 use ktcw_drill::run::options::RunError;
-use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, judged, options};
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_drill::vms::options::{cancel_on_interrupt, options};
 use ktcw_engine::apply::update_seeds;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{Command, unfinished_upgrade_hint};
@@ -21,6 +19,9 @@ use ktcw_engine::snapshot::lookup::{context, named};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::kube::probes::ApiProbes;
 use ktcw_health::Since;
+use ktcw_judge::check::id::CheckId;
+use ktcw_judge::report::Report;
+use ktcw_judge::verdict::DrillOutcome;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::step::ClusterStep;
@@ -140,7 +141,7 @@ async fn measure(
     let upgrade = upgrader.upgrade;
     let name = if upgrade.rollback { "rollback" } else { "upgrade" };
     let suffix = if upgrader.power_cuts.is_empty() { "" } else { "-power-loss" };
-    let drill = ktcw_drill::history::upgrade::drill(
+    let drill = ktcw_judge::history::upgrade::drill(
         &format!("{name}{suffix}"),
         format!("from {} to {}", upgrade.source(), upgrade.target()),
     );

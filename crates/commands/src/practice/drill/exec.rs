@@ -1,14 +1,14 @@
 //! `drill exec`: runs any program in the cluster's network. It takes no lock, so it also works beside a drill or a fault.
 
-use ktcw_drill::access::cluster_network::ClusterNetwork;
-use ktcw_drill::access::scope::Scope;
-use ktcw_drill::access::shell::Shell;
-use ktcw_drill::file::application::is_namespace;
-use ktcw_drill::network::sandbox;
-use ktcw_drill::setup::connection::user_shell;
+use ktcw_application::access::cluster_network::ClusterNetwork;
+use ktcw_application::access::scope::Scope;
+use ktcw_application::access::shell::Shell;
+use ktcw_application::network::sandbox;
+use ktcw_application::setup::connection::user_shell;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_judge::file::application::is_namespace;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsString;

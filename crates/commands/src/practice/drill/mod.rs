@@ -4,7 +4,4 @@ pub mod exec;
 pub mod rehearse;
 pub mod reports;
 pub mod run;
-pub mod search;
-pub mod shrink;
-pub mod sweep;
 pub mod watch;

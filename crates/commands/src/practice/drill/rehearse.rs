@@ -1,16 +1,16 @@
 //! `drill try`: installs a drill's application, and tries its probes, client and check once, without a fault.
 
 use jiff::Timestamp;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::failure::Failure;
+use ktcw_application::interface::Application as _;
+use ktcw_application::setup::connection::Connection;
+use ktcw_drill::reports::Unobserved;
 use ktcw_drill::runner::Runner;
-use ktcw_drill::runs::Unobserved;
-use ktcw_drill::series::check_watches_application;
-use ktcw_drill::setup::connection::Connection;
 use ktcw_drill::workload::rehearsal::{self, Installed, OnAnswer};
-use ktcw_drill::workload::world::Application as _;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_explore::choose::check_watches_application;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::failure::Failure;
 use ktcw_model::sanitize::one_line;
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Finds and reads saved drill reports. A report can be read without its cluster.
 
-use ktcw_drill::report::{MAX_REPORT_BYTES, Report, html};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::output_file::OutputKind;
+use ktcw_judge::report::{MAX_REPORT_BYTES, Report, html};
 use ktcw_state::{ClusterDir, files};
 use std::path::{Path, PathBuf};
 

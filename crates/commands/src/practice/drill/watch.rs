@@ -1,6 +1,6 @@
 //! `drill watch`: the watchdog process of a run. It removes the fault if the run dies.
 
-use ktcw_drill::runner::watchdog::abandoned;
+use ktcw_drill::vms::watchdog::abandoned;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;

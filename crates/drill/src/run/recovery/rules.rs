@@ -2,11 +2,11 @@
 //!
 //! A series is the attempts of one probe, or the writes of one client. These rules only end waits; `check` decides the verdict.
 
-use crate::file::application::SeriesLimits;
-use crate::history::application::ApplicationHistory;
-use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady, is_worse};
-use crate::history::record::Record;
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_judge::file::application::SeriesLimits;
+use ktcw_judge::history::application::ApplicationHistory;
+use ktcw_judge::history::attempts::{STEADY, Tally, is_conclusive, is_steady, is_worse};
+use ktcw_judge::history::record::Record;
 use std::time::Duration;
 
 /// How far the rules look back at attempts. That is long enough for a few attempts that time out.
@@ -110,8 +110,8 @@ impl WritingPause<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::attempts::Attempt;
-    use crate::history::failure::Failure;
+    use ktcw_judge::history::attempts::Attempt;
+    use ktcw_judge::history::failure::Failure;
 
     fn tenths(count: u64) -> At {
         At(count * 100_000)
@@ -125,7 +125,7 @@ mod tests {
             failure: failing.contains(&time).then(|| Failure::application("refused")),
         });
         let history = ApplicationHistory { attempts: vec![attempts.collect()], ..ApplicationHistory::default() };
-        let mut record = crate::history::sample::leader_kill();
+        let mut record = ktcw_judge::history::samples::leader_kill();
         record.marks.inject = Some(tenths(90));
         WritingPause { record: &record, began: tenths(100), ended: tenths(110) }.keeps_working(&history, 0, tenths(now))
     }

@@ -1,11 +1,11 @@
 //! Waits for a rule about the application to hold. Time that the application is not to blame for extends the limit of the wait.
 
-use crate::history::application::{ApplicationHistory, Wait};
-use crate::history::host::overlap;
-use crate::history::record::Record;
 use crate::run::state::RunState;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_judge::history::application::{ApplicationHistory, Wait};
+use ktcw_judge::history::host::overlap;
+use ktcw_judge::history::record::Record;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

@@ -2,14 +2,14 @@
 
 use super::steps::Milestone;
 use super::{Stop, Timeline};
-use crate::file::backup::Backup;
-use crate::history::attempts::Attempt;
-use crate::history::backup::{BackupHistory, LossProof};
-use crate::history::failure::{Blame, Failure};
-use crate::history::step::StepRecord;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::Gap;
 use ktcw_fault::model::time_bounds::DurationExpr;
+use ktcw_judge::file::backup::Backup;
+use ktcw_judge::history::attempts::Attempt;
+use ktcw_judge::history::backup::{BackupHistory, LossProof};
+use ktcw_judge::history::failure::{Blame, Failure};
+use ktcw_judge::history::step::StepRecord;
 use std::time::Duration;
 
 /// How long the client writes between the backup and the loss. No backup can have these writes, so they show whether the data

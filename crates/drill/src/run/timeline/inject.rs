@@ -2,8 +2,6 @@
 
 use super::steps::{Milestone, StepHandle};
 use super::{ActInProgress, Stop, Timeline, dead_man_timeout};
-use crate::history::failure::Failure;
-use crate::history::step::ClaimCheck;
 use crate::run::options::{HOLDING, Stage};
 use crate::run::state::RunState;
 use crate::workload::etcd_keys::read_prefix;
@@ -16,6 +14,8 @@ use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::DurationExpr;
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::step::ClaimCheck;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

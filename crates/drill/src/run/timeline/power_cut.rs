@@ -4,7 +4,6 @@
 use super::inject::ProofTime;
 use super::steps::StepHandle;
 use super::{Timeline, dead_man_timeout};
-use crate::history::failure::Failure;
 use crate::workload::application::ApplicationLoad;
 use futures::future::{join_all, try_join_all};
 use ktcw_fault::inject::{PROOF_TIMEOUT, stall_for};
@@ -16,6 +15,7 @@ use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::sample::SampleRequest;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::DurationExpr;
+use ktcw_judge::history::failure::Failure;
 use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeSet;

@@ -7,7 +7,6 @@
 
 use super::steps::{Milestone, StepHandle};
 use super::{Timeline, TimelineRecord};
-use crate::history::failure::Failure;
 use crate::run::state::RunState;
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -18,6 +17,7 @@ use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::injector::{Leftover, RepairScope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::{DurationExpr, Timing};
+use ktcw_judge::history::failure::Failure;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 

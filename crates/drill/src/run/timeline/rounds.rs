@@ -2,13 +2,13 @@
 
 use super::steps::StepHandle;
 use super::{Stop, Timeline};
-use crate::history::marks::Marks;
-use crate::history::record::Record;
 use crate::run::state::RunState;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::RepairScope;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::DurationExpr;
+use ktcw_judge::history::marks::Marks;
+use ktcw_judge::history::record::Record;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;

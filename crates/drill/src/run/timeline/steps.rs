@@ -3,7 +3,6 @@
 //! Steps overlap, and each must see what the others have done so far, so they share one list. Only this file borrows that list,
 //! and nothing in it is async. A borrow therefore never lasts across an `.await`.
 
-use crate::history::step::{StepRecord, injected_acts};
 use ktcw_fault::active::is_needless_after_power_cut;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::Clock;
@@ -11,6 +10,7 @@ use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::injector::RepairScope;
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::view::ClusterView;
+use ktcw_judge::history::step::{StepRecord, injected_acts};
 use ktcw_model::spec::NodeName;
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,10 +1,10 @@
 //! The requests to a client and its replies, each of which is a line of JSON.
 
 use super::Conversation;
-use crate::history::failure::Failure;
-use crate::history::ops::Outcome;
-use crate::history::writes::{InterimRead, ReplicaValues};
 use ktcw_fault::model::clock::{At, human};
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::ops::Outcome;
+use ktcw_judge::history::writes::{InterimRead, ReplicaValues};
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use serde::Deserialize;

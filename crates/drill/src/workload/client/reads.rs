@@ -2,13 +2,13 @@
 
 use super::Conversation;
 use super::protocol::{Reply, Request, too_many_values};
-use crate::history::backup::{BackupHistory, LossProof};
-use crate::history::failure::Failure;
-use crate::history::host::overlap;
-use crate::history::ops::Outcome;
-use crate::history::writes::{Read, ReplicaValues};
 use crate::workload::context::LoadContext;
 use ktcw_fault::model::clock::{Gap, human};
+use ktcw_judge::history::backup::{BackupHistory, LossProof};
+use ktcw_judge::history::failure::Failure;
+use ktcw_judge::history::host::overlap;
+use ktcw_judge::history::ops::Outcome;
+use ktcw_judge::history::writes::{Read, ReplicaValues};
 use ktcw_model::cluster_time::{self, sleep};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,14 +2,14 @@
 
 use super::protocol::{Reply, Request, too_many_values};
 use super::{Conversation, last_lines};
-use crate::file::drill::Drill;
-use crate::history::failure::{Blame, Failure};
-use crate::history::ops::Outcome;
-use crate::history::writes::{Add, ReplicaValues, Writes};
 use crate::workload::context::LoadContext;
-use crate::workload::world::Application;
+use ktcw_application::interface::Application;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::history::failure::{Blame, Failure};
+use ktcw_judge::history::ops::Outcome;
+use ktcw_judge::history::writes::{Add, ReplicaValues, Writes};
 use ktcw_model::cluster_time::{self, Instant, sleep};
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;

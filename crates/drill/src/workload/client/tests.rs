@@ -1,14 +1,14 @@
 //! The protocol, against scripted clients on virtual time.
 
 use super::*;
-use crate::file::catalogue::parse;
-use crate::history::application::ApplicationHistory;
-use crate::history::failure::Blame;
-use crate::history::writes::Findings;
-use crate::history::writes::Writes;
-use crate::simulation::world::World;
+use crate::fake::Absent;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::catalogue::parse;
+use ktcw_judge::history::application::ApplicationHistory;
+use ktcw_judge::history::failure::Blame;
+use ktcw_judge::history::writes::Findings;
+use ktcw_judge::history::writes::Writes;
 use std::sync::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 
@@ -18,7 +18,7 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
     let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s', count = 32 }";
     let drill = parse(text).expect("valid");
     let history = ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() };
-    let application = Arc::new(World::new(&[], 0));
+    let application = Arc::new(Absent);
     let show = Arc::new(|_: &str| ());
     let context =
         LoadContext { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };

@@ -3,10 +3,10 @@
 //! These values must survive like any others. But they are no attempts of the run, because a standby is right to refuse them.
 
 use super::Conversation;
-use crate::file::application::Client;
-use crate::history::write_pod::{Alternatives, WriteTrace};
 use crate::workload::context::LoadContext;
 use ktcw_fault::model::time_bounds::Timing;
+use ktcw_judge::file::application::Client;
+use ktcw_judge::history::write_pod::{Alternatives, WriteTrace};
 use ktcw_model::cluster_time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;

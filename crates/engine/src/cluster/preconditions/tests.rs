@@ -1,8 +1,7 @@
 //! Compares the table with the documentation, and checks that no hint names a refused command.
 
 use super::*;
-use crate::lab_format::catalogue;
-use crate::records::lab::{Open, Phase};
+use crate::records::lab::{LabDefinition as _, Open, Phase};
 use ktcw_model::host::DomainState::{Paused, Running, ShutOff};
 
 /// Changes of the table must show up in the documentation.
@@ -51,7 +50,7 @@ fn the_error_names_the_first_condition_that_refuses() {
 
 #[test]
 fn an_interrupted_restore_is_finished_by_the_command_that_started_it() {
-    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let lab = crate::samples::lab("lost-quorum");
     let phase = Phase::Rewinding;
     let begun = jiff::Timestamp::UNIX_EPOCH;
     let own = lab.snapshot();

@@ -3,15 +3,62 @@
 
 use crate::error::reason::Reason;
 use crate::error::{Kind, OpError};
-use crate::lab_format::catalogue::Lab;
-use crate::lab_format::grade::Score;
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;
+use ktcw_model::step::{NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+
+/// What the records need to know about the definition of a lab. Its format belongs to `ktcw_lab`.
+pub trait LabDefinition {
+    /// The name on the command line.
+    fn name(&self) -> &str;
+
+    /// The number of points that the lab can give.
+    fn points(&self) -> u32;
+
+    /// The name of the lab's snapshot. It is always a valid snapshot name.
+    fn snapshot(&self) -> String {
+        format!("lab-{}", self.name())
+    }
+
+    /// The journal's step for the injection of its faults.
+    fn step(&self) -> StepId {
+        NamedStep::Lab.of(self.name())
+    }
+}
+
+/// The definition of a lab, as other commands read it. It keeps the keys that it does not know, so that saving it loses nothing.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LabOutline {
+    /// The name on the command line.
+    pub name: String,
+    #[serde(rename = "check")]
+    checks: Vec<CheckOutline>,
+    #[serde(flatten)]
+    other_keys: Map<String, Value>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct CheckOutline {
+    points: u16,
+    #[serde(flatten)]
+    other_keys: Map<String, Value>,
+}
+
+impl LabDefinition for LabOutline {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn points(&self) -> u32 {
+        self.checks.iter().map(|check| u32::from(check.points)).sum()
+    }
+}
 
 /// Phase of the open lab, saved before it begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +78,9 @@ pub enum Phase {
 
 /// The open lab, with a copy of its definition, because the file may change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Open {
+pub struct Open<L = LabOutline> {
     /// The definition as it was at `lab start`.
-    pub lab: Lab,
+    pub lab: L,
     /// Tells the next command where to continue after a crash.
     pub phase: Phase,
     /// Random seed that chose the targets.
@@ -61,20 +108,27 @@ pub struct Done {
     pub of: u32,
     /// Number of hints shown.
     pub hints: usize,
-    pub(crate) looks: u32,
+    /// How often it was checked.
+    pub looks: u32,
     /// All checks passed together at least once.
     pub solved: bool,
     pub(crate) closed: Timestamp,
 }
 
 /// The content of `labs.json` in a cluster's directory.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct LabRecords {
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LabRecords<L = LabOutline> {
     /// The one lab that has been started and not closed yet, in any phase.
-    pub open: Option<Open>,
+    pub open: Option<Open<L>>,
     /// The last result of each lab, by its name. Attempts without a check or a hint are not recorded.
     #[serde(default)]
     pub done: BTreeMap<String, Done>,
+}
+
+impl<L> Default for LabRecords<L> {
+    fn default() -> Self {
+        LabRecords { open: None, done: BTreeMap::new() }
+    }
 }
 
 /// Where `lab start` must begin.
@@ -161,7 +215,7 @@ impl Refused {
     }
 }
 
-impl LabRecords {
+impl<L: LabDefinition> LabRecords<L> {
     /// Whether a lab can be started, and where the start must begin.
     ///
     /// # Errors
@@ -169,8 +223,10 @@ impl LabRecords {
     pub fn may_start(&self, name: &str) -> Result<StartFrom, Refused> {
         match &self.open {
             None => Ok(StartFrom::Fresh),
-            Some(open) if matches!(open.phase, Phase::Rewinding | Phase::Closing) => Err(Refused::Closing(open.lab.name.clone())),
-            Some(open) if open.lab.name != name || open.phase == Phase::Open => Err(Refused::Open(open.lab.name.clone())),
+            Some(open) if matches!(open.phase, Phase::Rewinding | Phase::Closing) => {
+                Err(Refused::Closing(open.lab.name().to_owned()))
+            }
+            Some(open) if open.lab.name() != name || open.phase == Phase::Open => Err(Refused::Open(open.lab.name().to_owned())),
             Some(open) if open.phase == Phase::Saving => Ok(StartFrom::Saving),
             Some(_) => Ok(StartFrom::Breaking),
         }
@@ -180,7 +236,7 @@ impl LabRecords {
     pub fn blocking_lab(&self) -> Option<Refused> {
         match self.running() {
             Err(Refused::None) => None,
-            Ok(open) => Some(Refused::Open(open.lab.name.clone())),
+            Ok(open) => Some(Refused::Open(open.lab.name().to_owned())),
             Err(cut_off) => Some(cut_off),
         }
     }
@@ -189,19 +245,19 @@ impl LabRecords {
     ///
     /// # Errors
     /// [`Refused::None`] without a lab. [`Refused::StartInterrupted`] or [`Refused::Closing`] if its start or its reset is unfinished.
-    pub fn running(&self) -> Result<&Open, Refused> {
+    pub fn running(&self) -> Result<&Open<L>, Refused> {
         match &self.open {
             None => Err(Refused::None),
             Some(open) => match open.phase {
                 Phase::Open => Ok(open),
-                Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.lab.name.clone())),
-                Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.lab.name.clone())),
+                Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.lab.name().to_owned())),
+                Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.lab.name().to_owned())),
             },
         }
     }
 
     /// Like `running`, for recording a score or a hint. The caller must save the records afterwards.
-    pub fn running_mut(&mut self) -> Result<&mut Open, Refused> {
+    pub fn running_mut(&mut self) -> Result<&mut Open<L>, Refused> {
         self.running()?;
         self.open.as_mut().ok_or(Refused::None)
     }
@@ -220,7 +276,7 @@ impl LabRecords {
             // VMs at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
             Phase::Breaking | Phase::Open | Phase::Rewinding if has_snapshot && (mixed || !keep) => Ok(ResetAction::Restore),
             Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
-            _ => Err(Refused::SnapshotMissing(open.lab.name.clone())),
+            _ => Err(Refused::SnapshotMissing(open.lab.name().to_owned())),
         }
     }
 
@@ -235,32 +291,16 @@ impl LabRecords {
         if open.looks == 0 && open.hints == 0 {
             return;
         }
-        let of = open.lab.checks.iter().map(|check| u32::from(check.points)).sum();
         let Open { lab, best, hints, looks, solved, .. } = open;
-        self.done.insert(lab.name, Done { best, of, hints, looks, solved: solved.is_some(), closed: now });
+        let done = Done { best, of: lab.points(), hints, looks, solved: solved.is_some(), closed: now };
+        self.done.insert(lab.name().to_owned(), done);
     }
 }
 
-impl Open {
+impl<L> Open<L> {
     /// Sets the phase after the restore. If the cluster is not healthy, the next reset restores the snapshot again.
     pub fn rewound(&mut self, healthy: bool) {
         self.phase = if healthy { Phase::Closing } else { Phase::Rewinding };
-    }
-
-    /// Records the score of a check.
-    pub fn record_score(&mut self, score: &Score, now: Timestamp) {
-        self.looks = self.looks.saturating_add(1);
-        self.best = self.best.max(score.got);
-        if score.done {
-            self.solved = self.solved.or(Some(now));
-        }
-    }
-
-    /// The next hint with its number, counted as shown. `None` after the last one.
-    pub fn next_hint(&mut self) -> Option<(usize, &str)> {
-        let hint = self.lab.hints.get(self.hints)?;
-        self.hints += 1;
-        Some((self.hints, hint))
     }
 }
 
@@ -306,7 +346,7 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 ///
 /// # Errors
 /// The journal cannot be written, so the step stays open.
-pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
+pub fn close_fault_step(journal: &Journal, history: &History, lab: &impl LabDefinition) -> Result<(), JournalError> {
     let own = lab.step();
     let mut not_done = history.pending().into_iter().chain(history.failed());
     let is_open = not_done.any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == own));

@@ -1,7 +1,6 @@
 //! Every lab command in every phase of a lab.
 
 use super::*;
-use crate::lab_format::catalogue::{self, labs};
 use crate::samples::with_open_lab;
 
 const RESTORABLE: ResetFacts = ResetFacts { has_snapshot: true, keep: false, mixed: false };
@@ -11,10 +10,14 @@ fn at() -> Timestamp {
 }
 
 fn sample_records(phase: Phase) -> LabRecords {
-    let lab = labs(None).expect("built in").swap_remove(0);
+    let lab = crate::samples::lab("lost-quorum");
     let open =
         Open { lab, phase, seed: 1, hit: vec![NodeName::controller(1)], begun: at(), hints: 0, looks: 0, best: 0, solved: None };
     LabRecords { open: Some(open), done: BTreeMap::new() }
+}
+
+fn no_lab() -> LabRecords {
+    LabRecords::default()
 }
 
 fn name() -> String {
@@ -23,7 +26,7 @@ fn name() -> String {
 
 #[test]
 fn a_start_continues_where_it_was_interrupted() {
-    assert_eq!(LabRecords::default().may_start("nospace"), Ok(StartFrom::Fresh));
+    assert_eq!(no_lab().may_start("nospace"), Ok(StartFrom::Fresh));
     assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
     assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
 }
@@ -70,7 +73,7 @@ fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
             "{phase:?} {whole} {keep}"
         );
     }
-    assert_eq!(LabRecords::default().may_reset(RESTORABLE), Err(Refused::None));
+    assert_eq!(no_lab().may_reset(RESTORABLE), Err(Refused::None));
 }
 
 #[test]
@@ -107,13 +110,13 @@ fn checks_and_hints_need_an_open_lab() {
     assert!(sample_records(Phase::Open).running().is_ok());
     assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(name())));
     assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(name())));
-    assert_eq!(LabRecords::default().running(), Err(Refused::None));
+    assert_eq!(no_lab().running(), Err(Refused::None));
 }
 
 /// The refusal that other commands get depends on the phase. Only the open lab's own snapshot counts as its reset snapshot.
 #[test]
 fn a_blocking_lab_is_reported_according_to_its_phase() {
-    assert_eq!(LabRecords::default().blocking_lab(), None);
+    assert_eq!(no_lab().blocking_lab(), None);
     assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
     for phase in [Phase::Saving, Phase::Breaking] {
         assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::StartInterrupted(name())));
@@ -125,37 +128,7 @@ fn a_blocking_lab_is_reported_according_to_its_phase() {
                 && !sample_records(phase).is_reset_snapshot("one")
         );
     }
-    assert!(!LabRecords::default().is_reset_snapshot(&format!("lab-{}", name())));
-}
-
-#[test]
-fn hints_come_in_order_and_are_remembered() {
-    let mut lab_records = sample_records(Phase::Open);
-    let hints = lab_records.open.as_ref().expect("open").lab.hints.clone();
-    for (i, wanted) in hints.iter().enumerate() {
-        let shown = lab_records.running_mut().expect("open").next_hint().map(|(n, hint)| (n, hint.to_owned()));
-        assert_eq!(shown, Some((i + 1, wanted.clone())));
-        // Reload the records, as the next process would.
-        lab_records = serde_json::from_str(&serde_json::to_string(&lab_records).expect("prints")).expect("reads");
-    }
-    assert_eq!(lab_records.running_mut().expect("open").next_hint(), None);
-    assert_eq!(lab_records.open.expect("open").hints, hints.len());
-}
-
-#[test]
-fn closing_a_lab_keeps_its_result() {
-    let score = |got, done| Score { got, of: 12, done, checks: vec![] };
-    let mut lab_records = sample_records(Phase::Open);
-    let open = lab_records.running_mut().expect("open");
-    open.record_score(&score(3, false), at());
-    open.record_score(&score(12, true), at());
-    open.record_score(&score(5, false), at());
-    lab_records.close(at());
-    assert_eq!(lab_records.open, None);
-    let done = &lab_records.done[&name()];
-    assert_eq!((done.best, done.looks, done.solved), (12, 3, true));
-    lab_records.close(at());
-    assert_eq!(lab_records.done.len(), 1);
+    assert!(!no_lab().is_reset_snapshot(&format!("lab-{}", name())));
 }
 
 /// A lab that is started and reset right away has no result worth recording.
@@ -181,7 +154,7 @@ fn errors_name_the_open_lab_as_a_possible_cause() {
 fn a_reset_closes_the_journal_step_of_a_killed_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("journal.jsonl");
-    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let lab = crate::samples::lab("lost-quorum");
     let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
     close_fault_step(&journal, &history, &lab).expect("nothing to say");
     assert_eq!(ktcw_state::journal::read(&path).expect("reads").records, []);

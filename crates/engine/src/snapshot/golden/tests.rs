@@ -1,7 +1,6 @@
 //! Golden snapshots: when one is valid, and the shutdown to it, killed at any journal record.
 
 use super::*;
-use crate::lab_format::catalogue;
 use crate::records::etcd_snapshot;
 use crate::records::golden_record::is_down;
 use crate::records::golden_record::is_kept;
@@ -114,7 +113,7 @@ fn the_shutdown_deletes_exactly_what_the_confirmation_lists() {
     let kept = Kept::new();
     std::fs::write(kept.dir.path().join("snapshots/earlier.json"), "{").expect("written");
     let lock = kept.dir.lock("lab start").expect("free");
-    let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("there");
+    let lab = crate::samples::lab("full-disk");
     let phase = Phase::Open;
     let begun = Timestamp::now();
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };

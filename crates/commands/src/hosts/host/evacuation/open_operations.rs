@@ -6,7 +6,7 @@ use ktcw_engine::cluster::preconditions::{self, ClusterState, Command, Condition
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::etcd_snapshot;
-use ktcw_engine::records::lab::{self, LabRecords};
+use ktcw_engine::records::lab::{self, LabDefinition as _, LabRecords};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, State};
 use ktcw_engine::records::upgrade::Upgrade;

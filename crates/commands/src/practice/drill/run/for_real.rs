@@ -1,11 +1,11 @@
 //! `drill run --for-real`: checks that the power of every host can be cut and restored, and asks the user.
 
 use ktcw_adapters::libvirt::Fleet;
-use ktcw_drill::file::drill::Drill;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
 use ktcw_fault::model::fault::Fault;
+use ktcw_judge::file::drill::Drill;
 
 pub(crate) fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
     if !drills.iter().flat_map(Drill::faults).any(|(fault, target)| target.is_host() && matches!(fault, Fault::PowerOff { .. })) {

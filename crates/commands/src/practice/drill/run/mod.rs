@@ -3,15 +3,16 @@
 
 mod for_real;
 
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::report::RunSummary;
-use ktcw_drill::runner::control::{ControlOutcome, ControlRequest, ControlState};
+use ktcw_drill::control::ControlState;
+use ktcw_drill::reports::RunObserver;
+use ktcw_drill::runner::control_run::{ControlOutcome, ControlRequest};
 use ktcw_drill::runner::{Runner, random_seed};
-use ktcw_drill::runs::RunObserver;
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_fault::model::target::NoTarget;
+use ktcw_judge::file::drill::Drill;
+use ktcw_judge::report::RunSummary;
+use ktcw_judge::verdict::DrillOutcome;
 
 /// Which drills to run.
 pub struct RunRequest {

@@ -7,7 +7,7 @@ use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::DiskUsage;
 use ktcw_engine::observe::{node_memory, quorum};
-use ktcw_engine::records::lab::Refused;
+use ktcw_engine::records::lab::{LabDefinition as _, Refused};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
 use ktcw_engine::records::upgrade::Upgrade;

@@ -7,7 +7,6 @@ use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::libvirt::HostFacts;
 use ktcw_adapters::ssh::clock::ClockOffset;
 use ktcw_engine::cluster::firewall::Blocked;
-use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::observe::observer::System;
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_model::host::{ObservedPool, ObservedVolume};
@@ -195,7 +194,7 @@ fn begun(steps: &[&str]) -> History {
 }
 
 fn of_lab(phase: Phase) -> LabRecords {
-    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let lab = ktcw_engine::samples::lab("lost-quorum");
     let begun = jiff::Timestamp::UNIX_EPOCH;
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     LabRecords { open: Some(open), ..LabRecords::default() }

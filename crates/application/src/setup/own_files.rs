@@ -1,0 +1,148 @@
+//! Tells the files of drills from those of the application. People keep drills inside their chart, where an edit of the client must
+//! neither run the setup again nor become a part of the release.
+
+use super::archive_path;
+use super::helmignore::Helmignore;
+use ktcw_judge::file::catalogue;
+use ktcw_model::input_file;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use walkdir::WalkDir;
+
+/// Directories that change by themselves, and are never part of an application.
+const VOLATILE_DIRECTORIES: [&str; 2] = [".git", "__pycache__"];
+
+/// The first lines of a file of `--junit`.
+const JUNIT_START: [&str; 2] = [r#"<?xml version="1.0" encoding="UTF-8"?>"#, "<testsuites>"];
+
+const MAX_RESULT_BYTES: u64 = 64 << 20;
+
+/// Lists the files at or below `root` in a fixed order, following links. It leaves out drill files, their clients and image
+/// archives, and the results of runs, sweeps and searches. If `root` itself is such a file, it is listed.
+pub(super) fn application_files(root: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
+    list(root, &Helmignore::default())
+}
+
+/// Like [`application_files`], but also leaves out what the chart's `.helmignore` names.
+pub(super) fn files_of_chart(chart: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
+    list(chart, &Helmignore::of(chart))
+}
+
+fn list(root: &Path, rules: &Helmignore) -> Result<Vec<PathBuf>, walkdir::Error> {
+    let is_lasting =
+        |entry: &walkdir::DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
+    // An ignored file is dropped only at the end, because it may be a drill that names its client.
+    let is_ignored_directory = |entry: &walkdir::DirEntry| entry.file_type().is_dir() && rules.ignores(entry.path());
+    let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
+    let mut files = Vec::new();
+    for entry in entries.filter_entry(|entry| is_lasting(entry) && !is_ignored_directory(entry)) {
+        match entry {
+            Ok(entry) if entry.file_type().is_file() => files.push(entry.into_path()),
+            Err(error) if !error.path().is_some_and(|path| rules.ignores(path)) => return Err(error),
+            _ => {}
+        }
+    }
+    if root.is_dir() {
+        let own: BTreeSet<PathBuf> = files.iter().flat_map(|file| own_files_named_by(file)).map(|file| resolved(&file)).collect();
+        files.retain(|file| !own.contains(&resolved(&edited_file(file))) && !rules.ignores(file));
+    }
+    Ok(files)
+}
+
+/// If this file is one of ours, returns it together with the files that belong to it.
+fn own_files_named_by(file: &Path) -> Vec<PathBuf> {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let companions = match name.rsplit_once('.') {
+        Some((_, "toml")) => files_of_drill(file),
+        Some((_, "xml")) if is_junit(file) => Some(Vec::new()),
+        Some((stem, "json")) if (stem == "search" || stem.ends_with(".sweep")) && is_progress(file) => {
+            Some(vec![file.with_extension("html")])
+        }
+        _ => None,
+    };
+    companions.map(|companions| [vec![file.to_owned()], companions].concat()).unwrap_or_default()
+}
+
+/// The client and the image archives of a drill, or `None` if the file is no drill.
+fn files_of_drill(file: &Path) -> Option<Vec<PathBuf>> {
+    let drill = catalogue::find(&file.to_string_lossy()).ok().filter(|drill| drill.watches_application())?;
+    let images = drill.setup.iter().flat_map(|setup| &setup.images);
+    Some(images.filter_map(|image| archive_path(&drill, image)).chain(drill.client_script()).collect())
+}
+
+fn is_junit(file: &Path) -> bool {
+    input_file::read_text(file, MAX_RESULT_BYTES).is_ok_and(|text| text.lines().take(2).eq(JUNIT_START))
+}
+
+/// Whether a file has the progress of a sweep or a search. A chart may have a `search.json` too, such as a dashboard.
+fn is_progress(file: &Path) -> bool {
+    #[derive(Deserialize)]
+    struct Progress {
+        #[serde(rename = "digest")]
+        _digest: String,
+        #[serde(rename = "search")]
+        _search: IgnoredAny,
+    }
+    input_file::read_text(file, MAX_RESULT_BYTES).is_ok_and(|text| serde_json::from_str::<Progress>(&text).is_ok())
+}
+
+/// The file for which an editor keeps this swap file or backup. Any other file stands for itself.
+fn edited_file(file: &Path) -> PathBuf {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let swapped = name.strip_prefix('.').and_then(|name| name.strip_suffix(".swp"));
+    file.with_file_name(swapped.unwrap_or(name.trim_end_matches('~').trim_matches('#')))
+}
+
+fn resolved(file: &Path) -> PathBuf {
+    file.canonicalize().unwrap_or_else(|_| file.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::samples::tree;
+
+    const DRILL: &str = "name = 'db'\nclient.script = 'db-client.py'\nsetup.images = ['db.tar']";
+
+    fn listed(files: &[(&str, &str)]) -> Vec<String> {
+        let (_directory, root) = tree(files);
+        let found = application_files(&root).expect("readable");
+        found.iter().map(|file| file.strip_prefix(&root).expect("below it").display().to_string()).collect()
+    }
+
+    #[test]
+    fn a_drill_and_what_belongs_to_it_are_left_out() {
+        let own = ["db-client.py", ".db-client.py.swp", "db.toml~", "db.tar", ".git/index"].map(|name| (name, ""));
+        assert_eq!(listed(&[&own[..], &[("db.toml", DRILL), ("Chart.yaml", "")]].concat()), ["Chart.yaml"]);
+    }
+
+    #[test]
+    fn results_are_left_out() {
+        let progress = r#"{"digest": "1", "search": {}, "cells": []}"#;
+        for line_end in ["\n", "\r\n"] {
+            let junit = JUNIT_START.map(|line| format!("{line}{line_end}")).concat();
+            let results = [("a/search.json", progress), ("a/search.html", ""), ("b/db.sweep.json", progress), ("ci.xml", &junit)];
+            assert_eq!(listed(&results), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn files_that_only_look_like_ours_stay() {
+        let files = [("config.toml", "name = 'db'"), ("db-client.py", ""), ("log.xml", "<a/>"), ("search.json", "{}")];
+        assert_eq!(listed(&files), files.map(|(name, _)| name));
+    }
+
+    #[test]
+    fn what_a_chart_ignores_is_left_out_even_if_it_is_a_dangling_link() {
+        let rules = (".helmignore", ".venv/\n*.toml\n*.log");
+        let (_directory, root) =
+            tree(&[rules, (".venv/bin/pip", ""), ("db.toml", DRILL), ("db-client.py", ""), ("Chart.yaml", "")]);
+        for link in [".venv/bin/python", "last.log"] {
+            std::os::unix::fs::symlink("missing", root.join(link)).expect("linked");
+        }
+        assert_eq!(files_of_chart(&root).expect("readable"), [root.join(".helmignore"), root.join("Chart.yaml")]);
+        assert!(application_files(&root).is_err());
+    }
+}

@@ -1,0 +1,148 @@
+//! Reads the built-in labs of `labs/`, and users' files.
+
+use crate::format::{Lab, Needs};
+use crate::validate::problems;
+use ktcw_fault::choose::TargetRequest;
+use ktcw_fault::model::fault::{Fault, describe_toml_error};
+use ktcw_model::sanitize::first_problems;
+use ktcw_model::toml_file::{self, TomlError};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// The built-in labs, in the order of `lab list`.
+const BUILT_IN: [(&str, &str); 13] = [
+    ("lost-quorum.toml", include_str!("../../../labs/lost-quorum.toml")),
+    ("scheduler-kubeconfig.toml", include_str!("../../../labs/scheduler-kubeconfig.toml")),
+    ("kube-proxy-rules.toml", include_str!("../../../labs/kube-proxy-rules.toml")),
+    ("clock-skew.toml", include_str!("../../../labs/clock-skew.toml")),
+    ("failed-upgrade.toml", include_str!("../../../labs/failed-upgrade.toml")),
+    ("full-disk.toml", include_str!("../../../labs/full-disk.toml")),
+    ("nospace.toml", include_str!("../../../labs/nospace.toml")),
+    ("partitioned-leader.toml", include_str!("../../../labs/partitioned-leader.toml")),
+    ("expired-certificate.toml", include_str!("../../../labs/expired-certificate.toml")),
+    ("kubelet-certificate.toml", include_str!("../../../labs/kubelet-certificate.toml")),
+    ("wrong-peer-url.toml", include_str!("../../../labs/wrong-peer-url.toml")),
+    ("corrupt-member.toml", include_str!("../../../labs/corrupt-member.toml")),
+    ("restore-from-backup.toml", include_str!("../../../labs/restore-from-backup.toml")),
+];
+
+/// The maximum size of a lab file in bytes.
+const FILE_LIMIT: u64 = 256 << 10;
+
+/// The first errors in lab files, one per line, each with its file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.join("\n       "))]
+pub struct BadLabs(pub Vec<String>);
+
+/// Why a file is not a lab. The message may have several lines.
+#[derive(Debug, thiserror::Error)]
+pub enum LabFileError {
+    /// The file cannot be read, or is too large.
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    /// The first error in its TOML syntax or structure.
+    #[error("{}", describe_toml_error(.0))]
+    Malformed(TomlError),
+    /// All its invalid values.
+    #[error("{}", .0.join("\n"))]
+    Invalid(Vec<String>),
+}
+
+/// The labs that have been read so far, and the problems of the other files.
+#[derive(Default)]
+struct Loader {
+    /// Each lab with the name of its file.
+    labs: Vec<(String, Lab)>,
+    problems: Vec<String>,
+}
+
+impl Loader {
+    fn add(&mut self, file: &str, parsed: Result<Lab, LabFileError>) {
+        match parsed {
+            Ok(lab) => self.labs.push((file.to_owned(), lab)),
+            Err(error) => self.problems.extend(error.to_string().lines().map(|line| format!("{file}: {line}"))),
+        }
+    }
+
+    fn add_directory(&mut self, directory: &Path) {
+        match files(directory) {
+            Ok(files) if files.is_empty() => {
+                self.problems.push(format!("--labs: {} has no file that ends in .toml", directory.display()));
+            }
+            Ok(files) => {
+                for path in files {
+                    self.add(&path.display().to_string(), read(&path));
+                }
+            }
+            Err(error) => self.problems.push(format!("--labs: {}: {error}", directory.display())),
+        }
+    }
+
+    /// Returns the labs, unless a file had a problem or two labs have the same name.
+    fn finish(mut self) -> Result<Vec<Lab>, BadLabs> {
+        let mut names = BTreeSet::new();
+        for (file, lab) in &self.labs {
+            if !names.insert(&lab.name) {
+                self.problems.push(format!("{file}: name: there is another lab {}", lab.name));
+            }
+        }
+        if !self.problems.is_empty() {
+            return Err(BadLabs(first_problems(self.problems)));
+        }
+        Ok(self.labs.into_iter().map(|(_, lab)| lab).collect())
+    }
+}
+
+/// The built-in labs, followed by those of a directory (each `*.toml` in it).
+///
+/// # Errors
+/// [`BadLabs`] lists unreadable or invalid files and duplicate names. It also reports a directory that cannot be read or has no
+/// lab file.
+pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
+    let mut loader = Loader::default();
+    for (file, text) in BUILT_IN {
+        loader.add(file, parse(text));
+    }
+    if let Some(directory) = directory {
+        loader.add_directory(directory);
+    }
+    loader.finish()
+}
+
+/// The TOML files in a directory, sorted by name.
+fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn read(path: &Path) -> Result<Lab, LabFileError> {
+    parse(&ktcw_model::input_file::read_text(path, FILE_LIMIT)?)
+}
+
+/// Parses and validates the text of a lab file.
+pub fn parse(text: &str) -> Result<Lab, LabFileError> {
+    let lab: Lab = toml_file::parse(text).map_err(LabFileError::Malformed)?;
+    let problems = problems(&lab);
+    if problems.is_empty() { Ok(lab) } else { Err(LabFileError::Invalid(problems)) }
+}
+
+/// What the choice of targets needs to know about a lab with this fault.
+pub fn request(lab: &Lab, fault: Fault) -> TargetRequest {
+    let Needs { members: min_members, workers: min_workers } = lab.needs;
+    TargetRequest { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
+}
+
+/// The JSON schema of a user's lab file.
+pub fn schema() -> schemars::Schema {
+    schemars::schema_for!(Lab)
+}
+
+#[cfg(test)]
+mod tests;

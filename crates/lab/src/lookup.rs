@@ -1,0 +1,78 @@
+//! Finds labs by name, and reads what a cluster has recorded about them.
+
+use crate::catalogue;
+use crate::format::Lab;
+use crate::records;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Refused};
+use ktcw_engine::records::snapshot::Name;
+use ktcw_model::suggest::did_you_mean;
+use ktcw_state::ClusterDir;
+use std::path::Path;
+
+/// The built-in labs, followed by the `*.toml` files in the directory `labs`.
+///
+/// # Errors
+/// `Kind::Usage` with a list of all problems: unreadable or invalid files, duplicate names, or a directory without labs.
+pub fn all(labs: Option<&Path>) -> Result<Vec<Lab>, OpError> {
+    catalogue::labs(labs).map_err(|error| OpError::usage(error.to_string()).hint("ktcw-vm lab list --schema"))
+}
+
+/// The lab of that name among [`all`].
+///
+/// # Errors
+/// `Reason::NotFound`, with a list of the existing labs, or the errors of [`all`].
+pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+    let all = all(labs)?;
+    let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
+    all.iter().find(|lab| lab.name == name).cloned().ok_or_else(|| {
+        let suggestion = did_you_mean(name, known.iter().copied());
+        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", ")))
+            .reason(Reason::NotFound)
+            .hint("ktcw-vm lab list")
+    })
+}
+
+/// The lab of that name, also if it was started from a file that is not in `labs` now: the cluster's records have a copy.
+///
+/// # Errors
+/// As for [`found`], unless the open lab has that name. `Kind::Failed` if the cluster's records are needed and cannot be read.
+pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+    found(labs, name).or_else(|error| {
+        if !ClusterDir::exists(&env.state_dir, &env.cluster) {
+            return Err(error);
+        }
+        let open = records::load(&ClusterDir::open(&env.state_dir, &env.cluster)?)?.open;
+        open.map(|open| open.lab).filter(|lab| lab.name == name).ok_or(error)
+    })
+}
+
+/// Returns a function for `map_err` that turns a refusal into an error with a hint. The error is `Kind::Usage` only if no lab is open.
+pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
+    let cluster = dir.name().to_string();
+    move |refused| {
+        let code = if refused == Refused::None { Kind::Usage } else { Kind::Failed };
+        let hint = refused.hint(&cluster);
+        OpError::new(code, refused.to_string()).reason(refused.reason()).hint(hint)
+    }
+}
+
+/// The snapshot that `lab reset` restores.
+pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
+    Name::parse(&lab.snapshot()).map_err(OpError::failed)
+}
+
+/// The lab records, and how many etcd members and workers the cluster has. Without a cluster, the records are empty and the size is
+/// `None`, so that labs can be listed anyway.
+///
+/// # Errors
+/// `Kind::Failed` if the cluster exists, but its directory or lab records cannot be read.
+pub fn known(env: &Env) -> Result<(LabRecords<Lab>, Option<(usize, usize)>), OpError> {
+    if !ClusterDir::exists(&env.state_dir, &env.cluster) {
+        return Ok((LabRecords::default(), None));
+    }
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+    Ok((records::load(&dir)?, Some((usize::from(dir.spec().etcd), usize::from(dir.spec().workers)))))
+}

@@ -1,0 +1,4 @@
+//! Tests the drills' runner, judge, sweeps and searches together, on simulated applications.
+
+#[cfg(test)]
+mod simulation;
