@@ -6,7 +6,8 @@
 //! ```
 //!
 //! `run` is a single run. It reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
-//! The `runner` decides what comes before and after it: the setup of an application, snapshots, and a `control` run.
+//! The `runner` decides what comes before and after it: the setup of an application, snapshots, and a `control` run. It knows the
+//! cluster only as a `testbed`, which `vms` implements.
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
@@ -19,5 +20,6 @@ pub mod run;
 pub mod runner;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+pub mod testbed;
 pub mod vms;
 pub mod workload;

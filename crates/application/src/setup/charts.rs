@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// The charts of a setup, as Helm can install them without a network. Dropping this deletes the downloads and the copies.
+#[derive(Default)]
 pub struct Charts(Vec<Prepared>);
 
 struct Prepared {
@@ -24,9 +25,8 @@ impl Charts {
     ///
     /// # Errors
     /// `Kind::Usage` if a chart cannot be downloaded or read, or does not have the version in the drill file.
-    pub async fn prepare(env: &Env, drill: &Drill) -> Result<Charts, OpError> {
-        let mut all = Vec::new();
-        for chart in drill.charts() {
+    pub async fn complete(&mut self, env: &Env, drill: &Drill) -> Result<(), OpError> {
+        for chart in drill.charts().skip(self.0.len()) {
             let directory = helm::private_directory()?;
             let path = match chart.local_path().map(|path| drill.directory().join(path)) {
                 Some(source) if source.is_dir() => copy(&source, directory.path())
@@ -34,9 +34,9 @@ impl Charts {
                 Some(archive) => archive,
                 None => download(env, chart, directory.path()).await?,
             };
-            all.push(Prepared { chart: chart.clone(), path, _directory: directory });
+            self.0.push(Prepared { chart: chart.clone(), path, _directory: directory });
         }
-        Ok(Charts(all))
+        Ok(())
     }
 
     /// The directory or the archive of one of the drill's charts.

@@ -3,15 +3,15 @@
 //! Most verdicts do not depend on one. So if the runs start from a snapshot, a control run follows only when a run has left a doubt.
 //! The module `control` has those rules.
 
-use super::{Purpose, Runner};
+use super::Runner;
+use crate::testbed::{Purpose, Testbed};
 use crate::control::Control;
 use crate::control::ControlState;
 use crate::control::{as_failure, with_control, with_failed_control};
 use crate::explain::explain;
-use crate::reports::{Unobserved, judged};
+use crate::reports::Unobserved;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
-use ktcw_engine::snapshot::lookup::free_name;
 use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::model::target::NoTarget;
 use ktcw_judge::file::drill::Drill;
@@ -53,7 +53,7 @@ fn explain_interrupted_control(error: OpError) -> OpError {
     OpError { message: "interrupted during the control run; no fault is active".to_owned(), ..error }
 }
 
-impl Runner<'_> {
+impl<T: Testbed> Runner<'_, T> {
     /// Does a control run before any run with faults, and publishes its report.
     pub async fn control(&mut self, request: ControlRequest<'_>) -> Result<ControlOutcome, OpError> {
         let ControlRequest { drill, start, seed, is_shared } = request;
@@ -71,7 +71,7 @@ impl Runner<'_> {
 
     /// Explains a missing target, for callers to which that is an error like any other.
     pub fn no_target(&self, why: NoTarget) -> OpError {
-        explain(&self.cluster.session.plan, why.into())
+        explain(self.testbed.plan(), why.into())
     }
 
     /// Does a run with faults, and publishes its report. If the verdict needs more than `control` knows, a control run from
@@ -160,7 +160,7 @@ impl Runner<'_> {
         };
         if report.judgement.result == DrillOutcome::Invalid {
             // It is no result of its own, because the report of the run with the fault gives the same reasons.
-            judged(self.env, &mut Unobserved, &self.cluster.session.dir, &report);
+            self.testbed.publish(&mut Unobserved, &report);
             let command = format!("ktcw-vm drill report {} -c {}", report.record.run, self.env.cluster);
             self.env.status(&format!("the control run did not pass; to see it with its logs: {command}"));
         } else {
@@ -180,7 +180,7 @@ impl Runner<'_> {
     async fn save_failed_state(&mut self) -> Result<Option<Name>, OpError> {
         let note = "the state after a failed run, until its control run has ended";
         self.delete_outdated(note).await?;
-        let name = free_name(&self.cluster.session.dir, FAILED_RUN)?;
+        let name = self.testbed.free_name(FAILED_RUN)?;
         match self.save(&name, note, Checks::Skip).await {
             Ok(()) => Ok(Some(name)),
             Err(error) if error.kind == Kind::Interrupted => Err(error),

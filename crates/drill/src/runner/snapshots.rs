@@ -1,29 +1,18 @@
-//! Saves, restores and deletes the snapshots from which runs start, and asks or saves before the user's work is discarded.
+//! Decides when snapshots are saved, restored and deleted, and asks or saves before the user's work is discarded.
 
 use super::Runner;
-use crate::explain::explain;
-use crate::run::options::RunError;
-use futures::future::try_join_all;
+use crate::testbed::{Restorable, Restored, Testbed};
 use jiff::Timestamp;
-use ktcw_adapters::ssh::{Cmd, run_ok};
-use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::records::snapshot::{Keeper, Name, SnapshotRecord};
-use ktcw_engine::snapshot;
-use ktcw_engine::snapshot::restore::{Verification, discard_question, may_restore, restore_record};
-use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
-use ktcw_engine::snapshot::{lookup, unsaved_work};
-use ktcw_fault::model::injector::{Injector as _, RepairScope};
+use ktcw_engine::records::snapshot::{Keeper, Name};
+use ktcw_engine::snapshot::restore::discard_question;
+use ktcw_engine::snapshot::save::{Checks, SaveRequest};
 use ktcw_judge::file::drill::Drill;
-use std::time::Duration;
-
-/// How long a node may take to write its cache to its disks.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a runner knows about the cluster's snapshots.
 #[derive(Default)]
-pub struct Snapshots {
+pub struct SnapshotState {
     /// The user has agreed to lose the state in which the runner found the cluster.
     pub(super) may_discard: bool,
     /// Whether each setup must run again, even if its snapshot looks current.
@@ -45,38 +34,29 @@ pub struct Snapshots {
     before_loss: Option<Name>,
 }
 
-impl Snapshots {
+impl SnapshotState {
     /// Whether this runner has saved the snapshot, as it does after a setup.
     pub fn is_new(&self, name: &Name) -> bool {
         self.saved.contains(name)
     }
 }
 
-pub(crate) fn snapshot_name(text: &str) -> Result<Name, OpError> {
+pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
 }
 
-impl Runner<'_> {
-    pub(crate) fn has_snapshot(&self, name: &Name) -> Result<bool, OpError> {
-        match lookup::named(&self.cluster.session.dir, name) {
-            Err(error) if error.reason == Some(Reason::NotFound) => Ok(false),
-            found => found.map(|_| true),
-        }
-    }
-
+impl<T: Testbed> Runner<'_, T> {
     /// Deletes a snapshot if it exists and is ours.
-    pub(crate) async fn delete(&self, name: &Name) -> Result<(), OpError> {
-        if self.has_snapshot(name)? {
-            let (journal, _) = self.cluster.journal("snapshot")?;
-            snapshot::remove_if_ours(&lookup::context(&self.cluster, &journal, &|_| ()), name).await?;
+    pub(super) async fn delete(&self, name: &Name) -> Result<(), OpError> {
+        if self.testbed.find(name)?.is_some_and(|snapshot| snapshot.keeper == Keeper::Program) {
+            self.testbed.delete(name).await?;
         }
         Ok(())
     }
 
     /// Deletes our snapshots that have this note, except those that this series uses.
     pub(super) async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
-        for old in self.cluster.session.dir.load_snapshots::<SnapshotRecord>()?.into_iter().filter_map(|(_, record)| record.ok())
-        {
+        for old in self.testbed.list()? {
             if old.note.as_deref() == Some(note) && !self.snapshots.in_use.contains(&old.name) {
                 self.delete(&old.name).await?;
             }
@@ -84,22 +64,12 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Saves the cluster as a snapshot. It refuses a cluster with the leftovers of a fault, which would spoil every run.
-    pub(crate) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
-        let session = &self.cluster.session;
-        let context = self.context()?;
-        let leftovers =
-            context.vms.leftovers(&RepairScope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?;
-        if let Some(leftover) = leftovers.first() {
-            return Err(explain(&context.plan, RunError::Leftovers(leftover.to_string())));
-        }
-        // Each run begins with a flush, which would otherwise write the whole installation again.
-        let guests = session.guests()?;
-        try_join_all(session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", SYNC_TIMEOUT)))).await?;
-
+    /// Saves the cluster as a snapshot of ours.
+    pub(super) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
+        self.testbed.prepare_start().await?;
         self.env.status(&format!("saving snapshot {name}: {note}"));
         let request = SaveRequest { name: name.clone(), note: Some(note.to_owned()), keeper: Keeper::Program, checks };
-        Box::pin(save_opened(&self.cluster, &request)).await?;
+        self.testbed.save(&request).await?;
         self.snapshots.saved.push(name.clone());
         self.snapshots.origin = Some(name.clone());
         self.snapshots.current = Some(name.clone());
@@ -150,22 +120,21 @@ impl Runner<'_> {
         if self.snapshots.current.as_ref() == Some(name) {
             return Ok(());
         }
-        let record = may_restore(&self.cluster, name).await?;
+        let Restorable { taken, undoes_upgrade } = self.testbed.check_restore(name).await?;
         let cluster = &self.env.cluster;
-        let plan = &self.cluster.session.plan;
-        if record.restored_plan(plan) != **plan {
+        if undoes_upgrade {
             return Err(OpError::usage(format!("snapshot {name} is from before an upgrade, which the drill would undo"))
                 .reason(Reason::Incompatible)
                 .hint(format!("ktcw-vm snapshot delete {name} -c {cluster}")));
         }
-        Box::pin(self.protect_work(name, record.taken)).await?;
+        Box::pin(self.protect_work(name, taken)).await?;
         self.env.status(&format!("restoring snapshot {name}"));
         self.control_writes.clear();
         self.snapshots.origin = None;
-        let restored = Box::pin(restore_record(&self.cluster, record, Verification::Skip)).await?;
+        let restored = self.testbed.restore(name).await?;
         self.snapshots.origin = Some(name.clone());
-        if !restored.is_healthy() {
-            return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
+        if let Restored::Unhealthy(problems) = restored {
+            return Err(OpError::failed(problems.join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
         }
         self.snapshots.current = Some(name.clone());
         Ok(())
@@ -192,14 +161,12 @@ impl Runner<'_> {
 
     /// Saves the cluster for the user, unless it is as our last run has left it. `target` is the snapshot that is about to be restored.
     async fn save_unsaved_work(&mut self, target: &Name) -> Result<(), OpError> {
-        let session = &self.cluster.session;
-        let finding = or_interrupted(&self.cluster.stop, "No changes were made.", unsaved_work::find(session));
-        let Some(work) = finding.await? else { return Ok(()) };
-        let name = lookup::free_name(&session.dir, &format!("your-work-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
+        let Some(work) = self.testbed.unsaved_work().await? else { return Ok(()) };
+        let name = self.testbed.free_name(&format!("your-work-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
         self.env.status(&format!("{work}; saving it as snapshot {name}"));
         let note = Some(format!("your cluster before a drill went back to {target}"));
         let request = SaveRequest { name: name.clone(), note, keeper: Keeper::User, checks: Checks::MayFail };
-        save_opened(&self.cluster, &request).await.map_err(|error| self.explain_unsaved(error, target))?;
+        self.testbed.save(&request).await.map_err(|error| self.explain_unsaved(error, target))?;
         self.snapshots.saved_work = Some(name);
         Ok(())
     }
@@ -218,10 +185,8 @@ impl Runner<'_> {
     /// changes from ours, and names the snapshot with the user's work.
     pub async fn drive<T>(&mut self, work: impl AsyncFnOnce(&mut Self) -> Result<T, OpError>) -> Result<T, OpError> {
         let result = Box::pin(work(self)).await;
-        if let Some(origin) = &self.snapshots.origin
-            && let Ok(record) = lookup::named(&self.cluster.session.dir, origin)
-        {
-            Box::pin(unsaved_work::record_none(&self.cluster, &record)).await;
+        if let Some(origin) = &self.snapshots.origin {
+            self.testbed.record_no_unsaved_work(origin).await;
         }
         if let Some(name) = &self.snapshots.saved_work {
             let restore = format!("ktcw-vm snapshot restore {name} -c {}", self.env.cluster);

@@ -23,10 +23,10 @@ use std::collections::BTreeSet;
 pub(super) async fn digest_of(runner: &mut Runner<'_>, drill: &Drill, start: &Name) -> Result<String, OpError> {
     let application = match &drill.setup {
         // A setup that has run again may have installed something else under the same name.
-        Some(_) => json!((start, lookup::named(&runner.cluster.session.dir, start)?.taken)),
+        Some(_) => json!((start, lookup::named(&runner.testbed.cluster.session.dir, start)?.taken)),
         None => {
             runner.restore(start).await?;
-            let context = runner.context()?;
+            let context = runner.testbed.context()?;
             let scope = Scope::of(drill);
             retry_read(|| fingerprint(&context.kube.fresh, &scope)).await.map_err(OpError::failed)?
         }
@@ -36,7 +36,7 @@ pub(super) async fn digest_of(runner: &mut Runner<'_>, drill: &Drill, start: &Na
 
 /// Reads the pods of the drill's namespaces, and the nodes.
 pub(super) async fn observe(runner: &Runner<'_>, drill: &Drill) -> Result<(Vec<Pod>, ClusterView), OpError> {
-    let context = runner.context()?;
+    let context = runner.testbed.context()?;
     let scope = Scope::of(drill);
     let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
     let cluster = context.kube.view().await.map_err(OpError::failed)?.complete(ClusterView { members, ..ClusterView::default() });

@@ -18,7 +18,7 @@ pub(super) async fn run_schedule(
     start: &Name,
     control: &mut ControlState,
 ) -> Result<RunResult, OpError> {
-    runner.context()?.repair_active_fault().await?;
+    runner.testbed.context()?.repair_active_fault().await?;
     runner.restore(start).await?;
     let ended = runner.run_against(control, drill, Some(start), drill.seed.unwrap_or_default()).await;
     runner.runs.clear();

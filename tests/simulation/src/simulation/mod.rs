@@ -12,12 +12,15 @@ mod quorum;
 mod recovery;
 mod recovery_point;
 mod rounds;
+mod runner;
 mod searches;
 mod servers;
 mod shortcuts;
+mod testbed;
 mod traits;
 pub(crate) mod world;
 
+use testbed::{Outcome, SimulatedCluster, User, options_for, run_dilated};
 use ktcw_application::interface::Application;
 use ktcw_drill::control::Control;
 use ktcw_drill::control::ControlState;
@@ -166,38 +169,22 @@ const WITHOUT_EVIDENCE: &[Scenario] = &[
     Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: failures without a fault"),
 ];
 
-/// The options for a run on a cluster with three workers.
-fn options_for(world: &(impl Application + Clone + 'static)) -> Options {
-    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
-    let kube = Arc::new(Kubernetes { view: KubeView { workers, ..KubeView::default() }, ..Kubernetes::default() });
-    Options { application: Some(Arc::new(world.clone())), kube: Some(kube), ..options(|_| ()) }
-}
-
+/// Does a single run, without the runner.
 async fn run_on(world: &dyn Injector, drill: &Drill, options: &Options) -> Report {
-    run_dilated(world, drill, options, Dilation::NONE).await
-}
-
-async fn run_dilated(world: &dyn Injector, drill: &Drill, options: &Options, dilation: Dilation) -> Report {
-    // The drill does not watch etcd, so nothing connects to this address.
-    let mut etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
-    let log = MemoryLog::default();
-    etcd_cluster.environment.time_dilation = dilation;
-    let ended = ktcw_drill::run::run(drill, &etcd_cluster, world, &log, options).await;
-    assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
-    match ended {
+    match run_dilated(world, drill, options, Dilation::NONE).await {
         Ok(record) => Report::new(record),
         Err(RunError::NotRepaired { record: Some(record), .. }) => Report::new(*record),
         Err(error) => panic!("seed {}: {error}", options.seed),
     }
 }
 
-/// When a simulated drill does its control run.
+/// What the runs of a drill start from. That decides when the runner does the control run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
-    /// As a drill without a setup does. The run with the fault continues with the data of the control run.
-    ControlFirst,
-    /// As a drill with a setup does. Both runs begin with a new application.
-    ControlIfNeeded,
+enum Start {
+    /// The control run comes first, and the run with the fault continues with its data.
+    Installed,
+    /// A control run follows only if the verdict needs one. Both runs begin with a new application.
+    Setup,
 }
 
 /// One scenario with one seed.
@@ -214,53 +201,28 @@ impl Simulation {
         Simulation { traits, drill: parse(&text).expect("a valid drill"), seed }
     }
 
-    /// Returns the report that decides the exit code.
-    fn run(&self, order: Order) -> Report {
+    /// Does what `drill run` does, and returns the report that decides the exit code.
+    fn run(&self, start: Start) -> Report {
+        let setup = (start == Start::Setup).then(|| toml::from_str("command = 'install'").expect("a setup"));
+        let drill = Drill { setup, ..self.drill.clone() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-        match order {
-            Order::ControlFirst => runtime.block_on(self.control_first()),
-            Order::ControlIfNeeded => runtime.block_on(self.control_if_needed()),
+        let Outcome { mut reports, ended, .. } = runtime.block_on(async {
+            let cluster = SimulatedCluster::new(self.traits, self.seed);
+            cluster.command(User::Absent, async |runner| runner.run_drill(&drill, 1, &mut self.seed.clone()).await).await
+        });
+        match ended {
+            Ok(None) => {}
+            Err(error) if self.traits.contains(&RepairFails) && error.message.contains("could not be repaired") => {}
+            other => panic!("seed {}: {other:?}", self.seed),
         }
-    }
-
-    async fn control_first(&self) -> Report {
-        let world = World::new(self.traits, self.seed);
-        let report = self.run_once(&world, Options { is_control: true, ..self.options(&world) }).await;
-        world.restore();
-        let Some(Control { tallies: control, healthy, .. }) = Control::of(&report) else { return report };
-        self.run_once(&world, Options { control, healthy, earlier_writes: report.new_values(), ..self.options(&world) }).await
-    }
-
-    async fn control_if_needed(&self) -> Report {
-        let world = World::new(self.traits, self.seed);
-        let report = self.run_once(&world, self.options(&world)).await;
-        if ControlState::default().is_enough_for(&report) {
-            return report;
-        }
-        let world = World::new(self.traits, self.seed);
-        let control = self.run_once(&world, Options { is_control: true, is_shared: true, ..self.options(&world) }).await;
-        match control.judgement.result {
-            Pass => with_control(report, control.tallies()),
-            Invalid => with_failed_control(report, as_failure(&control)),
-            Fail => control,
-        }
-    }
-
-    fn options(&self, world: &World) -> Options {
-        Options { seed: self.seed, contention: world.contention(), ..options_for(world) }
-    }
-
-    async fn run_once(&self, world: &World, options: Options) -> Report {
-        let dilation = if self.traits.contains(&IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
-        let report = run_dilated(world, &self.drill, &options, dilation).await;
-        assert!(!world.has_settings_of_a_run(), "the settings must end with the run");
-        report
+        let failed_control = reports.iter().position(|report| report.record.is_control && report.judgement.result == Fail);
+        reports.swap_remove(failed_control.unwrap_or(reports.len() - 1))
     }
 }
 
 /// Runs the control run and, if that passes, the run with the fault. Returns the last report.
 fn simulate(scenario: &Scenario, seed: u64) -> Report {
-    Simulation::new(scenario, seed).run(Order::ControlFirst)
+    Simulation::new(scenario, seed).run(Start::Installed)
 }
 
 const SEEDS: u64 = 35;
@@ -268,20 +230,20 @@ const _: () = assert!((HEALTHY.len() + DEFECTIVE.len() + WITHOUT_EVIDENCE.len())
 
 /// The verdict must not depend on when the control run happens.
 fn assert_right_verdicts(scenarios: &[Scenario], seeds: u64) {
-    assert_right_verdicts_in(Order::ControlFirst, scenarios, seeds);
-    assert_right_verdicts_in(Order::ControlIfNeeded, scenarios, seeds);
+    assert_right_verdicts_in(Start::Installed, scenarios, seeds);
+    assert_right_verdicts_in(Start::Setup, scenarios, seeds);
 }
 
 /// `KTCW_SIMULATION_SEEDS` tries more seeds.
-fn assert_right_verdicts_in(order: Order, scenarios: &[Scenario], seeds: u64) {
+fn assert_right_verdicts_in(start: Start, scenarios: &[Scenario], seeds: u64) {
     let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(seeds, |seeds| seeds.parse().expect("a number"));
     let first_wrong_run = |scenario: &Scenario| {
         let Scenario(traits, _, _, verdict, reason) = scenario;
         let is_right =
             |report: &Report| report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
-        let mut reports = (0..seeds).map(|seed| (seed, Simulation::new(scenario, seed).run(order)));
+        let mut reports = (0..seeds).map(|seed| (seed, Simulation::new(scenario, seed).run(start)));
         let (seed, report) = reports.find(|(_, report)| !is_right(report))?;
-        Some(format!("{traits:?}, seed {seed}, {order:?}: expected {verdict:?} and {reason:?}\n{}", full_text(&report)))
+        Some(format!("{traits:?}, seed {seed}, {start:?}: expected {verdict:?} and {reason:?}\n{}", full_text(&report)))
     };
     let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -3,7 +3,7 @@
 use super::recovery::REBOOT;
 use super::world::Trait::{self, *};
 use super::{ANY, CLIENT, KILL, POWER, REPLICA, SERVICE, WITHIN_4_S};
-use super::{Order, Scenario, Simulation, assert_right_verdicts, assert_right_verdicts_in, simulate};
+use super::{Start, Scenario, Simulation, assert_right_verdicts, assert_right_verdicts_in, simulate};
 use ktcw_drill::control::Control;
 use ktcw_drill::control::ControlState;
 use ktcw_drill::control::{may_be_excused, with_control, with_failed_control};
@@ -42,7 +42,7 @@ fn the_writes_of_the_control_run_belong_to_the_next_history() {
         Scenario(&[ForgetsBetweenRuns], ANY, CLIENT, Fail, "acknowledged writes lost"),
         Scenario(&[ClientClearsItsData], ANY, CLIENT, Invalid, "after_restore"),
     ];
-    assert_right_verdicts_in(Order::ControlFirst, &scenarios, 2);
+    assert_right_verdicts_in(Start::Installed, &scenarios, 2);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_later_control_run_can_excuse_errors_but_no_loss() {
 }
 
 fn run_with_a_setup(traits: &'static [Trait], fault: &'static [&'static str], rest: &'static str) -> Report {
-    Simulation::new(&Scenario(traits, fault, rest, Pass, ""), 0).run(Order::ControlIfNeeded)
+    Simulation::new(&Scenario(traits, fault, rest, Pass, ""), 0).run(Start::Setup)
 }
 
 fn had_control_run(report: &Report) -> bool {

@@ -33,9 +33,9 @@ pub async fn rehearse(env: &Env, drill: &Drill, fresh_setup: bool, on_answer: On
 async fn set_up_and_try(runner: &mut Runner<'_>, drill: &Drill, on_answer: OnAnswer<'_>) -> Result<(), OpError> {
     let is_new = runner.set_up(drill).await?.is_some_and(|snapshot| runner.snapshots.is_new(&snapshot));
     let installed = if is_new { Installed::JustNow } else { Installed::Earlier };
-    let context = runner.context()?;
-    let connection = Connection::open(&runner.cluster.session, &context, drill)?;
-    runner.interruptible(try_each(&connection, installed, on_answer)).await
+    let context = runner.testbed.context()?;
+    let connection = Connection::open(&runner.testbed.cluster.session, &context, drill)?;
+    runner.testbed.interruptible(try_each(&connection, installed, on_answer)).await
 }
 
 /// Tries each probe, then the client with one value, and then the check. All answers are masked before `on_answer` gets them.

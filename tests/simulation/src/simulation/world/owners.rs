@@ -25,7 +25,7 @@ impl World {
     }
 
     /// Marks the time between the control run and the next one.
-    pub(crate) fn restore(&self) {
+    pub(crate) fn end_control_run(&self) {
         let mut state = self.state();
         state.restored = self.clock.now();
         state.values.pop_if(|_| self.has(Trait::ForgetsBetweenRuns));

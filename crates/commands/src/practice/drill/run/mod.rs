@@ -3,13 +3,10 @@
 
 mod for_real;
 
-use ktcw_drill::control::ControlState;
 use ktcw_drill::reports::RunObserver;
-use ktcw_drill::runner::control_run::{ControlOutcome, ControlRequest};
 use ktcw_drill::runner::{Runner, random_seed};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_fault::model::target::NoTarget;
 use ktcw_judge::file::drill::Drill;
 use ktcw_judge::report::RunSummary;
 use ktcw_judge::verdict::DrillOutcome;
@@ -49,8 +46,8 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
     runner.snapshots.wants_fresh_setup = request.fresh_setup;
     if request.for_real {
-        for_real::confirm(&runner.context()?, &request.drills)?;
-        runner.for_real = true;
+        for_real::confirm(&runner.testbed.context()?, &request.drills)?;
+        runner.testbed.for_real = true;
     }
     let ended = runner.drive(async |runner| run_all(runner, request).await).await;
     Ok(Series { runs: runner.runs, ended })
@@ -60,7 +57,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
 async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), OpError> {
     let mut seed = request.seed.or(request.drills.first().and_then(|drill| drill.seed)).unwrap_or_else(random_seed);
     for drill in &request.drills {
-        match run_repeatedly(runner, drill, request, &mut seed).await? {
+        match runner.run_drill(drill, request.repeat, &mut seed).await? {
             Some(why) if request.drills.len() == 1 => return Err(runner.no_target(why)),
             Some(why) => runner.runs.push(RunSummary::Skipped { drill: drill.name.clone(), reason: why.to_string() }),
             None => {}
@@ -68,38 +65,7 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
     }
     // Only a run that has watched etcd has figures. After a FAIL, the cluster may never become healthy.
     match runner.runs.iter().rfind(|run| matches!(run, RunSummary::Judged { .. })) {
-        Some(RunSummary::Judged { result: DrillOutcome::Pass, figures: Some(_), .. }) => runner.await_health().await,
+        Some(RunSummary::Judged { result: DrillOutcome::Pass, figures: Some(_), .. }) => runner.testbed.await_health().await,
         _ => Ok(()),
     }
-}
-
-/// Does the setup of one drill, and then its runs with faults. Each of those advances `seed`. Returns what the cluster lacks for
-/// the drill, if anything. A control run that does not pass ends the drill early, also with `None`.
-async fn run_repeatedly(
-    runner: &mut Runner<'_>,
-    drill: &Drill,
-    request: &RunRequest,
-    seed: &mut u64,
-) -> Result<Option<NoTarget>, OpError> {
-    let start = runner.set_up(drill).await?;
-    let mut control = ControlState::default();
-    // Without a snapshot, nothing could undo the damage of a fault, so the control run cannot wait until it is needed.
-    if drill.watches_application() && start.is_none() {
-        match runner.control(ControlRequest { drill, start: None, seed: *seed, is_shared: false }).await? {
-            ControlOutcome::Passed(seen) => control = ControlState::after(seen),
-            ControlOutcome::NotPassed(_) => return Ok(None),
-            ControlOutcome::NoTarget(why) => return Ok(Some(why)),
-        }
-    }
-    for number in 1..=request.repeat {
-        control.keeps_failed_state = number == request.repeat;
-        if let Err(no_target) = runner.run_against(&mut control, drill, start.as_ref(), *seed).await? {
-            return Ok(Some(no_target));
-        }
-        if control.failure.is_some() {
-            break;
-        }
-        *seed = seed.wrapping_add(1);
-    }
-    Ok(None)
 }
