@@ -1,6 +1,9 @@
-//! Calls Helm: to download a chart, and to install it.
+//! Calls Helm: to download or package a chart, and to install it.
 
-use super::chart_files::{Metadata, check_chart};
+use crate::yaml_errors::without_quotes;
+use std::process::Output;
+use tokio::process::Command;
+use super::chart_files::{Metadata, check_chart, unusable};
 use super::inputs::is_offline;
 use super::manifests::list_item;
 use crate::user_program::{download_with, user_program};
@@ -81,10 +84,9 @@ pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download
     let output = host_time::timeout(DOWNLOAD_TIMEOUT, download_with(&mut helm)).await;
     let output = output.map_err(|_| not_downloaded(chart, "Helm did not finish in time"))?.map_err(OpError::failed)?;
     if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        return Err(not_downloaded(chart, errors.rsplit("Error: ").next().unwrap_or_default()));
+        return Err(not_downloaded(chart, &last_error(&output)));
     }
-    let archive = std::fs::read_dir(directory).map_err(OpError::failed)?.flatten().map(|entry| entry.path()).next();
+    let archive = archive_in(directory)?;
     let found = archive.and_then(|archive| Some(Download { version: Metadata::of_archive(&archive)?.version, archive }));
     let mut found = found.ok_or_else(|| not_downloaded(chart, "the result is not the archive of a chart"))?;
     check_chart(&found.archive)?;
@@ -92,6 +94,29 @@ pub(super) async fn download(chart: &Chart, directory: &Path) -> Result<Download
     let printed = [output.stdout, output.stderr].join(&b'\n');
     found.version = version_to_record(chart.version.as_deref(), &String::from_utf8_lossy(&printed), &found.version);
     Ok(found)
+}
+
+/// Packs the chart whose files are in `staged` into an archive in the empty directory `target`. Helm leaves out what `.helmignore` names,
+/// and checks the dependencies. Errors name `source`, which is the user's directory.
+pub(super) async fn package(mut helm: Command, source: &Path, staged: &Path, target: &Path) -> Result<PathBuf, OpError> {
+    let output = helm.current_dir(target).arg("package").arg(staged).output().await.map_err(OpError::failed)?;
+    if !output.status.success() {
+        let why = last_error(&output).replace(&*staged.to_string_lossy(), &source.to_string_lossy());
+        let error = unusable(source, format!("Helm refuses it: {}", without_quotes(&why)));
+        let fetch = format!("helm dependency build {}", quote(&source.to_string_lossy()));
+        return Err(if why.contains("missing in charts/") { error.hint(fetch) } else { error });
+    }
+    archive_in(target)?.ok_or_else(|| unusable(source, "Helm has written no archive of it"))
+}
+
+/// The file that Helm has written into a directory that was empty.
+fn archive_in(directory: &Path) -> Result<Option<PathBuf>, OpError> {
+    Ok(std::fs::read_dir(directory).map_err(OpError::failed)?.flatten().map(|entry| entry.path()).next())
+}
+
+/// Helm's error, without the warnings before it.
+fn last_error(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).rsplit("Error: ").next().unwrap_or_default().to_owned()
 }
 
 /// A registry knows a chart only by its tag, which may differ from the version `in_archive`, if only by a leading `v`.

@@ -1,5 +1,6 @@
 //! Prepares this computer for a drill. It changes nothing in the cluster, so a mistake shows before the slow setup.
 
+use super::charts::Charts;
 use super::connection::user_shell;
 use super::inputs::bases_of;
 use super::manifests::check_syntax;
@@ -36,6 +37,7 @@ async fn check_setup_files(env: &Env, session: &Session, drill: &Drill) -> Resul
     let Some(setup) = &drill.setup else { return Ok(()) };
     check_files(drill)?;
     passwords_in_values_files(drill)?;
+    Charts::local(drill).await?;
     let (shell, _files) = user_shell(session, drill.namespace(), drill.directory())?;
     for manifest in setup.all_manifests() {
         check_syntax(&shell, &drill.directory().join(manifest)).await?;

@@ -2,7 +2,7 @@
 //! If one of them were missed, a drill would test an old release.
 
 use super::manifests::{Bases, Source, sources};
-use super::own_files::{application_files, files_of_chart};
+use super::own_files::application_files;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
 use ktcw_engine::error::OpError;
@@ -43,6 +43,7 @@ pub fn digest(value: &impl Serialize) -> Result<String, OpError> {
 }
 
 /// The relative path and the digest of each file that the steps read, except the files of drills among them.
+/// [`Charts::digests`](super::charts::Charts::digests) has those of the charts.
 pub fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let bases = bases_of(setup, directory)?;
     let mut roots: Vec<&PathBuf> = setup.all_manifests().chain(&setup.inputs).collect();
@@ -51,9 +52,6 @@ pub fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, Str
     let mut files = Vec::new();
     for root in roots {
         files.extend(application_files(&directory.join(root)).map_err(|error| missing_input(root, &error))?);
-    }
-    for chart in setup.charts().filter_map(Chart::local_path) {
-        files.extend(files_of_chart(&directory.join(chart)).map_err(|error| missing_input(chart, &error))?);
     }
     let known = files.iter().map(|file| Ok((file.strip_prefix(directory).unwrap_or(file).to_owned(), file_digest(file)?)));
     let unknown = bases.into_iter().filter_map(|bases| Some(Ok((bases.unread?, UNKNOWN_DIGEST.clone()))));
@@ -220,20 +218,6 @@ mod tests {
         assert_ne!(after("web.yaml", "b"), first);
         assert_eq!(after("web.yaml", "a"), first);
         assert_ne!(after("chart/templates/service.yaml", ""), first);
-    }
-
-    #[test]
-    fn an_edit_of_a_client_inside_its_chart_does_not_rebuild_the_setup() {
-        let drill = "name = 'db'\nclient.script = 'client.py'\nsetup.install = [{ chart = '.', release = 'db' }]";
-        let (_directory, root) = crate::setup::samples::tree(&[("db.toml", drill), ("client.py", ""), ("values.yaml", "")]);
-        let setup = ktcw_judge::file::catalogue::parse(drill).expect("valid").setup.expect("a setup");
-        let after_editing = |file: &str| {
-            std::fs::write(root.join(file), "# edited").expect("written");
-            file_digests(&setup, &root).expect("readable")
-        };
-        let first = file_digests(&setup, &root).expect("readable");
-        assert_eq!(after_editing("client.py"), first);
-        assert_ne!(after_editing("values.yaml"), first);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! | `watch` | shows what keeps a setup from finishing |
 //! | `installation` | what exists in the cluster at one moment, and what is still missing |
 //! | `diagnosis` | the error message of a setup that has failed |
-//! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files`, and what a `helmignore` names |
+//! | `inputs` | the digests that tell whether a setup has changed; they ignore our `own_files` |
 //! | `host`, `python`, `connection` | what the user's programs need on this computer, whether they can read the files, and their way into the cluster |
 
 pub mod chart_files;
@@ -16,7 +16,6 @@ pub mod charts;
 pub mod connection;
 mod diagnosis;
 pub mod helm;
-mod helmignore;
 pub mod host;
 pub mod inputs;
 pub mod install;
@@ -39,12 +38,12 @@ use manifests::check_is_no_chart;
 use python::Interpreter;
 use std::path::{Path, PathBuf};
 
-/// Checks the files that the drill's setup and client name. Needs no cluster. What is inside a manifest or a file with
-/// values is for kubectl and Helm to judge.
+/// Checks the files that the drill's setup and client name. Needs no cluster. What is inside a manifest, a chart or a file
+/// with values is for kubectl and Helm to judge.
 ///
 /// # Errors
 /// `Kind::Usage` if a manifest, a chart, an input, an image archive or the script is missing, if a manifest is a URL or a
-/// Helm chart, or if a chart lacks a dependency.
+/// Helm chart, or if a chart is none.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     Interpreter::of(drill)?;
     let Some(setup) = &drill.setup else { return Ok(()) };

@@ -2,14 +2,13 @@
 //! neither run the setup again nor become a part of the release.
 
 use super::archive_path;
-use super::helmignore::Helmignore;
 use ktcw_judge::file::catalogue;
 use ktcw_model::input_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use walkdir::WalkDir;
+use walkdir::{DirEntry, WalkDir};
 
 /// Directories that change by themselves, and are never part of an application.
 const VOLATILE_DIRECTORIES: [&str; 2] = [".git", "__pycache__"];
@@ -22,33 +21,25 @@ const MAX_RESULT_BYTES: u64 = 64 << 20;
 /// Lists the files at or below `root` in a fixed order, following links. It leaves out drill files, their clients and image
 /// archives, and the results of runs, sweeps and searches. If `root` itself is such a file, it is listed.
 pub(super) fn application_files(root: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
-    list(root, &Helmignore::default())
+    let files = walk(root).collect::<Result<_, _>>()?;
+    Ok(if root.is_dir() { without_own(files) } else { files })
 }
 
-/// Like [`application_files`], but also leaves out what the chart's `.helmignore` names.
-pub(super) fn files_of_chart(chart: &Path) -> Result<Vec<PathBuf>, walkdir::Error> {
-    list(chart, &Helmignore::of(chart))
+/// Like [`application_files`], but also lists what cannot be read, such as a dangling link. Only Helm knows whether a chart needs it.
+pub(super) fn files_of_chart(chart: &Path) -> Vec<PathBuf> {
+    without_own(walk(chart).filter_map(|file| file.map_or_else(|error| error.path().map(Path::to_owned), Some)).collect())
 }
 
-fn list(root: &Path, rules: &Helmignore) -> Result<Vec<PathBuf>, walkdir::Error> {
-    let is_lasting =
-        |entry: &walkdir::DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
-    // An ignored file is dropped only at the end, because it may be a drill that names its client.
-    let is_ignored_directory = |entry: &walkdir::DirEntry| entry.file_type().is_dir() && rules.ignores(entry.path());
-    let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
-    let mut files = Vec::new();
-    for entry in entries.filter_entry(|entry| is_lasting(entry) && !is_ignored_directory(entry)) {
-        match entry {
-            Ok(entry) if entry.file_type().is_file() => files.push(entry.into_path()),
-            Err(error) if !error.path().is_some_and(|path| rules.ignores(path)) => return Err(error),
-            _ => {}
-        }
-    }
-    if root.is_dir() {
-        let own: BTreeSet<PathBuf> = files.iter().flat_map(|file| own_files_named_by(file)).map(|file| resolved(&file)).collect();
-        files.retain(|file| !own.contains(&resolved(&edited_file(file))) && !rules.ignores(file));
-    }
-    Ok(files)
+fn walk(root: &Path) -> impl Iterator<Item = Result<PathBuf, walkdir::Error>> {
+    let is_lasting = |entry: &DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
+    let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_lasting);
+    entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| !entry.file_type().is_file())).map(|entry| entry.map(DirEntry::into_path))
+}
+
+fn without_own(mut files: Vec<PathBuf>) -> Vec<PathBuf> {
+    let own: BTreeSet<PathBuf> = files.iter().flat_map(|file| own_files_named_by(file)).map(|file| resolved(&file)).collect();
+    files.retain(|file| !own.contains(&resolved(&edited_file(file))));
+    files
 }
 
 /// If this file is one of ours, returns it together with the files that belong to it.
@@ -135,14 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_chart_ignores_is_left_out_even_if_it_is_a_dangling_link() {
-        let rules = (".helmignore", ".venv/\n*.toml\n*.log");
-        let (_directory, root) =
-            tree(&[rules, (".venv/bin/pip", ""), ("db.toml", DRILL), ("db-client.py", ""), ("Chart.yaml", "")]);
-        for link in [".venv/bin/python", "last.log"] {
-            std::os::unix::fs::symlink("missing", root.join(link)).expect("linked");
-        }
-        assert_eq!(files_of_chart(&root).expect("readable"), [root.join(".helmignore"), root.join("Chart.yaml")]);
+    fn a_dangling_link_is_an_error_except_in_a_chart_where_helm_decides() {
+        let (_directory, root) = tree(&[("db.toml", DRILL), ("db-client.py", ""), ("Chart.yaml", "")]);
+        std::os::unix::fs::symlink("missing", root.join("python")).expect("linked");
+        assert_eq!(files_of_chart(&root), [root.join("Chart.yaml"), root.join("python")]);
         assert!(application_files(&root).is_err());
     }
 }

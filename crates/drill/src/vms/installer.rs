@@ -58,14 +58,14 @@ impl Installer for VmTestbed<'_> {
             .check_size(plan.controllers().count(), plan.control_planes().count(), plan.workers().count())
             .map_err(|why| explain(plan, why.into()))?;
         let loaded = self.loaded_images()?;
-        let files = file_digests(setup, drill.directory())?;
-        let charts = Charts::default();
+        let charts = self.interruptible(Charts::local(drill)).await?;
+        let files = [file_digests(setup, drill.directory())?, charts.digests()?].concat();
         let own = setup.images.iter().map(|image| self.read_image(drill, image, &loaded)).collect::<Result<_, _>>()?;
         Ok(Inputs { drill: drill.clone(), setup: setup.clone(), files, own, loaded, charts })
     }
 
     fn discard_inputs(&self) -> Result<(), OpError> {
-        Ok(containers::save(&self.cluster.session.dir, &self.cluster.lock, &self.loaded_images()?)?)
+        containers::save(&self.cluster.session.dir, &self.cluster.lock, &self.loaded_images()?)
     }
 
     fn digest(&self, inputs: &Inputs, taken: Timestamp) -> Result<String, OpError> {
@@ -84,7 +84,7 @@ impl Installer for VmTestbed<'_> {
     }
 
     async fn download(&self, inputs: &mut Inputs) -> Result<(), OpError> {
-        self.interruptible(inputs.charts.complete(self.env, &inputs.drill)).await
+        self.interruptible(inputs.charts.download_missing(self.env, &inputs.drill)).await
     }
 
     async fn install(&self, inputs: &Inputs) -> Result<(), OpError> {
@@ -113,7 +113,8 @@ impl Installer for VmTestbed<'_> {
 
     async fn caveats(&self, drill: &Drill) -> Result<Vec<String>, OpError> {
         let context = self.context()?;
-        self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await
+        let warnings = self.interruptible(async { Ok(caveats::find(&context.kube.fresh, &context.plan, drill).await) }).await?;
+        Ok(warnings.iter().map(ToString::to_string).collect())
     }
 }
 
