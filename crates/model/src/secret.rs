@@ -1,5 +1,6 @@
 //! A string type for private keys, kubeconfigs and other secrets. It deliberately does not implement `Serialize`.
 
+pub mod encodings;
 #[cfg(any(test, feature = "testing"))]
 pub mod leak_tests;
 

@@ -4,14 +4,15 @@ pub(crate) mod values_file;
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use base64::engine::general_purpose::STANDARD;
 use ktcw_judge::file::client_url::passwords_in;
 use ktcw_judge::file::drill::Drill;
 use ktcw_judge::file::passwords::{self, MIN_LEN, is_keyword};
 use ktcw_judge::file::references::{Reference, SecretData, SecretKey, expand_in_url};
 use ktcw_judge::file::steps::Chart;
 use ktcw_model::sanitize::OMISSION;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::percent_decode_str;
+use ktcw_model::secret::encodings::encodings;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -23,8 +24,6 @@ const MAX_LEN: usize = 4096;
 const MAX_WRAPPED_LEN: usize = 4 * MAX_LEN;
 /// The line lengths of base64: that of PEM and openssl (RFC 7468), and that of MIME and coreutils (RFC 2045).
 const BASE64_COLUMNS: [usize; 2] = [64, 76];
-/// What most encoders of URLs escape (RFC 3986).
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// What the ready-made clients call their tables, lists, queues and topics.
 const CLIENT_DATA_NAMES: [&str; 4] = ["ktcw_values", "ktcw:values", "ktcw.values", "ktcw-values"];
@@ -222,28 +221,6 @@ fn wrapped_lines(value: &[u8]) -> Vec<String> {
     let encoded = STANDARD.encode(value);
     let lines = BASE64_COLUMNS.into_iter().flat_map(|columns| encoded.as_bytes()[..value.len() * 8 / 6].chunks(columns));
     lines.map(|line| String::from_utf8_lossy(line).into_owned()).collect()
-}
-
-/// Returns a value in each encoding in which a program may print it: JSON, hexadecimal, URL encoding, and base64.
-fn encodings(value: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(value).into_owned();
-    let in_json = serde_json::Value::from(text.as_str()).to_string();
-    let in_json = in_json[1..in_json.len() - 1].to_owned();
-    let hex = ktcw_model::digest::hex(value);
-    // Go's JSON also escapes these.
-    let mut all = vec![in_json.replace('&', r"\u0026").replace('<', r"\u003c").replace('>', r"\u003e")];
-    all.extend([in_json, hex.to_uppercase(), hex, url::form_urlencoded::byte_serialize(value).collect()]);
-    all.extend([NON_ALPHANUMERIC, RESERVED].map(|escaped| percent_encode(value, escaped).to_string()));
-    for engine in [STANDARD, URL_SAFE] {
-        all.push(engine.encode(value));
-        // Within longer data, such as `USER:PASSWORD`, a value has one of three alignments. Its ends share a character with their
-        // neighbours.
-        for offset in 0..3_usize {
-            let encoded = engine.encode([&[0; 2][..offset], value].concat());
-            all.push(encoded[(offset * 8).div_ceil(6)..(offset + value.len()) * 8 / 6].to_owned());
-        }
-    }
-    all
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Redacts secrets in text: the known ones in any encoding, also in parts, and everything that looks like a secret.
 //! In doubt it redacts too much.
 
+use ktcw_model::secret::encodings::encodings;
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use ktcw_model::sanitize::{REDACTED, without_logins};
 use ktcw_model::secret::Secret;
 use std::collections::HashSet;
@@ -19,7 +20,7 @@ impl Redactor {
     pub(crate) fn new(secrets: &[Secret]) -> Redactor {
         let mut pieces = HashSet::new();
         for secret in secrets {
-            for text in encodings(secret.expose()) {
+            for text in forms(secret.expose()) {
                 for token in text.split(|byte| !in_token(*byte)) {
                     pieces.extend(token.windows(MIN_MATCH_LEN).filter_map(|piece| <[u8; MIN_MATCH_LEN]>::try_from(piece).ok()));
                 }
@@ -96,7 +97,7 @@ fn in_token(byte: u8) -> bool {
 }
 
 /// All forms in which a secret may appear. They encode the secret itself, the bytes inside PEM, and the base64 words inside YAML.
-fn encodings(secret: &str) -> Vec<Vec<u8>> {
+fn forms(secret: &str) -> Vec<Vec<u8>> {
     let mut raw: Vec<Vec<u8>> = vec![secret.as_bytes().to_vec()];
     let body: String = secret.lines().filter(|line| !line.contains("-----")).map(str::trim).collect();
     if secret.contains("-----BEGIN") {
@@ -108,32 +109,14 @@ fn encodings(secret: &str) -> Vec<Vec<u8>> {
             if let Ok(inner) = STANDARD.decode(word) {
                 let text = String::from_utf8_lossy(&inner).into_owned();
                 if text.contains("PRIVATE KEY") {
-                    raw.extend(encodings(&text));
+                    raw.extend(forms(&text));
                 }
                 raw.push(inner);
             }
         }
     }
-    raw.into_iter().flat_map(base64_hex_and_plain).collect()
-}
-
-/// The bytes in hex, as they are, and in base64 at all three alignments, because they may be inside a longer encoded text.
-fn base64_hex_and_plain(bytes: Vec<u8>) -> Vec<Vec<u8>> {
-    let mut encodings = Vec::new();
-    for shift in 0..3 {
-        let mut shifted = vec![0; shift];
-        shifted.extend_from_slice(&bytes);
-        for text in [STANDARD_NO_PAD.encode(&shifted), URL_SAFE_NO_PAD.encode(&shifted)] {
-            // The characters at both ends depend on the neighbouring bytes, so they are left out.
-            let inner = text.get(shift.div_ceil(3) * 4..text.len().saturating_sub(2)).unwrap_or_default();
-            encodings.push(inner.as_bytes().to_vec());
-        }
-    }
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    encodings.push(hex.to_uppercase().into_bytes());
-    encodings.push(hex.into_bytes());
-    encodings.push(bytes);
-    encodings
+    let encoded: Vec<String> = raw.iter().flat_map(|bytes| encodings(bytes)).collect();
+    raw.into_iter().chain(encoded.into_iter().map(String::into_bytes)).collect()
 }
 
 /// Redacts all private keys in PEM format. A key without an end marker takes the rest of the text with it.
@@ -270,6 +253,7 @@ impl TokenContext {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use ktcw_adapters::ssh::keys;
     use proptest::prelude::*;
 
@@ -297,6 +281,7 @@ mod tests {
             ("base64 of a text with PEM", STANDARD.encode(format!("x{pem}"))),
             ("base64 of another", STANDARD.encode(format!("xy{pem}"))),
             ("for URLs", URL_SAFE_NO_PAD.encode(&der)),
+            ("in a URL", body.replace('+', "%2B").replace('/', "%2F")),
             ("hex", hex.clone()),
             ("HEX", hex.to_uppercase()),
         ] {
