@@ -41,9 +41,8 @@ impl Global {
 
     pub(crate) fn env_of(&self, cluster: ClusterName) -> Result<Env, OpError> {
         let state_dir = match &self.state_dir {
-            Some(dir) => {
-                std::path::absolute(dir).map_err(|error| OpError::usage(format!("--state-dir: {}: {error}", dir.display())))?
-            }
+            Some(dir) => std::path::absolute(dir)
+                .map_err(|error| OpError::usage(error).context(format!("--state-dir: {}", dir.display())))?,
             None => default_state_dir()?,
         };
         let frontend = Arc::new(Terminal { yes: self.yes });

@@ -95,7 +95,7 @@ impl Suite<'_> {
         xml.retain(|c| c == '\n' || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')));
         std::fs::create_dir_all(path.with_file_name(""))
             .and_then(|()| std::fs::write(path, xml + "\n"))
-            .map_err(|error| OpError::usage(format!("--junit {}: {error}", path.display())))
+            .map_err(|error| OpError::usage(error).context(format!("--junit {}", path.display())))
     }
 }
 

@@ -72,8 +72,12 @@ pub(crate) fn status(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{text}");
 }
 
+/// Prints an error. `-v`, which turns on debug messages, adds its causes.
 pub(crate) fn error(error: &OpError) {
-    let _ = writeln!(anstream::stderr().lock(), "{}", error.text());
+    status(&error.text());
+    if tracing::enabled!(tracing::Level::DEBUG) {
+        error.causes().iter().for_each(|cause| status(&format!("caused by: {cause}")));
+    }
 }
 
 /// The last line of `--format json`, an event like the lines before it.

@@ -9,6 +9,7 @@ use ktcw_fault::model::target::{NoHost, NoTarget};
 use ktcw_judge::history::failure::{Blame, Failure};
 use ktcw_judge::report::quote_logs;
 use ktcw_model::plan::Plan;
+use ktcw_model::spec::ClusterName;
 
 /// Chooses the exit code of an error. Ctrl-C gives the same exit code before and during a fault.
 fn kind(error: &RunError) -> Kind {
@@ -26,38 +27,41 @@ fn reason(error: &RunError) -> Option<Reason> {
         RunError::NoTarget(NoTarget::Workers { .. }) => Some(Reason::TooFewWorkers),
         RunError::NoTarget(NoTarget::NoHost { why: NoHost::TooFew, .. }) => Some(Reason::TooFewHosts),
         RunError::NoTarget(NoTarget::NoHost { why: NoHost::HasQuorum { .. }, .. }) => Some(Reason::WouldLoseQuorum),
+        RunError::NoTarget(NoTarget::NoMatch { wanted: "a pod", .. }) => Some(Reason::NotFound),
         RunError::ApplicationDown { .. } => Some(Reason::Unhealthy),
         RunError::Active { .. } | RunError::Leftovers(_) => Some(Reason::ActiveFault),
         _ => None,
     }
 }
 
-/// Converts a failed run to an error with hints for this cluster.
-pub fn explain(plan: &Plan, error: RunError) -> OpError {
-    let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), error.to_string()) };
-    let name = &plan.cluster;
-    match &error {
-        RunError::NoTarget(NoTarget::NoMatch { wanted: "a pod", .. }) => output
-            .reason(Reason::NotFound)
-            .hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces -o wide --show-labels")),
-        RunError::NoTarget(_) => output.hint(format!("ktcw-vm drill list; ktcw-vm status -c {name}")),
-        RunError::Unusable(_) => {
-            output.hint(format!("ktcw-vm -c {name} kubectl get pods,services --all-namespaces --show-labels"))
+/// The next commands to type.
+fn hint(cluster: &ClusterName, error: &RunError) -> Option<String> {
+    Some(match error {
+        RunError::NoTarget(NoTarget::NoMatch { wanted: "a pod", .. }) => {
+            format!("ktcw-vm -c {cluster} kubectl get pods --all-namespaces -o wide --show-labels")
         }
-        RunError::ApplicationDown { logs, .. } => {
-            OpError { message: format!("{error}\n{}", quote_logs(logs)).trim_end().to_owned(), ..output }
-                .hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces"))
-        }
-        RunError::NotStarted | RunError::Interrupted => output,
-        RunError::Unhealthy(problem) => too_unhealthy(plan, problem),
-        RunError::Injector(_) => output.hint(format!("ktcw-vm verify -c {name}; ktcw-vm up -c {name}")),
-        RunError::NotRepaired { why, .. } => not_repaired(plan, &RepairError::NotRepaired(why.clone())),
-        RunError::Active { .. } | RunError::Leftovers(_) => output.hint(format!("ktcw-vm fault repair -c {name}")),
+        RunError::NoTarget(_) => format!("ktcw-vm drill list; ktcw-vm status -c {cluster}"),
+        RunError::Unusable(_) => format!("ktcw-vm -c {cluster} kubectl get pods,services --all-namespaces --show-labels"),
+        RunError::ApplicationDown { .. } => format!("ktcw-vm -c {cluster} kubectl get pods --all-namespaces"),
+        RunError::Injector(_) => format!("ktcw-vm verify -c {cluster}; ktcw-vm up -c {cluster}"),
+        RunError::Active { .. } | RunError::Leftovers(_) => format!("ktcw-vm fault repair -c {cluster}"),
         // The most likely reason for an unwritable journal is a full disk.
         RunError::NotCleared { .. } | RunError::Log(_) => {
-            output.hint(format!("free disk space (df -h), then: ktcw-vm fault repair -c {name}"))
+            format!("free disk space (df -h), then: ktcw-vm fault repair -c {cluster}")
         }
-    }
+        RunError::NotStarted | RunError::Interrupted | RunError::Unhealthy(_) | RunError::NotRepaired { .. } => return None,
+    })
+}
+
+/// Converts a failed run to an error with hints for this cluster.
+pub fn explain(plan: &Plan, error: RunError) -> OpError {
+    let message = match &error {
+        RunError::Unhealthy(problem) => return too_unhealthy(plan, problem),
+        RunError::NotRepaired { why, .. } => return not_repaired(plan, RepairError::NotRepaired(why.clone())),
+        RunError::ApplicationDown { logs, .. } => format!("{error}\n{}", quote_logs(logs)).trim_end().to_owned(),
+        _ => error.to_string(),
+    };
+    OpError { message, reason: reason(&error), hint: hint(&plan.cluster, &error), ..OpError::new(kind(&error), error) }
 }
 
 #[cfg(test)]

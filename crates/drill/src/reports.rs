@@ -35,7 +35,7 @@ pub fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, repor
     let path = match save_report(env, observer, dir, report.clone()) {
         Ok(path) => Some(path),
         Err(error) => {
-            observer.save_failed(&OpError { message: format!("could not save the report of {run}: {}", error.message), ..error });
+            observer.save_failed(&error.context(format!("could not save the report of {run}")));
             None
         }
     };

@@ -120,7 +120,7 @@ impl DrillContext {
     /// same kind if the drill's copy of etcd's data cannot be deleted afterwards.
     pub async fn repair(&self) -> Result<Vec<String>, OpError> {
         let had_open_fault = !self.log.pending().map_err(OpError::failed)?.is_empty();
-        let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, &error))?;
+        let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, error))?;
         self.forget_snapshot()?;
         if had_open_fault {
             self.forget_probes_after_fault().await;
@@ -158,7 +158,8 @@ impl DrillContext {
         for path in [partial(&path), path] {
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(OpError::failed(format!("{}: {error}", path.display()))
+                    return Err(OpError::failed(error)
+                        .context(path.display())
                         .left("A copy of etcd's data, including all secrets, was not deleted."));
                 }
                 _ => {}
@@ -282,7 +283,7 @@ pub fn too_unhealthy(plan: &Plan, problem: impl Display) -> OpError {
 }
 
 /// Converts a failed repair to an error with hints for this cluster.
-pub fn not_repaired(plan: &Plan, error: &RepairError) -> OpError {
+pub fn not_repaired(plan: &Plan, error: RepairError) -> OpError {
     let again = format!("ktcw-vm fault repair -c {}", plan.cluster);
     match error {
         RepairError::NotRepaired(_) => OpError::failed(error).left("The fault may still be active.").hint(again),

@@ -36,7 +36,7 @@ impl OutputKind {
     /// `Reason::AlreadyExists` if something else is there, `Kind::Usage` if what is there cannot be read.
     pub fn check(self, path: &Path) -> Result<(), OpError> {
         let shown = path.display();
-        if self.may_write(path).map_err(|error| OpError::usage(format!("{shown}: {error}")))? {
+        if self.may_write(path).map_err(|error| OpError::usage(error).context(&shown))? {
             return Ok(());
         }
         let detail = match self {

@@ -22,7 +22,8 @@ pub fn drill(name: &str) -> Result<Drill, OpError> {
 }
 
 fn not_loaded(error: CatalogueError) -> OpError {
-    OpError::usage(error.to_string()).hint(error.hint())
+    let hint = error.hint();
+    OpError::usage(error).hint(hint)
 }
 
 /// Fails if the drill has neither a probe nor a client. `verb` is the name of the command, such as `sweep`.
@@ -51,7 +52,7 @@ pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Res
     if let Some(rule) = target {
         let target = rule
             .parse::<FaultTarget>()
-            .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
+            .map_err(|error| OpError::usage(error).context("--target").hint(format!("ktcw-vm drill list {}", drill.name)))?;
         if drill.target.as_ref() != Some(&target) {
             let asked: Vec<String> = gates.iter().map(|gate| key_of_gate(gate)).collect();
             drop_target_gates(&mut drill.expect, |key| asked.iter().any(|gate| gate == key));
@@ -129,7 +130,7 @@ fn key_of(word: &str) -> String {
 /// so that the rules of a drill file apply to the value.
 fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     let hint = format!("ktcw-vm drill list {}", drill.name);
-    let refusal = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
+    let refusal = |why: String| OpError::usage(why).context(format!("--gate {gate}")).hint(&hint);
     let (key, text) = gate.split_once('=').ok_or_else(|| refusal("accepted: KEY=VALUE".to_owned()))?;
     if drill.watches_application() && (APPLICATION_GATES.contains(&key_of(key).as_str()) || !drill.watches_etcd()) {
         return apply_to_application(drill, &key_of(key), text.trim()).map_err(refusal);

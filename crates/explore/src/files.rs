@@ -1,11 +1,10 @@
 //! Reads and writes the files that sweeps, searches and shrinking keep: their progress, and the drill files of failures.
 
-use ktcw_engine::error::OpError;
+use ktcw_engine::error::{AnyError, OpError};
 use ktcw_judge::file::drill::Drill;
 use ktcw_model::input_file;
 use ktcw_state::files;
 use serde::de::DeserializeOwned;
-use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 
 const MAX_PROGRESS_BYTES: u64 = 64 << 20;
@@ -23,13 +22,13 @@ pub(crate) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T
     serde_json::from_str(&text).map(Some).map_err(|error| unreadable(path, error))
 }
 
-fn unreadable(path: &Path, why: impl Display) -> OpError {
-    OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out")
+fn unreadable(path: &Path, why: impl Into<AnyError>) -> OpError {
+    OpError::usage(why).context(path.display()).hint("delete it, or choose another --out")
 }
 
 /// Creates or replaces a file that only the user can read, because the commands of a drill may contain passwords.
 pub fn write(path: &Path, text: &str) -> Result<(), OpError> {
-    let failed = |error| OpError::usage(format!("{}: {error}", path.display()));
+    let failed = |error| OpError::usage(error).context(path.display());
     std::fs::create_dir_all(path.with_file_name("")).map_err(failed)?;
     files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)
 }

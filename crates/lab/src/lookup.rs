@@ -17,7 +17,7 @@ use std::path::Path;
 /// # Errors
 /// `Kind::Usage` with a list of all problems: unreadable or invalid files, duplicate names, or a directory without labs.
 pub fn all(labs: Option<&Path>) -> Result<Vec<Lab>, OpError> {
-    catalogue::labs(labs).map_err(|error| OpError::usage(error.to_string()).hint("ktcw-vm lab list --schema"))
+    catalogue::labs(labs).map_err(|error| OpError::usage(error).hint("ktcw-vm lab list --schema"))
 }
 
 /// The lab of that name among [`all`].
@@ -64,15 +64,24 @@ pub(crate) fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
     Name::parse(&lab.snapshot()).map_err(OpError::failed)
 }
 
-/// The lab records, and how many etcd members and workers the cluster has. Without a cluster, the records are empty and the size is
+/// What decides whether a lab fits a cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterSize {
+    /// The number of etcd members.
+    pub members: usize,
+    /// The number of workers.
+    pub workers: usize,
+}
+
+/// The lab records, and the size of the cluster. Without a cluster, the records are empty and the size is
 /// `None`, so that labs can be listed anyway.
 ///
 /// # Errors
 /// `Kind::Failed` if the cluster exists, but its directory or lab records cannot be read.
-pub fn known(env: &Env) -> Result<(LabRecords<Lab>, Option<(usize, usize)>), OpError> {
+pub fn known(env: &Env) -> Result<(LabRecords<Lab>, Option<ClusterSize>), OpError> {
     if !ClusterDir::exists(&env.state_dir, &env.cluster) {
         return Ok((LabRecords::default(), None));
     }
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
-    Ok((records::load(&dir)?, Some((usize::from(dir.spec().etcd), usize::from(dir.spec().workers)))))
+    Ok((records::load(&dir)?, Some(ClusterSize { members: dir.spec().etcd.into(), workers: dir.spec().workers.into() })))
 }

@@ -263,7 +263,7 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
         env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
         if let Err(why) = inject_fault(&context, &runner, fault, &view).await {
             journal.failed(&step, None, &why.message)?;
-            return Err(OpError::failed(format!("lab {}: fault {} ({}): {why}", lab.name, i + 1, fault.does)));
+            return Err(OpError::failed(why).context(format!("lab {}: fault {} ({})", lab.name, i + 1, fault.does)));
         }
     }
     journal.done(&step, None)?;
@@ -277,7 +277,8 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
 async fn observe(context: &DrillContext) -> Result<ClusterView, OpError> {
     let members = views(&context.etcd_cluster, &statuses(&context.etcd_cluster).await);
     let seen = context.kube.view().await.map_err(|why| {
-        OpError::failed(format!("the API server did not return nodes and leases: {why}"))
+        OpError::failed(why)
+            .context("the API server did not return nodes and leases")
             .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
     })?;
     Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
@@ -416,7 +417,7 @@ mod tests {
     fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_vms_did_not_resume() {
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = with_open_lab(place.path());
-        let mut saving = records::load(&dir).expect("readable");
+        let mut saving = records::tests::of_first_lab();
         let open = saving.open.as_mut().expect("open");
         open.phase = Phase::Saving;
         let name = open.lab.name.clone();

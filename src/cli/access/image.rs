@@ -214,5 +214,5 @@ fn print_sbom(cache: &Path, images: Vec<ktcw_image::CachedImage>) -> Result<(), 
 fn read_sbom(dir: &Path) -> Result<Map<String, Value>, OpError> {
     let path = dir.join("sbom.json");
     let parsed = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
-    parsed.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
+    parsed.map_err(|error| OpError::failed(error).context(path.display()))
 }

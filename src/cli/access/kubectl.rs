@@ -67,7 +67,7 @@ async fn approve(command: Command, session: &Session) -> Result<u8, OpError> {
 /// program.
 async fn run_child(command: Command, mut stop: watch::Receiver<bool>) -> Result<u8, OpError> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let failed = |error: std::io::Error| OpError::failed(format!("{name}: {error}"));
+    let failed = |error: std::io::Error| OpError::failed(error).context(&name);
     let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
     let status = tokio::select! {
         status = child.wait() => status,
@@ -101,7 +101,7 @@ fn open_session(global: &Global, verb: &str, passed: &PassthroughArgs) -> Result
 fn exec(mut command: Command) -> Result<u8, OpError> {
     let name = command.get_program().to_string_lossy().into_owned();
     let error = command.exec();
-    Err(OpError::failed(format!("{name}: {error}")))
+    Err(OpError::failed(error).context(name))
 }
 
 #[cfg(test)]

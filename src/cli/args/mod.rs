@@ -68,7 +68,7 @@ pub(crate) struct Global {
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
     pub format: Format,
-    /// Show debug messages (-vv: also from libraries)
+    /// Show debug messages and the causes of an error (-vv: also the messages of libraries)
     #[arg(long, short, global = true, action = clap::ArgAction::Count)]
     pub verbose: u8,
     /// Answer yes to all questions

@@ -47,7 +47,7 @@ fn show(plan: &Plan, what: &str) -> Result<String, OpError> {
     let Some((node, path)) = what.split_once(':') else {
         return Err(OpError::usage(format!("--show {what}: use NODE:PATH, e.g. controller-0:/etc/hosts")));
     };
-    let name = NodeName::parse(node).map_err(|error| OpError::usage(format!("--show: {error}")))?;
+    let name = NodeName::parse(node).map_err(|error| OpError::usage(error).context("--show"))?;
     let Some(node) = plan.node(&name) else {
         let all: Vec<String> = plan.nodes.iter().map(|node| node.name.to_string()).collect();
         return Err(OpError::usage(format!("--show: no node {name}; the cluster has {}", all.join(", "))));

@@ -129,7 +129,7 @@ async fn run_command(command: &str, step: &TourStep, environment: &[(OsString, O
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| OpError::failed(format!("bash: {error}")))?;
+        .map_err(|error| OpError::failed(error).context("bash"))?;
     let mut output = Vec::new();
     // A process that the command has left behind may keep the output open after `timeout` has ended.
     let within = Duration::from_secs(u64::from(step.seconds) + 10);

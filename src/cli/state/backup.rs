@@ -46,7 +46,7 @@ pub(crate) async fn import(global: &Global, args: &SnapshotImport) -> Result<u8,
 fn passphrase(args: &BackupFile) -> Result<Secret, OpError> {
     let Some(path) = &args.passphrase_file else { return prompt("Passphrase: ") };
     input_file::read_secret_line(&input_file::expand_home(path), 64 << 10)
-        .map_err(|error| OpError::usage(format!("--passphrase-file: {}: {error}", path.display())))
+        .map_err(|error| OpError::usage(error).context(format!("--passphrase-file: {}", path.display())))
 }
 
 fn empty_passphrase() -> OpError {

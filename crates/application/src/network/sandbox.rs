@@ -4,7 +4,7 @@
 use super::relay::{self, Relay, Sockets};
 use super::resolver_files::{hosts, nsswitch_conf, resolv_conf};
 use super::router::Router;
-use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::error::{AnyError, Kind, OpError};
 use ktcw_engine::user_files::UserFiles;
 use ktcw_host::apparmor;
 use ktcw_host::sudo::own_program;
@@ -144,8 +144,8 @@ pub async fn check_host() -> Result<(), OpError> {
     Holder::start(&[]).await.map(drop).map_err(|error| no_sandbox(error).hint(hint))
 }
 
-fn no_sandbox(why: impl std::fmt::Display) -> OpError {
-    OpError::new(Kind::Host, format!("could not create a network namespace for your commands: {why}"))
+fn no_sandbox(why: impl Into<AnyError>) -> OpError {
+    OpError::new(Kind::Host, why).context("could not create a network namespace for your commands")
 }
 
 /// Runs inside a new sandbox, and passes its sockets to the parent through standard input. A socket stays in the namespace where it

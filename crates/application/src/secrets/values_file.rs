@@ -2,13 +2,12 @@
 
 use crate::user_program::user_program;
 use crate::yaml_errors::without_quotes;
-use ktcw_engine::error::OpError;
+use ktcw_engine::error::{AnyError, OpError};
 use ktcw_judge::file::drill::Drill;
 use ktcw_judge::file::passwords;
 use ktcw_model::input_file;
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
-use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -74,8 +73,8 @@ fn echo_values(file: &Path, mut helm: Command) -> io::Result<Output> {
     helm.arg("template").arg(chart.path()).arg("--values=-").stdin(input_file::open(file)?).output()
 }
 
-fn unusable(file: &Path, why: impl Display) -> OpError {
-    OpError::usage(format!("setup: {}: {why}", file.display()))
+fn unusable(file: &Path, why: impl Into<AnyError>) -> OpError {
+    OpError::usage(why).context(format!("setup: {}", file.display()))
 }
 
 #[cfg(test)]

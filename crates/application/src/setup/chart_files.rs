@@ -1,13 +1,12 @@
 //! Recognizes a Helm chart, and reads its name and version. It needs no Helm, which judges everything else.
 
 use flate2::read::GzDecoder;
-use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{AnyError, OpError};
 use ktcw_model::input_file;
 use ktcw_model::plural::examples;
 use serde::Deserialize;
 use serde_saphyr::DuplicateKeyPolicy;
-use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -100,8 +99,8 @@ fn where_to_look(directory: &Path) -> String {
     }
 }
 
-pub(super) fn unusable(path: &Path, why: impl Display) -> OpError {
-    OpError::usage(format!("setup: {}: {why}", path.display()))
+pub(super) fn unusable(path: &Path, why: impl Into<AnyError>) -> OpError {
+    OpError::usage(why).context(format!("setup: {}", path.display()))
 }
 
 #[cfg(test)]

@@ -147,7 +147,10 @@ mod tests {
         let (_directory, root) = tree(&[("Chart.yaml", "")]);
         let helm = "echo 'Error: found in Chart.yaml, but missing in charts/ directory: common' >&2; exit 1";
         let error = digests_with(helm, &root).await.expect_err("incomplete").text();
-        assert!(error.contains("directory: common") && error.ends_with(&format!("helm dependency build {}", root.display())), "{error}");
+        assert!(
+            error.contains("directory: common") && error.ends_with(&format!("helm dependency build {}", root.display())),
+            "{error}"
+        );
     }
 
     #[tokio::test]

@@ -34,7 +34,7 @@ impl<'a> Connection<'a> {
         let (mut shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
         shell.environment.extend(Interpreter::of(drill)?.map(|python| (PYTHON_VARIABLE.into(), python.program().into())));
         if drill.backup.is_some() {
-            let failed = |error| OpError::failed(format!("could not create a directory for the backup: {error}"));
+            let failed = |error| OpError::failed(error).context("could not create a directory for the backup");
             shell.environment.push((DIRECTORY_VARIABLE.into(), files.create_directory("backup").map_err(failed)?.into()));
         }
         Ok(Connection { context, drill, shell, files })
@@ -56,7 +56,7 @@ impl<'a> Connection<'a> {
 /// default. The shell works as long as the caller keeps the returned files.
 pub fn user_shell(session: &Session, namespace: &str, directory: &Path) -> Result<(Shell, Arc<UserFiles>), OpError> {
     let failed =
-        |error: std::io::Error| OpError::failed(format!("could not write the kubeconfig for the drill's commands: {error}"));
+        |error: std::io::Error| OpError::failed(error).context("could not write the kubeconfig for the drill's commands");
     let mut environment = tools::environment(session)?;
     let files = UserFiles::create(session.dir.path()).map_err(failed)?;
     for (_, path) in environment.iter_mut().filter(|(name, _)| name == "KUBECONFIG") {

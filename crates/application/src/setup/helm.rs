@@ -1,12 +1,10 @@
 //! Calls Helm: to download or package a chart, and to install it.
 
-use crate::yaml_errors::without_quotes;
-use std::process::Output;
-use tokio::process::Command;
 use super::chart_files::{Metadata, check_chart, unusable};
 use super::inputs::is_offline;
 use super::manifests::list_item;
 use crate::user_program::{download_with, user_program};
+use crate::yaml_errors::without_quotes;
 use ktcw_adapters::ssh::quote;
 use ktcw_engine::error::OpError;
 use ktcw_engine::user_files::UserFiles;
@@ -19,8 +17,10 @@ use std::fs::Permissions;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::process::Command;
 
 /// The real time that the download of one chart may take.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -50,7 +50,7 @@ pub(super) fn private_directory() -> Result<TempDir, OpError> {
 ///
 /// # Errors
 /// `Kind::Host` if Helm is missing. `Kind::Usage` if it cannot download the chart.
-pub(crate) async fn pin(mut chart: Chart) -> Result<Chart, OpError> {
+pub async fn pin(mut chart: Chart) -> Result<Chart, OpError> {
     check_installed()?;
     let directory = private_directory()?;
     let result = match download(&chart, directory.path()).await {

@@ -52,17 +52,15 @@ async fn check_setup_files(env: &Env, session: &Session, drill: &Drill) -> Resul
 fn check_references(drill: &Drill) -> Result<(), OpError> {
     let lookup = |reference: Reference| reference.resolve_before_setup();
     for (index, probe) in drill.probes.iter().enumerate() {
-        probe.request(&lookup).map_err(|why| OpError::usage(format!("probe {:?}: {why}", probe.label(index))))?;
+        probe.request(&lookup).map_err(|why| OpError::usage(why).context(format!("probe {:?}", probe.label(index))))?;
     }
     for assignment in drill.charts().flat_map(Chart::assignments) {
-        expand(assignment, &lookup, &mut Vec::new()).map_err(|why| OpError::usage(format!("setup: set: {why}")))?;
+        expand(assignment, &lookup, &mut Vec::new()).map_err(|why| OpError::usage(why).context("setup: set"))?;
     }
     // The host of a URL in a Secret is known only after the setup.
     let is_known = |url: &&str| !client_url::is_whole_reference(url) || drill.secret_keys_of_url().is_empty();
     if let Some(url) = drill.client_url().filter(is_known) {
-        client_url::resolve(url, &lookup)
-            .and_then(|_| client_url::host(url, &lookup))
-            .map_err(|why| OpError::usage(why.to_string()))?;
+        client_url::resolve(url, &lookup).and_then(|_| client_url::host(url, &lookup)).map_err(OpError::usage)?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! If one of them were missed, a drill would test an old release.
 
 use super::manifests::{Bases, Source, sources};
-use super::own_files::application_files;
+use super::own_files::{application_files, files_of_client};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_adapters::ssh::{Cmd, Guest, GuestError, quote, run_ok};
 use ktcw_engine::error::OpError;
@@ -51,7 +51,7 @@ pub fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, Str
     roots.extend(bases.iter().flat_map(|bases| &bases.directories));
     let mut files = Vec::new();
     for root in roots {
-        files.extend(application_files(&directory.join(root)).map_err(|error| missing_input(root, &error))?);
+        files.extend(application_files(&directory.join(root)).map_err(|error| missing_input(root, error))?);
     }
     let known = files.iter().map(|file| Ok((file.strip_prefix(directory).unwrap_or(file).to_owned(), file_digest(file)?)));
     let unknown = bases.into_iter().filter_map(|bases| Some(Ok((bases.unread?, UNKNOWN_DIGEST.clone()))));
@@ -71,9 +71,11 @@ pub(super) fn bases_of(setup: &Setup, directory: &Path) -> Result<Vec<Bases>, Op
     Ok(all)
 }
 
-fn missing_input(root: &Path, error: &walkdir::Error) -> OpError {
-    let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
-    OpError::usage(format!("setup: {}: {why}", error.path().unwrap_or(root).display())).reason(Reason::NotFound)
+fn missing_input(root: &Path, error: walkdir::Error) -> OpError {
+    let path = error.path().unwrap_or(root).to_owned();
+    let message =
+        format!("setup: {}: {}", path.display(), error.io_error().map_or_else(|| error.to_string(), ToString::to_string));
+    OpError { message, ..OpError::usage(error).reason(Reason::NotFound) }
 }
 
 /// The digests of the client's script, and of the scripts that the drill's commands name.
@@ -86,7 +88,7 @@ fn digests(files: &[PathBuf]) -> Result<Vec<String>, OpError> {
 }
 
 fn scripts_of(drill: &Drill) -> Vec<PathBuf> {
-    scripts(&drill.commands(), drill.directory()).into_iter().chain(drill.client_script()).collect()
+    scripts(&drill.commands(), drill.directory()).into_iter().chain(files_of_client(drill)).collect()
 }
 
 /// The scripts and programs that any word of these commands names.

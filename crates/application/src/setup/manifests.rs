@@ -3,12 +3,11 @@
 use super::chart_files::is_chart_directory;
 use crate::access::shell::Shell;
 use crate::yaml_errors::without_quotes;
-use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{AnyError, OpError};
 use ktcw_model::input_file;
 use serde::Deserialize;
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use walkdir::WalkDir;
@@ -91,8 +90,8 @@ pub(super) fn is_only_about_size(errors: &str) -> bool {
     lines.peek().is_some() && lines.all(|line| line.contains("metadata.annotations: Too long"))
 }
 
-fn unreadable(path: &Path, why: impl Display) -> OpError {
-    OpError::usage(format!("setup: {}: {why}", path.display()))
+fn unreadable(path: &Path, why: impl Into<AnyError>) -> OpError {
+    OpError::usage(why).context(format!("setup: {}", path.display()))
 }
 
 fn kustomization_in(directory: &Path) -> Option<PathBuf> {

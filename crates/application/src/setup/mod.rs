@@ -50,7 +50,7 @@ pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     setup.all_manifests().try_for_each(|manifest| check_is_local(manifest))?;
     for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
         if let Err(error) = archive.metadata() {
-            return Err(OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound));
+            return Err(OpError::usage(error).context(format!("setup: {}", archive.display())).reason(Reason::NotFound));
         }
     }
     for path in setup.charts().filter_map(|chart| chart.local_path()) {

@@ -33,7 +33,9 @@ pub(super) fn files_of_chart(chart: &Path) -> Vec<PathBuf> {
 fn walk(root: &Path) -> impl Iterator<Item = Result<PathBuf, walkdir::Error>> {
     let is_lasting = |entry: &DirEntry| entry.depth() == 0 || !VOLATILE_DIRECTORIES.iter().any(|name| entry.file_name() == *name);
     let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_lasting);
-    entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| !entry.file_type().is_file())).map(|entry| entry.map(DirEntry::into_path))
+    entries
+        .filter(|entry| !entry.as_ref().is_ok_and(|entry| !entry.file_type().is_file()))
+        .map(|entry| entry.map(DirEntry::into_path))
 }
 
 fn without_own(mut files: Vec<PathBuf>) -> Vec<PathBuf> {

@@ -3,8 +3,8 @@
 use super::inputs::digest;
 use crate::user_program::{download_with, user_program};
 use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{AnyError, OpError};
 use ktcw_judge::file::drill::Drill;
 use ktcw_judge::history::failure::Failure;
 use ktcw_model::input_file;
@@ -62,10 +62,10 @@ impl Interpreter {
     /// `Kind::Usage` if the script cannot be read, or its metadata is malformed.
     pub(crate) fn of(drill: &Drill) -> Result<Option<Interpreter>, OpError> {
         let Some(script) = drill.client_script() else { return Ok(None) };
-        let unusable = |why: String| OpError::usage(format!("client.script: {}: {why}", script.display()));
-        let text = input_file::read_text(&script, MAX_SCRIPT_BYTES)
-            .map_err(|error| unusable(error.to_string()).reason(Reason::NotFound))?;
-        let requirements = requirements(&text).map_err(|error| unusable(error.to_string()))?;
+        let unusable = |why: AnyError| OpError::usage(why).context(format!("client.script: {}", script.display()));
+        let text =
+            input_file::read_text(&script, MAX_SCRIPT_BYTES).map_err(|error| unusable(error.into()).reason(Reason::NotFound))?;
+        let requirements = requirements(&text).map_err(|error| unusable(error.into()))?;
         Interpreter::below(&ktcw_image::cache_dir(), requirements).map(Some)
     }
 

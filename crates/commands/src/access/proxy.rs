@@ -32,7 +32,7 @@ pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
     let ca_path = session.dir.path().join("ca.pem");
     files::write_atomic(&ca_path, ca.expose().as_bytes(), 0o644).map_err(OpError::failed)?;
     let listener = listen_for_user(listen).map_err(|error| {
-        OpError::failed(format!("--listen {}: {error}", listen)).hint("choose another port: --listen 127.0.0.1:16443")
+        OpError::failed(error).context(format!("--listen {}", listen)).hint("choose another port: --listen 127.0.0.1:16443")
     })?;
     let address = listener.local_addr().map_err(OpError::failed)?;
     let sudo_uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());

@@ -73,7 +73,7 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
 
 /// Reads the recovery key, which decrypts the copies.
 fn read_key(file: &Path) -> Result<Identity, OpError> {
-    let bad_key = |why: String| OpError::usage(format!("--key: {}: {why}", file.display()));
+    let bad_key = |why: String| OpError::usage(why).context(format!("--key: {}", file.display()));
     let key = input_file::read_text(file, MAX_KEY_FILE_BYTES).map(Secret::from).map_err(|error| bad_key(error.to_string()))?;
     parse_key(key.expose()).map_err(|why| bad_key(why.to_string()))
 }

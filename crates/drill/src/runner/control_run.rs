@@ -4,12 +4,12 @@
 //! The module `control` has those rules.
 
 use super::Runner;
-use crate::testbed::{Purpose, Testbed};
 use crate::control::Control;
 use crate::control::ControlState;
 use crate::control::{as_failure, with_control, with_failed_control};
 use crate::explain::explain;
 use crate::reports::Unobserved;
+use crate::testbed::{Purpose, Testbed};
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::save::Checks;
@@ -50,7 +50,8 @@ fn explain_interrupted_control(error: OpError) -> OpError {
     if error.kind != Kind::Interrupted {
         return error;
     }
-    OpError { message: "interrupted during the control run; no fault is active".to_owned(), ..error }
+    let reworded = OpError::new(error.kind, "interrupted during the control run; no fault is active");
+    OpError { left: error.left, hint: error.hint, ..reworded }
 }
 
 impl<T: Testbed> Runner<'_, T> {

@@ -73,28 +73,28 @@ impl<'a, T: Testbed> Runner<'a, T> {
     /// Does the setup of one drill, and then `repeat` runs with faults. Each of those advances `seed`. Returns what the cluster lacks for
     /// the drill, if anything. A control run that does not pass ends the drill early, also with `None`.
     pub async fn run_drill(&mut self, drill: &Drill, repeat: u32, seed: &mut u64) -> Result<Option<NoTarget>, OpError> {
-    let start = self.set_up(drill).await?;
-    let mut control = ControlState::default();
-    // Without a snapshot, nothing could undo the damage of a fault, so the control run cannot wait until it is needed.
-    if drill.watches_application() && start.is_none() {
-        match self.control(ControlRequest { drill, start: None, seed: *seed, is_shared: false }).await? {
-            ControlOutcome::Passed(seen) => control = ControlState::after(seen),
-            ControlOutcome::NotPassed(_) => return Ok(None),
-            ControlOutcome::NoTarget(why) => return Ok(Some(why)),
+        let start = self.set_up(drill).await?;
+        let mut control = ControlState::default();
+        // Without a snapshot, nothing could undo the damage of a fault, so the control run cannot wait until it is needed.
+        if drill.watches_application() && start.is_none() {
+            match self.control(ControlRequest { drill, start: None, seed: *seed, is_shared: false }).await? {
+                ControlOutcome::Passed(seen) => control = ControlState::after(seen),
+                ControlOutcome::NotPassed(_) => return Ok(None),
+                ControlOutcome::NoTarget(why) => return Ok(Some(why)),
+            }
         }
+        for number in 1..=repeat {
+            control.keeps_failed_state = number == repeat;
+            if let Err(no_target) = self.run_against(&mut control, drill, start.as_ref(), *seed).await? {
+                return Ok(Some(no_target));
+            }
+            if control.failure.is_some() {
+                break;
+            }
+            *seed = seed.wrapping_add(1);
+        }
+        Ok(None)
     }
-    for number in 1..=repeat {
-        control.keeps_failed_state = number == repeat;
-        if let Err(no_target) = self.run_against(&mut control, drill, start.as_ref(), *seed).await? {
-            return Ok(Some(no_target));
-        }
-        if control.failure.is_some() {
-            break;
-        }
-        *seed = seed.wrapping_add(1);
-    }
-    Ok(None)
-}
 
     /// Runs a drill once, from the snapshot `start` or else from the current state. The caller must [`publish`](Self::publish)
     /// the report. If the repair or the cleanup fails, the report is published here.

@@ -70,7 +70,8 @@ impl<T: Testbed> Runner<'_, T> {
         self.snapshots.current = None;
         self.testbed.install(inputs).await?;
         let changes = self.testbed.changed_tags(inputs).await?;
-        let outdated: Vec<String> = changes.into_iter().filter(|(_, change)| *change == TagChange::Pushed).map(|(tag, _)| tag).collect();
+        let outdated: Vec<String> =
+            changes.into_iter().filter(|(_, change)| *change == TagChange::Pushed).map(|(tag, _)| tag).collect();
         if outdated.is_empty() {
             return Ok(());
         }

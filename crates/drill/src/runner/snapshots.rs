@@ -175,15 +175,14 @@ impl<T: Testbed> Runner<'_, T> {
         if error.kind == Kind::Interrupted {
             return error;
         }
-        let message = format!("the drill was not run, because your work could not be saved: {}", error.message);
         let discard = format!("to discard that work: ktcw-vm snapshot restore {target} -c {}", self.env.cluster);
         let hint = error.hint.as_ref().map_or_else(|| discard.clone(), |hint| format!("{hint}; {discard}"));
-        OpError { message, ..error }.hint(hint)
+        error.context("the drill was not run, because your work could not be saved").hint(hint)
     }
 
     /// Does a command's work. Whatever its result, it then records the state that is left, so that the next drill can tell the user's
     /// changes from ours, and names the snapshot with the user's work.
-    pub async fn drive<T>(&mut self, work: impl AsyncFnOnce(&mut Self) -> Result<T, OpError>) -> Result<T, OpError> {
+    pub async fn drive<R>(&mut self, work: impl AsyncFnOnce(&mut Self) -> Result<R, OpError>) -> Result<R, OpError> {
         let result = Box::pin(work(self)).await;
         if let Some(origin) = &self.snapshots.origin {
             self.testbed.record_no_unsaved_work(origin).await;

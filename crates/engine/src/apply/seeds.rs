@@ -49,8 +49,7 @@ pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&No
     let session = &cluster.session;
     for node in plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name) && only.is_none_or(|only| node.name == *only)) {
         let Some(disk) = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).cloned() else { continue };
-        let seed =
-            iso(plan, node, &session.keyring, &session.ssh).map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+        let seed = iso(plan, node, &session.keyring, &session.ssh).map_err(|why| OpError::failed(why).context(&node.name))?;
         let host = cluster.host.clone();
         let storage = plan.storage.clone();
         let owner = session.owner();

@@ -42,8 +42,9 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
     let Some(own) = namespace_of(env).filter(|_| !is_reached_through_sandbox(env)) else { return Ok(()) };
     own.enter().map_err(|error| {
         let missing = netns::missing_requirements();
-        let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
-        match error.hint() {
+        let hint = error.hint();
+        let refused = OpError::host(error).context(format!("network namespace {} of fork {name}", own.name()));
+        match hint {
             Some(hint) => refused.hint(hint),
             None if missing.is_empty() => refused,
             None => refused.hint(format!("this needs {}", missing.join("; "))),

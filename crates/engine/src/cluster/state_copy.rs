@@ -5,8 +5,8 @@
 
 use crate::cluster::preconditions;
 use crate::env::Env;
-use crate::error::OpError;
 use crate::error::reason::Reason;
+use crate::error::{AnyError, OpError};
 use crate::records::adoptions;
 use crate::records::host_registry::{self, Registry};
 use age::pq::{Identity, Recipient};
@@ -70,11 +70,11 @@ impl StateCopy {
                 OpError::usage("the cluster's stored state was encrypted with another recovery key")
                     .reason(Reason::WrongPassphrase)
             }
-            error => damaged(&error),
+            error => damaged(error),
         })?;
-        let mut files = unpack(&archive).map_err(|error| damaged(&error))?;
-        let registry = Registry::parse(&take_text(&mut files, HOSTS)).map_err(|why| damaged(&why))?;
-        let stored = take_text(&mut files, TIME).parse().map_err(|error| damaged(&error))?;
+        let mut files = unpack(&archive).map_err(damaged)?;
+        let registry = Registry::parse(&take_text(&mut files, HOSTS)).map_err(damaged)?;
+        let stored = take_text(&mut files, TIME).parse().map_err(damaged)?;
         Ok(StateCopy { stored, registry, files })
     }
 
@@ -99,8 +99,8 @@ impl StateCopy {
     }
 }
 
-fn damaged(why: &dyn std::fmt::Display) -> OpError {
-    OpError::failed(format!("the cluster's stored state is damaged: {why}")).reason(Reason::Damaged)
+fn damaged(why: impl Into<AnyError>) -> OpError {
+    OpError::failed(why).context("the cluster's stored state is damaged").reason(Reason::Damaged)
 }
 
 /// Removes an entry from `files`, and returns its text. The text of a missing entry is empty.
@@ -132,7 +132,7 @@ pub fn parse_key(text: &str) -> Result<Identity, String> {
 fn ensure_recipient(env: &Env, dir: &ClusterDir) -> Result<Recipient, OpError> {
     let path = dir.path().join(RECIPIENT);
     if let Some(text) = files::if_exists(files::read_text(&path)).map_err(StoreError::from)? {
-        return text.trim().parse().map_err(|why| OpError::failed(format!("{}: {why}", path.display())));
+        return text.trim().parse().map_err(|why| OpError::failed(why).context(path.display()));
     }
     let key = env.state_dir.join(KEY);
     if !key.exists() {
@@ -140,7 +140,7 @@ fn ensure_recipient(env: &Env, dir: &ClusterDir) -> Result<Recipient, OpError> {
         shared::edit(&key, |text| Ok(text.is_empty().then(generate)))?;
     }
     let identity = parse_key(files::read_secret(&key).map_err(StoreError::from)?.expose());
-    let recipient = identity.map_err(|why| OpError::failed(format!("{}: {why}", key.display())))?.to_public();
+    let recipient = identity.map_err(|why| OpError::failed(why).context(key.display()))?.to_public();
     files::write_atomic(&path, format!("{recipient}\n").as_bytes(), SECRET).map_err(StoreError::from)?;
     Ok(recipient)
 }

@@ -304,7 +304,7 @@ async fn close_changes(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) 
         // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
         for node in plan.nodes.iter().filter(|_| !has_lost_host(dir)) {
             let reseeded = reseed(&*world.guest, &node.name, plan.timers.probe_deadline()).await?;
-            reseeded.map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+            reseeded.map_err(|why| OpError::failed(why).context(&node.name))?;
         }
     }
     power::mark_clocks_synced(&run.journal, &history)?;

@@ -10,12 +10,14 @@ use ktcw_host::distro::{self, Init};
 use ktcw_image::ImageError;
 use ktcw_image::bundle::BundleError;
 use ktcw_model::host::{HostError, OutageCause};
-use ktcw_model::sanitize::chain;
+use ktcw_model::sanitize::{chain, one_line, without_logins};
 use ktcw_model::wait::TimedOut;
 use ktcw_pki::PkiError;
 use ktcw_state::StoreError;
 use ktcw_state::journal::JournalError;
 use reason::Reason;
+use std::error::Error;
+use std::fmt::Display;
 
 /// Decides the exit code of the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,32 +57,43 @@ pub struct OpError {
     pub hint: Option<String>,
     /// The command that holds the cluster's lock, if that is the cause and the command is known.
     pub lock_holder: Option<String>,
+    /// The error that this one was made from. The message may word it differently, and leave out its causes.
+    pub source: AnyError,
 }
+
+/// Any error, or a text. `-v` shows it with its causes, so it must not have a secret.
+pub type AnyError = Box<dyn Error + Send + Sync>;
 
 impl OpError {
     /// An error without a reason, a hint or a statement of what was left behind.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, reason: None, message: message.into(), left: None, hint: None, lock_holder: None }
+    pub fn new(kind: Kind, error: impl Into<AnyError>) -> Self {
+        let source = error.into();
+        Self { kind, reason: None, message: source.to_string(), left: None, hint: None, lock_holder: None, source }
     }
-    /// A [`Kind::Failed`]. If `message` is an error, its causes are not included.
-    pub fn failed(message: impl ToString) -> Self {
-        Self::new(Kind::Failed, message.to_string())
+    /// A [`Kind::Failed`].
+    pub fn failed(error: impl Into<AnyError>) -> Self {
+        Self::new(Kind::Failed, error)
     }
-    /// The error's message, followed by its causes.
-    pub(crate) fn because(error: &dyn std::error::Error) -> Self {
-        Self::failed(chain(error))
+    /// A [`Kind::Failed`] whose message also has the causes of `error`.
+    pub(crate) fn because(error: impl Error + Send + Sync + 'static) -> Self {
+        Self { message: chain(&error), ..Self::failed(error) }
     }
     /// A [`Kind::Usage`]: the user must change the request.
-    pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+    pub fn usage(error: impl Into<AnyError>) -> Self {
+        Self::new(Kind::Usage, error)
     }
     /// A [`Kind::Busy`]: the same request may succeed when the other process has ended.
-    pub fn busy(message: impl Into<String>) -> Self {
-        Self::new(Kind::Busy, message)
+    pub fn busy(error: impl Into<AnyError>) -> Self {
+        Self::new(Kind::Busy, error)
     }
     /// A [`Kind::Host`]: the host does not meet a requirement.
-    pub fn host(message: impl ToString) -> Self {
-        Self::new(Kind::Host, message.to_string())
+    pub fn host(error: impl Into<AnyError>) -> Self {
+        Self::new(Kind::Host, error)
+    }
+    /// Begins the message with what has failed, such as a path or `could not start bash`.
+    pub fn context(mut self, subject: impl Display) -> Self {
+        self.message = format!("{subject}: {}", self.message);
+        self
     }
     /// Sets the code by which callers and scripts recognize this error.
     pub fn reason(mut self, reason: Reason) -> Self {
@@ -107,6 +120,15 @@ impl OpError {
             text.push_str(&format!("\nhint: {hint}"));
         }
         text
+    }
+
+    /// The chain of causes, one line each, from the nearest to the original one. A link that only repeats the one before is left out.
+    pub fn causes(&self) -> Vec<String> {
+        let first: &(dyn Error + 'static) = &*self.source;
+        let mut texts = vec![self.message.clone()];
+        texts.extend(std::iter::successors(Some(first), |&error| error.source()).map(ToString::to_string));
+        texts.dedup();
+        texts[1..].iter().map(|text| one_line(&without_logins(text))).collect()
     }
 
     /// Replaces the hint if `hint` is `Some`.
@@ -144,7 +166,7 @@ impl From<StoreError> for OpError {
             StoreError::Busy { holder: Some(holder), .. } => Some(holder.command.clone()),
             _ => None,
         };
-        OpError { kind, reason, lock_holder, hint: error.hint(), ..OpError::because(&error) }
+        OpError { kind, reason, lock_holder, hint: error.hint(), ..OpError::because(error) }
     }
 }
 
@@ -172,36 +194,36 @@ impl From<ktcw_host::error::Unmet> for OpError {
 
 impl From<HostError> for OpError {
     fn from(error: HostError) -> Self {
+        let hint = error.hint();
         match &error {
             HostError::Unreachable { uri, reason } => {
-                let solution =
-                    hint_without_systemd(uri, reason, distro::init_system()).map(str::to_owned).or_else(|| error.hint());
+                let solution = hint_without_systemd(uri, reason, distro::init_system()).map(str::to_owned).or(hint);
                 let solution = solution.unwrap_or_else(|| "`ktcw-vm doctor` shows what is missing".to_owned());
-                OpError::host(&error)
+                OpError::host(error)
                     .reason(Reason::Unreachable)
                     .hint(format!("{solution}; to use another libvirt: --connect URI"))
             }
-            HostError::TimedOut { .. } => OpError::host(&error).reason(Reason::Unreachable).with_hint(error.hint()),
+            HostError::TimedOut { .. } => OpError::host(error).reason(Reason::Unreachable).with_hint(hint),
             HostError::HostUnreachable { cause, .. } => {
                 let reason = if *cause == OutageCause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
-                OpError::host(&error).reason(reason).with_hint(error.hint())
+                OpError::host(error).reason(reason).with_hint(hint)
             }
-            HostError::Address { .. } => OpError::usage(error.to_string()).with_hint(error.hint()),
-            HostError::NotOurs { .. } => OpError::host(&error).hint("choose another cluster name with -c NAME"),
-            _ => OpError::failed(&error).with_hint(error.hint()),
+            HostError::Address { .. } => OpError::usage(error).with_hint(hint),
+            HostError::NotOurs { .. } => OpError::host(error).hint("choose another cluster name with -c NAME"),
+            _ => OpError::failed(error).with_hint(hint),
         }
     }
 }
 
 impl From<ApiError> for OpError {
     fn from(error: ApiError) -> Self {
-        OpError::failed(&error).hint("ktcw-vm verify")
+        OpError::failed(error).hint("ktcw-vm verify")
     }
 }
 
 impl From<PkiError> for OpError {
     fn from(error: PkiError) -> Self {
-        OpError::because(&error).with_hint(error.hint())
+        OpError { hint: error.hint(), ..OpError::because(error) }
     }
 }
 
@@ -212,7 +234,7 @@ impl From<GuestError> for OpError {
             GuestError::Connect { .. } => "ktcw-vm status; ktcw-vm console NODE shows the VM's console",
             _ => "ktcw-vm verify",
         };
-        OpError::failed(&error).hint(hint)
+        OpError::failed(error).hint(hint)
     }
 }
 
@@ -236,7 +258,7 @@ impl From<ImageError> for OpError {
             ImageError::Damaged { .. } | ImageError::Bundle(_) => Some(Reason::Damaged),
             _ => None,
         };
-        OpError { reason, hint: error.hint(), ..OpError::new(kind, chain(&error)) }
+        OpError { kind, reason, hint: error.hint(), ..OpError::because(error) }
     }
 }
 
@@ -249,6 +271,21 @@ impl From<TimedOut> for OpError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("the download has failed")]
+    struct Download(#[source] std::io::Error);
+
+    #[test]
+    fn an_error_keeps_its_causes_without_showing_a_login() {
+        let download = || Download(std::io::Error::other("https://me:sesame@mirror/ is down"));
+        let error = OpError::failed(download()).context("image.tar");
+        assert_eq!(error.message, "image.tar: the download has failed");
+        assert_eq!(error.causes(), ["the download has failed", "https://<redacted>@mirror/ is down"]);
+        assert!(error.source.is::<Download>());
+        assert_eq!(OpError::usage(download()).causes().len(), 1, "the message is no cause of itself");
+        assert_eq!(OpError::usage("only a text").causes(), [""; 0]);
+    }
 
     #[test]
     fn without_systemd_the_hint_is_a_private_libvirt_and_not_systemctl() {

@@ -53,7 +53,7 @@ fn copy_source<'a>(dir: &ClusterDir, source: &'a str, copy: &File) -> Result<Opt
         implied_name = source.contains('@').then_some(source);
         save_from_tool(dir, source, copy)?;
     } else {
-        let file = File::open(source).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
+        let file = File::open(source).map_err(|error| OpError::failed(error).context(source))?;
         unpack(dir, source, file, copy)?;
     }
     copy.sync_all().map_err(OpError::failed)?;
@@ -86,7 +86,7 @@ pub fn describe(source: &str) -> &str {
 
 /// Copies a stream, decompressed, as long as the host has room. Emulated workers would take far longer to decompress it.
 fn unpack(dir: &ClusterDir, source: &str, from: impl Read, mut to: &File) -> Result<(), OpError> {
-    let damaged = |error| OpError::usage(format!("could not read {source}: {error}")).reason(Reason::Damaged);
+    let damaged = |error| OpError::usage(error).context(format!("could not read {source}")).reason(Reason::Damaged);
     let mut from = archive::decompressed(from).map_err(damaged)?;
     let mut chunk = Vec::new();
     while from.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(damaged)? > 0 {

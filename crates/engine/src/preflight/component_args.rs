@@ -22,7 +22,7 @@ fn check_args(component: Component, args: &[String], programs: &Path) -> Result<
     // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
     let last = if component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
     let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
+    let output = output.map_err(|error| OpError::failed(error).context(program.display()))?;
     let reason = reason(&String::from_utf8_lossy(&output.stderr));
     if output.status.success() || reason.contains("/dev/null/missing") {
         return Ok(());

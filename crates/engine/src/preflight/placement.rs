@@ -77,11 +77,12 @@ pub fn ensure_safe(spec: &ClusterSpec, remedy: &str) -> Result<(), OpError> {
 }
 
 fn invalid(message: impl Into<String>) -> OpError {
-    OpError::usage(message).reason(Reason::InvalidSettings)
+    OpError::usage(message.into()).reason(Reason::InvalidSettings)
 }
 
 fn cannot_change(dir: &ClusterDir, why: &str) -> OpError {
-    OpError::usage(format!("cluster {} already exists: {why}", dir.name()))
+    OpError::usage(why)
+        .context(format!("cluster {} already exists", dir.name()))
         .reason(Reason::CannotChange)
         .hint(format!("use another name with -c, or delete the cluster: ktcw-vm down -c {}", dir.name()))
 }
@@ -142,7 +143,10 @@ pub fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name: &HostN
     let member = env.member(entry)?;
     let (facts, seen) = member.call(|host| Ok((host.facts()?, host.observe()?)))?;
     let unfit = |why: String, hint: String| {
-        Err(OpError::host(format!("host {name} cannot join cluster {}: {why}", dir.name())).reason(Reason::HostUnfit).hint(hint))
+        Err(OpError::host(why)
+            .context(format!("host {name} cannot join cluster {}", dir.name()))
+            .reason(Reason::HostUnfit)
+            .hint(hint))
     };
     // Old VMs would have the same names and addresses as their replacements.
     if has_parts_of(&seen, &dir.owner()) {

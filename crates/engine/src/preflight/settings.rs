@@ -100,7 +100,8 @@ pub(crate) fn check_registries(urls: &[String]) -> Result<(), OpError> {
         let port = if url.starts_with("https") { ":443" } else { ":80" };
         let address = if host.contains(':') { host.to_owned() } else { format!("{host}{port}") };
         if let Err(error) = connect(&address) {
-            return Err(OpError::usage(format!("registries: cannot connect to {url}: {error}"))
+            return Err(OpError::usage(error)
+                .context(format!("registries: cannot connect to {url}"))
                 .reason(Reason::Unreachable)
                 .left("No changes were made.")
                 .hint("start the registry, or remove it from the config file"));

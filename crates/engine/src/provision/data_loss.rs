@@ -30,7 +30,8 @@ pub async fn check(session: &Session, request: &RemoveRequest) -> Result<(), OpE
         Err(error) => {
             let cluster = &plan.cluster;
             let force = force_command(node, &plan.cluster);
-            return Err(OpError::failed(format!("could not list the pods and data on {node}: {error}"))
+            return Err(OpError::failed(error)
+                .context(format!("could not list the pods and data on {node}"))
                 .left("No changes were made.")
                 .hint(format!("to repair the API: ktcw-vm up -c {cluster}; to remove the node anyway: {force}")));
         }

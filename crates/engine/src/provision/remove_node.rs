@@ -77,7 +77,8 @@ pub fn spec_without(session: &Session, request: &RemoveRequest) -> Result<Cluste
         session.node(node)?;
     }
     settled.without(node, request.force).map_err(|why| {
-        OpError::usage(format!("{node} cannot be removed: {why}"))
+        OpError::usage(why)
+            .context(format!("{node} cannot be removed"))
             .reason(Reason::NotRemovable)
             .hint(format!("to delete the whole cluster: ktcw-vm down -c {}", stored.name))
     })

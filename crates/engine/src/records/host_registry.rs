@@ -72,9 +72,7 @@ impl Registry {
         let path = state_dir.join(FILE);
         let text = files::if_exists(files::read_secret(&path)).map_err(StoreError::from)?;
         Registry::parse(text.as_ref().map_or("", Secret::expose)).map_err(|why| {
-            OpError::failed(format!("{}: {why}", path.display()))
-                .reason(Reason::Damaged)
-                .hint("correct the file, or delete the entry")
+            OpError::failed(why).context(path.display()).reason(Reason::Damaged).hint("correct the file, or delete the entry")
         })
     }
 
@@ -151,7 +149,7 @@ pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
     for Listed { name, opened } in ktcw_state::list(state_dir)? {
         let dir = opened.map_err(|error| {
             let error = OpError::from(error);
-            OpError { message: format!("cannot tell which hosts cluster {name} uses: {}", error.message), ..error }
+            error.context(format!("cannot tell which hosts cluster {name} uses"))
         })?;
         if dir.spec().placement.is_some() {
             placed.push(dir);

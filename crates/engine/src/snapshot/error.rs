@@ -48,7 +48,7 @@ impl From<SnapshotError> for OpError {
                     "ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} \
                      deletes this one"
                 );
-                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").hint(hint)
+                OpError::host(error).reason(Reason::Incompatible).left("No changes were made.").hint(hint)
             }
         }
     }

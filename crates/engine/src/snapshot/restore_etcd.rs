@@ -131,7 +131,7 @@ fn ensure_not_newer(snapshot: &EtcdSnapshot, plan: &Plan) -> Result<(), OpError>
 
 /// Checks the snapshot's file against the recorded digest, and against the one that etcd has appended to it.
 async fn ensure_intact(snapshot: &EtcdSnapshot, path: &Path, cluster: &ClusterName) -> Result<(), OpError> {
-    let bytes = tokio::fs::read(path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
+    let bytes = tokio::fs::read(path).await.map_err(|error| OpError::failed(error).context(path.display()))?;
     if sha256_hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
         return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
             .reason(Reason::Damaged)
@@ -281,7 +281,7 @@ async fn ensure_vms_run(env: &Env, context: &DrillContext, vms: &Vms, name: &Nam
     let clocks = power::sync_clocks_after_boot(&context.plan, &*context.vms.guest, Timestamp::now, &resumed).await;
     match clocks.into_iter().find_map(|(node, shift)| shift.err().map(|why| (node, why))) {
         None => Ok(()),
-        Some((node, why)) => Err(failed(OpError::failed(format!("{node}: {why}")))),
+        Some((node, why)) => Err(failed(OpError::failed(why).context(&node))),
     }
 }
 

@@ -73,7 +73,7 @@ impl Saved {
 
 /// The digest of the running program. Its version number would not do, because that stays the same between builds.
 fn program_digest() -> Result<String, OpError> {
-    File::open("/proc/self/exe").and_then(sha256).map_err(|error| OpError::failed(format!("/proc/self/exe: {error}")))
+    File::open("/proc/self/exe").and_then(sha256).map_err(|error| OpError::failed(error).context("/proc/self/exe"))
 }
 
 /// Explains that a series cannot go on.
@@ -86,7 +86,7 @@ pub fn explain_interruption(error: OpError) -> OpError {
     if error.kind != Kind::Interrupted || error.hint.is_some() {
         return error;
     }
-    OpError { message: "interrupted; no fault is active".to_owned(), ..error }.hint("the same command continues")
+    OpError { left: error.left, ..OpError::new(error.kind, "interrupted; no fault is active") }.hint("the same command continues")
 }
 
 impl Progress {

@@ -152,7 +152,8 @@ impl Sweep {
         }
         // A run whose report could not be saved has no page, and has said so.
         if let Some(last) = entry.results().last()
-            && let Ok(page) = std::fs::read_to_string(runner.testbed.cluster.session.dir.reports().join(format!("{}.html", last.run)))
+            && let Ok(page) =
+                std::fs::read_to_string(runner.testbed.cluster.session.dir.reports().join(format!("{}.html", last.run)))
         {
             write(&self.request.directory.join(timeline_path(&last.run)), &page)?;
         }

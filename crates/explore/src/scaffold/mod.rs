@@ -45,7 +45,7 @@ pub async fn create(path: &Path, application: Option<&Application>) -> Result<Ve
     }
     let Some(application) = application else { return write_new(&[(path, TEMPLATE)]) };
     let url_text = jdbc::to_plain_url(&application.url);
-    client_url::check(&url_text).map_err(|why| OpError::usage(format!("--url: {why}")))?;
+    client_url::check(&url_text).map_err(|why| OpError::usage(why).context("--url"))?;
     let url = ClientUrl::parse(&url_text).ok();
     let client = client_for(url.as_ref(), application.client.as_deref())?;
     if url.is_none() {
@@ -65,12 +65,11 @@ pub async fn create(path: &Path, application: Option<&Application>) -> Result<Ve
     let new_drill =
         NewDrill { name: &name, script: &script, url_text: &url_text, url: url.as_ref(), url_remark, client, namespace };
     let text = new_drill.text(&inputs.seen_from(&resolved(&path.with_file_name("."))?)?)?;
-    let drill =
-        catalogue::parse(&text).map_err(|why| OpError::usage(format!("cannot write a drill for these options: {why}")))?;
+    let drill = catalogue::parse(&text).map_err(|why| OpError::usage(why).context("cannot write a drill for these options"))?;
     // The files must be checked as the user has named them, because the drill's directory may not exist yet.
     let setup = catalogue::parse(&new_drill.text(&inputs)?).map_err(OpError::failed)?.setup;
     check_files(&Drill { setup, client: None, ..drill })?;
-    write_new(&[(path, &text), (&path.with_file_name(&script), client.script)])
+    write_new(&[(path, &text), (&path.with_file_name(&script), &client.standalone_script())])
 }
 
 /// Finds the client that the user has named, or else the one for the URL's scheme. `url` is `None` if the whole URL is a reference.
@@ -191,7 +190,7 @@ fn rebase_step(mut step: SetupStep, directory: &Path) -> Result<SetupStep, OpErr
 
 /// Returns the path from `directory` to an existing file.
 fn rebase(path: &Path, directory: &Path) -> Result<PathBuf, OpError> {
-    path.metadata().map_err(|error| OpError::usage(format!("{}: {error}", path.display())).reason(Reason::NotFound))?;
+    path.metadata().map_err(|error| OpError::usage(error).context(path.display()).reason(Reason::NotFound))?;
     // A link may get another target later, so it keeps its own name.
     let absolute = match path.file_name() {
         Some(name) => resolved(&path.with_file_name("."))?.join(name),
@@ -215,7 +214,7 @@ fn write_new(files: &[(&Path, &str)]) -> Result<Vec<PathBuf>, OpError> {
             for file in &created {
                 let _ = std::fs::remove_file(file);
             }
-            return Err(OpError::usage(format!("{}: {error}", path.display())));
+            return Err(OpError::usage(error).context(path.display()));
         }
     }
     Ok(created)

@@ -20,18 +20,13 @@ mod testbed;
 mod traits;
 pub(crate) mod world;
 
-use testbed::{Outcome, SimulatedCluster, User, options_for, run_dilated};
-use ktcw_application::interface::Application;
-use ktcw_drill::control::Control;
 use ktcw_drill::control::ControlState;
-use ktcw_drill::control::{as_failure, with_control, with_failed_control};
 use ktcw_drill::run::options::{Options, RunError};
-use ktcw_drill::samples::{Kubernetes, etcd_cluster, options};
-use ktcw_fault::kube::KubeView;
+use ktcw_drill::samples::{etcd_cluster, options};
 use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::fault_log::{FaultLog as _, MemoryLog};
+use ktcw_fault::model::fault_log::MemoryLog;
 use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::view::WorkerView;
+use ktcw_fault::model::target::NoTarget;
 use ktcw_judge::file::catalogue::parse;
 use ktcw_judge::file::drill::Drill;
 use ktcw_judge::history::failure::Blame;
@@ -39,8 +34,8 @@ use ktcw_judge::report::{Report, full_text, html, text};
 use ktcw_judge::verdict::DrillOutcome;
 use ktcw_judge::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_model::dilation::Dilation;
-use ktcw_model::spec::NodeName;
 use std::sync::{Arc, Mutex};
+use testbed::{Outcome, SimulatedCluster, User, options_for, run_dilated};
 use world::Trait::*;
 use world::{Trait, World};
 
@@ -185,6 +180,8 @@ enum Start {
     Installed,
     /// A control run follows only if the verdict needs one. Both runs begin with a new application.
     Setup,
+    /// The same, but from a snapshot of what the user has installed, as in a sweep.
+    Snapshot,
 }
 
 /// One scenario with one seed.
@@ -201,15 +198,27 @@ impl Simulation {
         Simulation { traits, drill: parse(&text).expect("a valid drill"), seed }
     }
 
-    /// Does what `drill run` does, and returns the report that decides the exit code.
-    fn run(&self, start: Start) -> Report {
+    /// Lets the runner do the drill.
+    fn outcome(&self, start: Start) -> Outcome<Option<NoTarget>> {
         let setup = (start == Start::Setup).then(|| toml::from_str("command = 'install'").expect("a setup"));
         let drill = Drill { setup, ..self.drill.clone() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-        let Outcome { mut reports, ended, .. } = runtime.block_on(async {
+        runtime.block_on(async {
             let cluster = SimulatedCluster::new(self.traits, self.seed);
-            cluster.command(User::Absent, async |runner| runner.run_drill(&drill, 1, &mut self.seed.clone()).await).await
-        });
+            let command = cluster.command(User::Absent, async |runner| match start {
+                Start::Installed | Start::Setup => runner.run_drill(&drill, 1, &mut self.seed.clone()).await,
+                Start::Snapshot => {
+                    let installed = runner.save_installation("sweep").await?;
+                    Ok(runner.run_against(&mut ControlState::default(), &drill, Some(&installed), self.seed).await?.err())
+                }
+            });
+            command.await
+        })
+    }
+
+    /// Returns the report that decides the exit code.
+    fn run(&self, start: Start) -> Report {
+        let Outcome { mut reports, ended, .. } = self.outcome(start);
         match ended {
             Ok(None) => {}
             Err(error) if self.traits.contains(&RepairFails) && error.message.contains("could not be repaired") => {}

@@ -154,7 +154,8 @@ async fn a_drill_does_not_undo_an_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn a_base_that_no_longer_fits_is_replaced_only_if_it_is_ours_and_the_user_agrees() {
-    let cases = [(Keeper::Program, User::Agrees, true), (Keeper::Program, User::Declines, false), (Keeper::User, User::Agrees, false)];
+    let cases =
+        [(Keeper::Program, User::Agrees, true), (Keeper::Program, User::Declines, false), (Keeper::User, User::Agrees, false)];
     for (keeper, user, is_replaced) in cases {
         let cluster = SimulatedCluster::new(&[], 0);
         cluster.state().add_snapshot("before-drills", None, keeper);
@@ -195,7 +196,11 @@ async fn an_interrupted_control_run_keeps_the_report_and_the_failed_state() {
 #[tokio::test(start_paused = true)]
 async fn the_users_snapshots_stay_even_with_our_names_and_notes() {
     let cluster = SimulatedCluster::new(FAILS, 0);
-    cluster.state().add_snapshot("failed-run", Some("the state after a failed run, until its control run has ended"), Keeper::User);
+    cluster.state().add_snapshot(
+        "failed-run",
+        Some("the state after a failed run, until its control run has ended"),
+        Keeper::User,
+    );
     cluster.state().add_snapshot("mine", Some("drill db starts here"), Keeper::User);
     let before = cluster.users_snapshots();
     assert_eq!(cluster.run_with("v1", User::Absent).await.verdicts(), [Pass, Fail]);
@@ -249,7 +254,8 @@ async fn no_sequence_of_commands_and_errors_loses_work_without_a_yes_on_a_termin
 
             assert!(cluster.users_snapshots().starts_with(&before), "seed {seed}: {}", cluster.log());
             let state = cluster.state();
-            let is_kept = |work| state.snapshots.iter().map(|(_, saved)| saved).chain([&state.content]).any(|it| it.work.contains(work));
+            let is_kept =
+                |work| state.snapshots.iter().map(|(_, saved)| saved).chain([&state.content]).any(|it| it.work.contains(work));
             assert!(made.iter().all(is_kept), "seed {seed}: {:?}", state.log);
         }
     }

@@ -3,7 +3,7 @@
 use super::recovery::REBOOT;
 use super::world::Trait::{self, *};
 use super::{ANY, CLIENT, KILL, POWER, REPLICA, SERVICE, WITHIN_4_S};
-use super::{Start, Scenario, Simulation, assert_right_verdicts, assert_right_verdicts_in, simulate};
+use super::{Scenario, Simulation, Start, assert_right_verdicts, assert_right_verdicts_in, simulate};
 use ktcw_drill::control::Control;
 use ktcw_drill::control::ControlState;
 use ktcw_drill::control::{may_be_excused, with_control, with_failed_control};

@@ -39,13 +39,19 @@ pub(super) fn options_for(world: &(impl Application + Clone + 'static)) -> Optio
     Options { application: Some(Arc::new(world.clone())), kube: Some(kube), ..options(|_| ()) }
 }
 
-pub(super) async fn run_dilated(world: &dyn Injector, drill: &Drill, options: &Options, dilation: Dilation) -> Result<Record, RunError> {
+pub(super) async fn run_dilated(
+    world: &dyn Injector,
+    drill: &Drill,
+    options: &Options,
+    dilation: Dilation,
+) -> Result<Record, RunError> {
     // The drill does not watch etcd, so nothing connects to this address.
     let mut etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
     let log = MemoryLog::default();
     etcd_cluster.environment.time_dilation = dilation;
     let ended = ktcw_drill::run::run(drill, &etcd_cluster, world, &log, options).await;
-    assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
+    let is_repaired = !matches!(ended, Err(RunError::NotRepaired { .. }));
+    assert_eq!(log.pending().expect("a list").is_empty(), is_repaired, "only a failed repair stays in the journal");
     ended
 }
 

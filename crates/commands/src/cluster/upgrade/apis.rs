@@ -20,7 +20,7 @@ pub(crate) fn kinds(programs: &Path) -> Result<Vec<ApiKind>, OpError> {
     let program = programs.join("hyperkube");
     let output = Command::new(&program).arg("kinds").stdin(Stdio::null()).output();
     let kinds = output.and_then(|output| Ok(serde_json::from_slice(&output.stdout)?));
-    kinds.map_err(|error| OpError::failed(format!("could not list the kinds of {}: {error}", program.display())))
+    kinds.map_err(|error| OpError::failed(error).context(format!("could not list the kinds of {}", program.display())))
 }
 
 /// What the old release has and the new one lacks. Pairs start with the API version.

@@ -139,7 +139,7 @@ impl Inspection<'_> {
                 Err(error) => failure = error.to_string(),
             }
         }
-        Err(OpError::failed(format!("could not read the objects in etcd: {failure}")))
+        Err(OpError::failed(failure).context("could not read the objects in etcd"))
     }
 
     fn unreadable_objects(&self, kind: &str, keys: &[String]) -> OpError {

@@ -156,7 +156,7 @@ async fn measure(
         Ok(record) => record,
         Err(RunError::NotStarted | RunError::Interrupted) => return Err(OpError::new(Kind::Interrupted, "interrupted")),
         Err(RunError::Unhealthy(why) | RunError::Leftovers(why)) => {
-            return Err(OpError::failed(format!("the cluster is not healthy: {why}")));
+            return Err(OpError::failed(why).context("the cluster is not healthy"));
         }
         Err(error) => return Err(OpError::failed(error)),
     };
@@ -166,7 +166,7 @@ async fn measure(
     let report = Report::new(record);
     judged(&context.env, observer, &context.dir, &report);
     match &report.record.aborted {
-        Some(why) => Err(OpError::failed(why)),
+        Some(why) => Err(OpError::failed(why.clone())),
         None => Ok(outcome(&report)),
     }
 }

@@ -100,7 +100,7 @@ impl PrivateLibvirt {
         self.run(&["stop"])?;
         for path in SUBDIRECTORIES.map(|name| self.directory.join(name)).iter().filter(|path| path.exists()) {
             std::fs::remove_dir_all(path)
-                .map_err(|error| OpError::failed(format!("could not delete {}: {error}", path.display())))?;
+                .map_err(|error| OpError::failed(error).context(format!("could not delete {}", path.display())))?;
         }
         // The directory stays if it is a mount point, or if the user has put files there.
         let _ = std::fs::remove_file(self.directory.join("lock")).and_then(|()| std::fs::remove_dir(&self.directory));
@@ -159,7 +159,7 @@ impl PrivateLibvirt {
     /// Runs `daemons.sh`, and returns its standard output.
     fn run(&self, args: &[&str]) -> Result<String, OpError> {
         let _root = root::borrow();
-        let output = self.script(args).output().map_err(|error| OpError::host(format!("could not run bash: {error}")))?;
+        let output = self.script(args).output().map_err(|error| OpError::host(error).context("could not run bash"))?;
         if !output.status.success() {
             return Err(OpError::host(String::from_utf8_lossy(&output.stderr).trim()));
         }
@@ -184,7 +184,8 @@ pub fn hand_over_clusters(state_dir: &Path) -> Result<(), OpError> {
     if !is_roots(state_dir) && !clusters.any(|cluster| is_roots(&cluster.path())) {
         return Ok(());
     }
-    root::hand_over(state_dir).map_err(|error| OpError::failed(format!("could not give you {}: {error}", state_dir.display())))
+    root::hand_over(state_dir)
+        .map_err(|error| OpError::failed(error).context(format!("could not give you {}", state_dir.display())))
 }
 
 /// Whether libvirt is installed, but neither runs nor has an init system that could start it.
@@ -194,7 +195,7 @@ fn host_needs_private_libvirt() -> bool {
 
 fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
     let error = command.exec();
-    Err(OpError::failed(format!("could not run {}: {error}", command.get_program().display())))
+    Err(OpError::failed(error).context(format!("could not run {}", command.get_program().display())))
 }
 
 /// Whether this process runs inside any private libvirt. `daemons.sh` leaves a marker there.

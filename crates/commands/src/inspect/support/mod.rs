@@ -62,9 +62,9 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
     let secrets = ClusterDir::secrets_in(&dir)?;
     let packed = pack(&format!("ktcw-support-{name}"), &entries, &Redactor::new(&secrets), jiff::Timestamp::now())
         .and_then(|packed| out.write_all(&packed).and_then(|()| out.as_file().sync_all()).map(|()| packed.len()));
-    let failed = |error: &dyn std::fmt::Display| OpError::failed(format!("{}: {error}", target.display()));
-    let size = packed.map_err(|error| failed(&error))?;
-    out.persist_noclobber(&target).map_err(|error| failed(&error))?;
+    let failed = |error: std::io::Error| OpError::failed(error).context(target.display());
+    let size = packed.map_err(failed)?;
+    out.persist_noclobber(&target).map_err(|error| failed(error.error))?;
     Ok(Bundle { file: target, files: entries.len(), size })
 }
 
@@ -88,7 +88,7 @@ fn create_temp_file(target: &Path) -> Result<tempfile::NamedTempFile, OpError> {
     OutputKind::New.check(target).map_err(|error| error.hint("choose another file: ktcw-vm support bundle FILE"))?;
     let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let made = tempfile::Builder::new().prefix(".ktcw-support-").permissions(Permissions::from_mode(0o600)).tempfile_in(dir);
-    made.map_err(|error| OpError::usage(format!("{}: {error}", target.display())))
+    made.map_err(|error| OpError::usage(error).context(target.display()))
 }
 
 fn versions() -> String {

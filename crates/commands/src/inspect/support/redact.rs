@@ -1,11 +1,11 @@
 //! Redacts secrets in text: the known ones in any encoding, also in parts, and everything that looks like a secret.
 //! In doubt it redacts too much.
 
-use ktcw_model::secret::encodings::encodings;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_model::sanitize::{REDACTED, without_logins};
 use ktcw_model::secret::Secret;
+use ktcw_model::secret::encodings::encodings;
 use std::collections::HashSet;
 
 /// A part of a secret is redacted from this many characters on.

@@ -21,7 +21,7 @@ pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
     let text = ktcw_model::input_file::read_text(&path, MAX_REPORT_BYTES).map_err(|error| {
         // A wrong file name is a usage error.
         let kind = if is_file(run) { Kind::Usage } else { Kind::Failed };
-        OpError::new(kind, format!("{what}: {error}"))
+        OpError::new(kind, error).context(&what)
     })?;
     // A report that was copied elsewhere has no logs.
     let logs = ktcw_model::input_file::read_text(&path.with_extension("log"), MAX_REPORT_BYTES).unwrap_or_default();
@@ -40,7 +40,7 @@ pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpEr
         let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
         return Ok(dir.save_report(&format!("{name}.html"), page.as_bytes())?);
     }
-    let file = std::fs::canonicalize(run).map_err(|error| OpError::failed(format!("{run}: {error}")))?;
+    let file = std::fs::canonicalize(run).map_err(|error| OpError::failed(error).context(run))?;
     let path = file.with_extension("html");
     OutputKind::Page.check(&path)?;
     files::write_atomic(&path, page.as_bytes(), files::SECRET).map_err(OpError::failed)?;

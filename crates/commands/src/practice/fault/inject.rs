@@ -211,7 +211,7 @@ impl Injection<'_> {
         let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
         self.record(script.repair.iter().cloned().chain(releases).collect())?;
         start_expiry(self.context, &self.id)
-            .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
+            .map_err(|error| OpError::failed(error).context("could not start the process that ends the fault"))?;
         start_timers(self.context, script).await
     }
 
@@ -258,7 +258,7 @@ fn invalid_request(why: String) -> OpError {
 /// The error for a fault that does not suit its targets. It is the user's mistake, unless we could not check the targets.
 fn not_injected(why: FaultError) -> OpError {
     let kind = if why.cause == Cause::Ours { Kind::Failed } else { Kind::Usage };
-    OpError::new(kind, format!("no fault was injected: {why}"))
+    OpError::new(kind, why).context("no fault was injected")
 }
 
 /// Chooses the targets by the rules of drills, checks that the fault would have an effect there and destroy nothing, and compiles its

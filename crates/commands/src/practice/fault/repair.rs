@@ -80,7 +80,7 @@ pub(super) async fn repair_one(context: &DrillContext, id: &str) -> Result<Vec<S
     let repairing = retry(format!("the repair of {id}"), plan.timers.boot_deadline(), || async {
         perform_each(etcd_cluster, vms, &acts, &|_| ()).await
     });
-    repairing.await.map_err(|timed_out| not_repaired(plan, &RepairError::NotRepaired(timed_out.to_string())))?;
+    repairing.await.map_err(|timed_out| not_repaired(plan, RepairError::NotRepaired(timed_out.to_string())))?;
     // A repair that cuts the power of a node also ends other faults there.
     let mut repaired = Vec::new();
     for ended in ended_by(&others, &acts).into_iter().chain([fault]) {

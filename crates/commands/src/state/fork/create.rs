@@ -178,7 +178,7 @@ async fn start(mut fork: LockedCluster, options: ForkOptions, startup: Startup) 
     let guests = fork.session.guests()?;
     let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     for (node, shift) in sync_clocks_after_boot(&plan, &*guests, Timestamp::now, &nodes).await {
-        shift.map_err(|why| OpError::failed(format!("{node}: could not correct the clock: {why}")))?;
+        shift.map_err(|why| OpError::failed(why).context(format!("{node}: could not correct the clock")))?;
     }
     identity::renew(&mut fork, &*guests).await?;
 

@@ -48,7 +48,7 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
     // While `stop` exists, Ctrl-C does not end this process before the cleanup.
     let stop = env.frontend.interrupted();
     let cleaner =
-        spawn_cleaner(&fork_env).map_err(|error| OpError::failed(format!("could not start the cleanup process: {error}")))?;
+        spawn_cleaner(&fork_env).map_err(|error| OpError::failed(error).context("could not start the cleanup process"))?;
     let result = async {
         let forked = create::fork(env, &request.snapshot, &name, request.options).await?;
         if let Some(report) = forked.report.filter(|report| report.verdict() != Verdict::Pass) {
@@ -100,7 +100,7 @@ fn spawn_cleaner(env: &Env) -> std::io::Result<Child> {
 /// Runs the command until it exits. After an interruption, it gets SIGTERM, and is killed when the grace period is over.
 async fn run_to_end(mut command: Command, mut stop: Stop) -> Result<ExitStatus, OpError> {
     let program = command.as_std().get_program().display().to_string();
-    let failed = |error| OpError::failed(format!("could not run {program}: {error}"));
+    let failed = |error| OpError::failed(error).context(format!("could not run {program}"));
     let mut child = command.envs(netns::child_environment()).kill_on_drop(true).spawn().map_err(failed)?;
     tokio::select! {
         status = child.wait() => return status.map_err(failed),

@@ -92,14 +92,15 @@ pub(super) fn explain(plan: &Plan, error: ApplyError) -> OpError {
                 failures.iter().find_map(|failure| failure.error.hint()).map_or_else(String::new, |hint| format!("{hint}; "));
             let look =
                 node.map_or_else(String::new, |node| format!("to see why: ktcw-vm logs {node} -c {name} (or: console {node}); "));
-            OpError::failed(&error).left(progress(*done, *left)).hint(format!("{why}{look}{again}"))
+            let progress = progress(*done, *left);
+            OpError::failed(error).left(progress).hint(format!("{why}{look}{again}"))
         }
         ApplyError::Interrupted { done, left } => {
             OpError::new(Kind::Interrupted, "interrupted").left(progress(*done, *left)).hint(again)
         }
         ApplyError::Journal(why) => {
             let why = why.hint().map_or_else(String::new, |hint| format!("{hint}; "));
-            OpError::because(&error).hint(format!("{why}{again}"))
+            OpError::because(error).hint(format!("{why}{again}"))
         }
     }
 }

@@ -76,7 +76,7 @@ fn is_bzimage(head: &[u8]) -> bool {
 /// # Errors
 /// `Kind::Failed`, with the path, if the file cannot be opened or read.
 pub fn file_digest(path: &Path) -> Result<String, OpError> {
-    input_file::open(path).and_then(digest::sha256).map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
+    input_file::open(path).and_then(digest::sha256).map_err(|error| OpError::failed(error).context(path.display()))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub fn subnet(spec: &ClusterSpec, facts: Option<&HostFacts>, networks: &[Observe
 const ANOTHER_SUBNET: &str = "use another --subnet, or omit it to have a free one chosen";
 
 fn subnet_error(error: SubnetError) -> OpError {
-    OpError::host(format!("subnet: {error}")).hint(ANOTHER_SUBNET)
+    OpError::host(error).context("subnet").hint(ANOTHER_SUBNET)
 }
 
 /// Warnings about networks that VMs cannot reach because the cluster uses the same addresses for pods or services. The cluster

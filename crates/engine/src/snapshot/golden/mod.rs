@@ -234,7 +234,8 @@ pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &Snapsho
     let parts = snapshot::parts(vms).await?;
     let Some(why) = restore_obstacle(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
     let cluster = &plan.cluster;
-    Err(OpError::host(format!("the golden snapshot of cluster {cluster} could not be restored: {why}"))
+    Err(OpError::host(why)
+        .context(format!("the golden snapshot of cluster {cluster} could not be restored"))
         .left("No changes were made.")
         .hint(format!("ktcw-vm stop -c {cluster} powers the cluster off; ktcw-vm down -c {cluster} deletes it")))
 }

@@ -132,7 +132,7 @@ async fn read_keys(session: &Session) -> Result<Contents, OpError> {
             Err(error) => failure = error.to_string(),
         }
     }
-    Err(OpError::failed(format!("etcd does not answer: {failure}")))
+    Err(OpError::failed(failure).context("etcd does not answer"))
 }
 
 /// The revision of the last change of each key.

@@ -34,7 +34,7 @@ const NOT_WRITTEN: &str = "No backup was written.";
 /// `Reason::AlreadyExists` if `file` exists, `Kind::CheckFailed` if an etcd member does not answer, `Kind::Host` if the cluster's directory
 /// lacks disk space, `Kind::Failed` if copying or writing fails. See also the [common errors](crate#errors).
 pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, OpError> {
-    let io_error = |error: io::Error| OpError::failed(format!("{}: {error}", file.display())).left(NOT_WRITTEN);
+    let io_error = |error: io::Error| OpError::failed(error).context(file.display()).left(NOT_WRITTEN);
     OutputKind::New.check(file)?;
     let command = Command::Export;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
@@ -106,7 +106,7 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
 
 /// Opens `source`. Its path in the archive is that of `target` within the cluster's directory.
 fn open_entry(dir: &ClusterDir, source: &Path, target: &Path) -> Result<(PathBuf, File), OpError> {
-    let file = File::open(source).map_err(|error| OpError::failed(format!("{}: {error}", source.display())))?;
+    let file = File::open(source).map_err(|error| OpError::failed(error).context(source.display()))?;
     Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file))
 }
 

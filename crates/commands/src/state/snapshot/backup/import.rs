@@ -80,7 +80,7 @@ fn read_backup(file: &Path, passphrase: &Secret, destination: Option<&Path>) -> 
             archive::ReadError::Damaged(_) => Some(Reason::Damaged),
             _ => None,
         };
-        OpError { reason, ..OpError::usage(format!("{}: {error}", file.display())) }
+        OpError { reason, ..OpError::usage(error).context(file.display()) }
     })
 }
 

@@ -43,5 +43,5 @@ pub(super) async fn upload(guests: &dyn Guest, worker: &NodeName, directory: &Pa
         return Ok(());
     }
     succeeded(worker, "tar --extract", guests.send_file(worker, UNPACK, &archive, TIMEOUT).await?)?;
-    std::fs::remove_file(&archive).map_err(|error| OpError::failed(format!("{}: {error}", archive.display())))
+    std::fs::remove_file(&archive).map_err(|error| OpError::failed(error).context(archive.display()))
 }

@@ -79,7 +79,8 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
     let cluster = &plan.cluster;
     let (answering, silent) = members(plan, &context.vms.keyring, &*context.vms.guest).await;
     if let Some((node, why)) = silent.first() {
-        return Err(OpError::new(Kind::CheckFailed, format!("{node}: etcd does not answer: {why}"))
+        return Err(OpError::new(Kind::CheckFailed, why.to_string())
+            .context(format!("{node}: etcd does not answer"))
             .left("No changes were made.")
             .hint(format!("ktcw-vm verify -c {cluster}")));
     }
