@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/e2e.sh run|list|exec|clean|page [OPTIONS]
+# Usage: setup/e2e.sh run|list|exec|clean [OPTIONS]
 # Builds and starts the runner of the VM tests, which is in tests/runner. `setup/e2e.sh help` and docs/testing.md explain it.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -9,6 +9,10 @@ cd "$root"
 # The build counts towards the budget.
 KTCW_E2E_STARTED=$(date --utc +%FT%TZ)
 export KTCW_E2E_STARTED
+
+# The runner keeps its record there. It runs as root, so it must not be the one that creates the directory.
+mkdir -p "$cache"
+export KTCW_E2E_CACHE=$cache
 
 # This builds the program too. With --workspace, dependencies get the same features as in `make test`, so nothing is compiled twice.
 messages=$(cargo test --locked --workspace --test e2e --no-run --message-format json-render-diagnostics)

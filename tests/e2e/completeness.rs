@@ -1,7 +1,6 @@
 //! Checks the list of tests without running them.
 
 use crate::parts::suite;
-use crate::support::rig::ROOT;
 use ktcw_fault::kinds::PRESETS;
 use ktcw_judge::file::catalogue::{built_in, schema};
 use ktcw_lab::catalogue::labs;
@@ -86,14 +85,6 @@ pub(crate) fn names_are_unique_and_each_shared_cluster_has_a_test_that_creates_i
             assert!(creations.any(|other| other.place == Place::Creates(shape)), "{} needs up::{}", test.name, shape.name);
         }
     }
-}
-
-pub(crate) fn the_page_of_last_runs_is_what_the_record_says() {
-    let (path, page) = ktcw_runner::current_page(ROOT.as_ref(), &suite()).expect("a valid record");
-    if std::env::var_os("KTCW_WRITE_DOCS").is_some() {
-        std::fs::write(&path, &page).expect("written");
-    }
-    assert!(std::fs::read_to_string(path).expect("the page") == page, "docs/last-runs.md is out of date; run: setup/e2e.sh page");
 }
 
 pub(crate) fn the_nightly_workflow_has_a_job_for_each_part() {

@@ -33,7 +33,6 @@ fn checks() -> Vec<Trial> {
         check(completeness::the_core_has_every_drill_lab_and_preset),
         check(completeness::the_core_injects_every_kind_of_fault),
         check(completeness::names_are_unique_and_each_shared_cluster_has_a_test_that_creates_it),
-        check(completeness::the_page_of_last_runs_is_what_the_record_says),
         check(completeness::the_nightly_workflow_has_a_job_for_each_part),
         check(cases::docs::every_page_with_commands_is_tested),
         check(cases::killed_drills::every_kind_of_fault_has_a_row),

@@ -1,29 +1,25 @@
-//! The git checkout: which code is tested, and the two files in which the runner records its results.
+//! The git checkout: which code is tested, and the file in the cache directory that records its runs.
 
 use crate::record::{Record, Run};
-use crate::suite::Suite;
-use crate::{Result, page, process};
+use crate::{Result, process};
+use ktcw_model::digest::sha256_hex;
 use std::fs;
-use std::io::Write as _;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const RECORD: &str = "tests/e2e/runs.txt";
-const PAGE: &str = "docs/last-runs.md";
-
 pub(crate) struct Checkout {
     pub root: PathBuf,
-}
-
-/// The path of `docs/last-runs.md` in the checkout at `root`, and the content that it should have.
-///
-/// # Errors
-/// The record cannot be read, or has a damaged line.
-pub fn current_page(root: &Path, suite: &Suite) -> Result<(PathBuf, String)> {
-    Ok((root.join(PAGE), page::render(suite, &Checkout { root: root.to_owned() }.record()?)))
+    pub record_file: PathBuf,
 }
 
 impl Checkout {
+    /// Each checkout has its own record, because a pass in one says nothing about the code in another.
+    pub(crate) fn new(root: &Path, cache: &Path) -> Checkout {
+        let digest = sha256_hex(root.as_os_str().as_encoded_bytes());
+        Checkout { root: root.to_owned(), record_file: cache.join(format!("e2e-runs-{}.txt", &digest[..8])) }
+    }
+
     fn git(&self, arguments: &[&str]) -> Result<String> {
         // Root must not rewrite the caller's index.
         process::output(Command::new("git").arg("--no-optional-locks").arg("-C").arg(&self.root).args(arguments))
@@ -33,100 +29,95 @@ impl Checkout {
         self.git(&["rev-parse", "--short=8", "HEAD"])
     }
 
-    /// Whether the tree differs from `commit`, apart from the record. Committing the record during a run is therefore no change.
+    /// Whether the tree differs from `commit`, by later commits or by changes that are not committed.
     pub(crate) fn differs_from(&self, commit: &str) -> Result<bool> {
-        let record = format!(":!{RECORD}");
-        let page = format!(":!{PAGE}");
-        let uncommitted = self.git(&["status", "--porcelain", "--untracked-files=normal", "--", &record, &page])?;
-        let committed = self.git(&["diff-tree", "-r", "--name-only", commit, "HEAD", "--", &record, &page])?;
+        let uncommitted = self.git(&["status", "--porcelain", "--untracked-files=normal"])?;
+        let committed = self.git(&["diff-tree", "-r", "--name-only", commit, "HEAD"])?;
         Ok(!uncommitted.is_empty() || !committed.is_empty())
     }
 
+    /// The record is empty until the first run.
     pub(crate) fn record(&self) -> Result<Record> {
-        let text = fs::read_to_string(self.root.join(RECORD)).map_err(|error| format!("could not read {RECORD}: {error}"))?;
-        Ok(Record::parse(&text).map_err(|error| format!("{RECORD}: {error}"))?)
+        let path = self.record_file.display();
+        match fs::read_to_string(&self.record_file) {
+            Ok(text) => Ok(Record::parse(&text).map_err(|error| format!("{path}: {error}"))?),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Record::default()),
+            Err(error) => Err(format!("could not read {path}: {error}").into()),
+        }
     }
 
-    /// Adds a run to the record, and updates the page.
-    pub(crate) fn add(&self, run: &Run, suite: &Suite) -> Result<()> {
-        // One write, so that a killed runner leaves no half line.
-        fs::File::options().append(true).open(self.root.join(RECORD))?.write_all(format!("{run}\n").as_bytes())?;
-        let (path, page) = current_page(&self.root, suite)?;
-        Ok(fs::write(path, page)?)
+    /// Adds a run to the record.
+    pub(crate) fn add(&self, run: &Run) -> Result<()> {
+        Ok(append_line(&self.record_file, run)
+            .map_err(|error| format!("could not write {}: {error}", self.record_file.display()))?)
     }
+}
+
+/// Uses one write, so that a killed runner leaves no half line.
+fn append_line(path: &Path, run: &Run) -> io::Result<()> {
+    fs::File::options().create(true).append(true).open(path)?.write_all(format!("{run}\n").as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::suite;
+    use tempfile::TempDir;
 
-    struct Repository {
-        checkout: Checkout,
-        _directory: tempfile::TempDir,
+    fn directory() -> TempDir {
+        tempfile::tempdir().expect("a directory")
     }
 
-    impl Repository {
-        fn new() -> Repository {
-            let directory = tempfile::tempdir().expect("a directory");
-            let repository = Repository { checkout: Checkout { root: directory.path().to_owned() }, _directory: directory };
-            for (name, text) in
-                [(RECORD, ""), (PAGE, ""), ("code", "1"), (".gitattributes", include_str!("../../../.gitattributes"))]
-            {
-                repository.write(name, text);
-            }
-            repository.git("init --initial-branch main");
-            repository.commit();
-            repository
+    fn commit(checkout: &Checkout) {
+        let settings = "-c user.name=test -c user.email=test@example.org -c commit.gpgsign=false";
+        for line in ["add --all", "commit --allow-empty --message change"] {
+            checkout.git(&settings.split(' ').chain(line.split(' ')).collect::<Vec<_>>()).expect("git succeeds");
         }
+    }
 
-        fn write(&self, name: &str, text: &str) {
-            let path = self.checkout.root.join(name);
-            fs::create_dir_all(path.with_file_name("")).and_then(|()| fs::write(path, text)).expect("written");
-        }
+    fn pass(checkout: &Checkout, test: &str) {
+        let run = Run::parse(&format!("2027-01-03T10:00:00Z abc unchanged tcg 1 first passed {test}")).expect("a run");
+        checkout.add(&run).expect("recorded");
+    }
 
-        fn git(&self, line: &str) {
-            let line = format!("-c user.name=test -c user.email=test@example.org -c commit.gpgsign=false {line}");
-            self.checkout.git(&line.split(' ').collect::<Vec<_>>()).expect("git succeeds");
-        }
-
-        fn commit(&self) {
-            self.git("add --all");
-            self.git("commit --message change");
-        }
-
-        fn pass(&self, test: &str) {
-            let run = Run::parse(&format!("2027-01-03T10:00:00Z abc unchanged tcg 1 first passed {test}")).expect("a run");
-            self.checkout.add(&run, &suite::sample()).expect("recorded");
-        }
+    fn has_run(checkout: &Checkout, test: &str) -> bool {
+        checkout.record().expect("a record").standing_of(test).is_some()
     }
 
     #[test]
-    fn everything_but_the_record_counts_as_a_change() {
-        let repository = Repository::new();
-        let start = repository.checkout.head().expect("a commit");
-        let differs = || repository.checkout.differs_from(&start).expect("an answer");
-        repository.pass("status");
+    fn a_new_file_is_a_change_and_a_recorded_run_is_none() {
+        let root = directory();
+        let cache = directory();
+        let checkout = Checkout::new(root.path(), cache.path());
+        checkout.git(&["init"]).expect("a repository");
+        commit(&checkout);
+        let start = checkout.head().expect("a commit");
+        let differs = || checkout.differs_from(&start).expect("an answer");
+        pass(&checkout, "status");
         assert!(!differs());
-        repository.commit();
+        commit(&checkout);
         assert!(!differs());
-        repository.write("new", "");
+        fs::write(root.path().join("new"), "").expect("written");
         assert!(differs());
-        repository.commit();
+        commit(&checkout);
         assert!(differs());
     }
 
     #[test]
-    fn a_rebase_keeps_the_runs_of_both_sides() {
-        let repository = Repository::new();
-        repository.git("branch other");
-        repository.pass("status");
-        repository.commit();
-        repository.git("switch other");
-        repository.pass("upgrade");
-        repository.commit();
-        repository.git("rebase main");
-        let record = repository.checkout.record().expect("a record");
-        assert!(record.standing_of("status").is_some() && record.standing_of("upgrade").is_some());
+    fn a_record_starts_empty_and_has_only_the_runs_of_its_checkout() {
+        let cache = directory();
+        let checkout_at = |root: &str| Checkout::new(Path::new(root), cache.path());
+        assert!(!has_run(&checkout_at("/one"), "status"));
+        pass(&checkout_at("/one"), "status");
+        pass(&checkout_at("/one"), "upgrade");
+        assert!(has_run(&checkout_at("/one"), "status") && has_run(&checkout_at("/one"), "upgrade"));
+        assert!(!has_run(&checkout_at("/other"), "status"));
+    }
+
+    #[test]
+    fn a_record_that_cannot_be_read_is_not_taken_for_an_empty_one() {
+        let cache = directory();
+        let checkout = Checkout::new(Path::new("/one"), cache.path());
+        fs::create_dir(&checkout.record_file).expect("created");
+        assert!(checkout.record().is_err());
     }
 }

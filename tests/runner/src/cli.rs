@@ -6,12 +6,12 @@ use crate::clusters::Clusters;
 use crate::executor::{Executor, Recorder};
 use crate::mode::{Mode, test_kernel};
 use crate::process::Ending;
-use crate::record::Record;
+use crate::record::{Record, Run};
 use crate::sandbox::{CLUSTER, Sandbox};
 use crate::schedule::Selection;
 use crate::session::{self, Summary};
 use crate::suite::{Entry, Suite};
-use crate::{Result, current_page, page, process};
+use crate::{Result, process};
 use clap::Parser;
 use jiff::{SignedDuration, Timestamp};
 use std::ffi::OsString;
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 
 /// The end of a budget is reserved for stopping a test and shutting down its cluster.
 const TIME_TO_STOP: Duration = Duration::from_secs(60);
+/// The variable in which `setup/e2e.sh` names the cache directory.
+const CACHE_VARIABLE: &str = "KTCW_E2E_CACHE";
 const EXIT_FAILED: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_INCOMPLETE: u8 = 4;
@@ -50,7 +52,8 @@ enum Verb {
         #[arg(long, hide = true, env = "KTCW_E2E_STARTED")]
         started: Option<Timestamp>,
     },
-    /// List the tests that `run` would run without a budget, in their order
+    /// List the tests that `run` would run without a budget, in their order and with their last results
+    #[command(after_help = "To see the tests that have passed too, add --since now")]
     List {
         #[command(flatten)]
         selection: Selection,
@@ -62,8 +65,6 @@ enum Verb {
     },
     /// Delete all clusters of the tests
     Clean,
-    /// Generate docs/last-runs.md again, after a merge or a change to the list of tests
-    Page,
 }
 
 fn parse_budget(text: &str) -> Result<Duration, String> {
@@ -79,15 +80,17 @@ fn parse_budget(text: &str) -> Result<Duration, String> {
 /// [`EXIT_INVALID`](crate::EXIT_INVALID), [`EXIT_CRASHED`](crate::EXIT_CRASHED), or any other code for a failure.
 pub fn main(suite: &Suite, root: &Path, program: &Path, arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let home = program.ancestors().nth(2).unwrap_or(root).join("e2e");
-    let result = dispatch(Verb::parse_from(arguments), suite, Checkout { root: root.to_owned() }, program, &home);
+    let result = dispatch(Verb::parse_from(arguments), suite, root, program, &home);
     ExitCode::from(result.unwrap_or_else(|error| {
         eprintln!("error: {error}");
         EXIT_FAILED
     }))
 }
 
-fn dispatch(verb: Verb, suite: &Suite, checkout: Checkout, program: &Path, home: &Path) -> Result<u8> {
-    let mut clusters = Clusters::new(Sandbox::new(&checkout.root, program, home.join("sandbox")), home.join("kept"));
+fn dispatch(verb: Verb, suite: &Suite, root: &Path, program: &Path, home: &Path) -> Result<u8> {
+    let cache = std::env::var_os(CACHE_VARIABLE).ok_or("start the runner with setup/e2e.sh")?;
+    let checkout = Checkout::new(root, Path::new(&cache));
+    let mut clusters = Clusters::new(Sandbox::new(root, program, home.join("sandbox")), home.join("kept"));
     if let Verb::Run { selection, .. } | Verb::List { selection } = &verb
         && let Err(error) = selection.matching(suite)
     {
@@ -100,22 +103,23 @@ fn dispatch(verb: Verb, suite: &Suite, checkout: Checkout, program: &Path, home:
             let spent = started.and_then(|started| Timestamp::now().duration_since(started).try_into().ok()).unwrap_or_default();
             let deadline = budget.map(|budget| Instant::now() + budget.saturating_sub(TIME_TO_STOP).saturating_sub(spent));
             let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&value.as_str()));
-            let recorder = Recorder { suite, checkout, home: home.to_owned(), is_enabled: !is_ci };
-            let code = run(&selection, recorder, clusters, deadline, fail_fast);
-            return_files_to_caller(home);
+            let record_file = checkout.record_file.clone();
+            let recorder = Recorder { checkout, home: home.to_owned(), is_enabled: !is_ci };
+            let code = run(suite, &selection, recorder, clusters, deadline, fail_fast);
+            return_files_to_caller(home, &record_file);
             return code;
         }
         Verb::List { selection } => {
             let record = checkout.record()?;
             list(&selection.queue(suite, &record, requested_mode()?.unwrap_or(likely_mode()))?, &record);
+            eprintln!("the record of this checkout: {}", checkout.record_file.display());
         }
         Verb::Exec { command } => return Err(exec(&clusters.sandbox, &command)),
         Verb::Clean => {
             let _lock = lock(home)?;
             clusters.delete_all()?;
-            return_files_to_caller(home);
+            return_files_to_caller(home, &checkout.record_file);
         }
-        Verb::Page => current_page(&checkout.root, suite).and_then(|(path, page)| Ok(fs::write(path, page)?))?,
     }
     Ok(0)
 }
@@ -133,8 +137,9 @@ fn lock(home: &Path) -> Result<File> {
 }
 
 fn run(
+    suite: &Suite,
     selection: &Selection,
-    recorder: Recorder<'_>,
+    recorder: Recorder,
     mut clusters: Clusters,
     deadline: Option<Instant>,
     fail_fast: bool,
@@ -146,7 +151,6 @@ fn run(
     build_image(&recorder, &clusters.sandbox.program, deadline)?;
     let mode = choose_mode(&clusters.sandbox, &recorder)?;
     clusters.accel = mode.up_options(&test_kernel(&recorder.home));
-    let suite = recorder.suite;
     let record = recorder.checkout.record()?;
     let queue = selection.queue(suite, &record, mode)?;
     println!("tests to run: {}; virtualization: {}", queue.len(), mode.describe());
@@ -167,7 +171,7 @@ fn run(
 }
 
 /// Comes first, because the fingerprint of each kept cluster depends on the image.
-fn build_image(recorder: &Recorder<'_>, program: &Path, deadline: Option<Instant>) -> Result<()> {
+fn build_image(recorder: &Recorder, program: &Path, deadline: Option<Instant>) -> Result<()> {
     let mut command = build_command(&recorder.checkout.root, program, r#"setup/images.sh "$KTCW_PROGRAM""#);
     let log = recorder.home.join("image.log");
     fs::write(&log, "")?;
@@ -181,7 +185,7 @@ fn build_image(recorder: &Recorder<'_>, program: &Path, deadline: Option<Instant
 /// Prints the summary, and returns the exit code.
 fn report(suite: &Suite, summary: &Summary) -> u8 {
     let Summary { passed, failed, left, without_kvm, .. } = summary;
-    let hours = page::hours(left.iter().filter_map(|name| suite.find(name)).map(|test| test.estimate));
+    let hours = hours(left.iter().filter_map(|name| suite.find(name)).map(|test| test.estimate));
     let left_title = format!("Left for the next call, about {hours:.1} hours without KVM");
     for (title, names) in [("Not tested, because KVM does not work here", without_kvm), (&left_title, left), ("Failed", failed)] {
         if !names.is_empty() {
@@ -201,16 +205,26 @@ fn report(suite: &Suite, summary: &Summary) -> u8 {
 
 /// The header and the total go to standard error, so that scripts get only the tests.
 fn list(queue: &[Entry<'_>], record: &Record) {
-    eprintln!("{:<18} {:<9} {:>9}  {:<10} TEST", "PART", "CLUSTER", "ESTIMATE", "LAST RUN");
+    eprintln!("{:<18} {:<9} {:>9}  {:<48} TEST", "PART", "CLUSTER", "ESTIMATE", "LAST RUN");
     for Entry { part, test } in queue {
-        let result = record.standing_of(&test.name).map_or("no record", |run| run.outcome.name());
+        let result = record.standing_of(&test.name).map_or_else(|| "no record".to_owned(), describe);
         let cluster = test.place.shape().map_or("own", |shape| shape.name);
         let minutes = test.estimate.as_secs_f64() / 60.0;
         // The reader of a pipe may have seen enough.
-        let _ = writeln!(std::io::stdout(), "{:<18} {cluster:<9} {minutes:>5.1} min  {result:<10} {}", part.name, test.name);
+        let _ = writeln!(std::io::stdout(), "{:<18} {cluster:<9} {minutes:>5.1} min  {result:<48} {}", part.name, test.name);
     }
-    let hours = page::hours(queue.iter().map(|entry| entry.test.estimate));
+    let hours = hours(queue.iter().map(|entry| entry.test.estimate));
     eprintln!("{} in all, about {hours:.1} hours without KVM, and the time to create any missing cluster", queue.len());
+}
+
+/// The result, date, virtualization and commit of a run. A `+` marks a tree that had other changes.
+fn describe(run: &Run) -> String {
+    let changes = if run.is_changed { "+" } else { "" };
+    format!("{:<9} {} {:<15} {}{changes}", run.outcome.name(), run.started.strftime("%F"), run.mode.name(), run.commit)
+}
+
+fn hours(durations: impl Iterator<Item = Duration>) -> f64 {
+    durations.sum::<Duration>().as_secs_f64() / 3600.0
 }
 
 /// Replaces this process, so it returns only an error.
@@ -254,7 +268,7 @@ fn can_boot(sandbox: &Sandbox, mode: Mode, test_kernel: &Path) -> Result<bool> {
 }
 
 /// The requested mode, or else the fastest one in which `doctor` can boot its test VM.
-fn choose_mode(sandbox: &Sandbox, recorder: &Recorder<'_>) -> Result<Mode> {
+fn choose_mode(sandbox: &Sandbox, recorder: &Recorder) -> Result<Mode> {
     let kernel = test_kernel(&recorder.home);
     let unpack = || unpack_test_kernel(&recorder.checkout.root, &kernel);
     match requested_mode()? {
@@ -289,10 +303,10 @@ fn unpack_test_kernel(root: &Path, to: &Path) -> Result<bool> {
 }
 
 /// After sudo, lets the caller read and delete logs and results. The clusters stay root's, so `make clean` calls the runner for them.
-fn return_files_to_caller(home: &Path) {
+fn return_files_to_caller(home: &Path, record_file: &Path) {
     if let Some(owner) = caller() {
         // Some of these may not exist.
-        let _ = Command::new("chown").args(["--silent", &owner]).arg(home).status();
+        let _ = Command::new("chown").args(["--silent", &owner]).arg(home).arg(record_file).status();
         let _ = Command::new("chown")
             .args(["--silent", "--recursive", &owner])
             .arg(home.join("logs"))

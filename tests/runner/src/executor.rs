@@ -7,7 +7,7 @@ use crate::process::{self, Ending, supervise};
 use crate::record::{EXIT_CRASHED, EXIT_INVALID, Outcome, Record, Run};
 use crate::sandbox::{LOGS_VARIABLE, SHORT, remove};
 use crate::session::Execute;
-use crate::suite::{Entry, Place, Shape, Suite, Test};
+use crate::suite::{Entry, Place, Shape, Test};
 use crate::{Result, caller};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -23,22 +23,21 @@ const KEPT_LOGS: usize = 50;
 const RUNNING: &str = "running";
 
 /// Adds runs to the record, unless this is CI.
-pub(crate) struct Recorder<'a> {
-    pub suite: &'a Suite,
+pub(crate) struct Recorder {
     pub checkout: Checkout,
     /// The runner's directory.
     pub home: PathBuf,
     pub is_enabled: bool,
 }
 
-impl Recorder<'_> {
+impl Recorder {
     fn begin(&self, run: &Run) -> Result<()> {
         if self.is_enabled { Ok(fs::write(self.home.join(RUNNING), run.to_string())?) } else { Ok(()) }
     }
 
     fn finish(&self, run: &Run) -> Result<()> {
         if self.is_enabled {
-            self.checkout.add(run, self.suite)?;
+            self.checkout.add(run)?;
         }
         remove(&self.home.join(RUNNING))
     }
@@ -68,8 +67,8 @@ impl Recorder<'_> {
     }
 }
 
-pub(crate) struct Executor<'a> {
-    pub recorder: Recorder<'a>,
+pub(crate) struct Executor {
+    pub recorder: Recorder,
     pub clusters: Clusters,
     /// As it was at the start of the call.
     pub record: Record,
@@ -84,7 +83,7 @@ pub(crate) struct Executor<'a> {
     pub built: BTreeSet<&'static str>,
 }
 
-impl Execute for Executor<'_> {
+impl Execute for Executor {
     fn time_left(&self) -> Option<Duration> {
         if process::is_interrupted() {
             return Some(Duration::ZERO);
@@ -138,7 +137,7 @@ impl Execute for Executor<'_> {
     }
 }
 
-impl Executor<'_> {
+impl Executor {
     fn has_changes(&mut self) -> Result<bool> {
         self.is_changed |= self.recorder.is_enabled && self.recorder.checkout.differs_from(&self.commit)?;
         Ok(self.is_changed)

@@ -3,10 +3,10 @@
 //! ```text
 //! suite ──► schedule ──► queue ──► session ──► executor ──► clusters ──► sandbox
 //!              ▲                                  │
-//!              └──────────── record ◄─────────────┘ ──► page
+//!              └──────────── record ◄─────────────┘
 //! ```
 //!
-//! `schedule`, `session`, `record` and `page` only decide. Each test runs in a process of its own, so that one that hangs can be stopped.
+//! `schedule`, `session` and `record` only decide. Each test runs in a process of its own, so that one that hangs can be stopped.
 
 #![expect(clippy::disallowed_methods, reason = "the runner waits for processes in real time")]
 
@@ -16,7 +16,6 @@ mod cli;
 mod clusters;
 mod executor;
 mod mode;
-mod page;
 mod process;
 mod record;
 mod sandbox;
@@ -24,7 +23,6 @@ mod schedule;
 mod session;
 mod suite;
 
-pub use checkout::current_page;
 pub use cli::main;
 pub use mode::Mode;
 pub use record::{EXIT_CRASHED, EXIT_INVALID};

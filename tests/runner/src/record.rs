@@ -1,7 +1,6 @@
 //! The record of all runs, one line each.
 //!
-//! Lines are only added, and their order does not matter, so git can merge two records (see `.gitattributes`). A run counts by its date
-//! and not by its commit, which a rebase would replace.
+//! Lines are only added. A run counts by its date and not by its commit, which a rebase would replace.
 
 use crate::mode::Mode;
 use jiff::Timestamp;
@@ -51,7 +50,7 @@ impl Outcome {
 pub(crate) struct Run {
     pub started: Timestamp,
     pub commit: String,
-    /// Whether the tree differed from the commit, apart from the record.
+    /// Whether the tree differed from the commit.
     pub is_changed: bool,
     pub mode: Mode,
     /// Real time, with the restore of the cluster.
@@ -94,11 +93,6 @@ impl Run {
     }
 }
 
-/// The newest of these results that is not a pass, or else the newest pass.
-fn decisive<'a>(results: impl Iterator<Item = &'a Run>) -> Option<&'a Run> {
-    results.max_by_key(|run| (run.outcome != Outcome::Passed, run.started))
-}
-
 /// All runs, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Record(Vec<Run>);
@@ -125,13 +119,7 @@ impl Record {
 
     /// The run that stands for the test: its newest result, unless it fails in another mode. KVM can hide a defect, and so can emulation.
     pub(crate) fn standing_of(&self, test: &str) -> Option<&Run> {
-        decisive(self.results_of(test).into_values())
-    }
-
-    /// The newest result with the image's kernel, if it is a pass. A failure in one of those modes outweighs a pass in another.
-    pub(crate) fn pass_with_image_kernel(&self, test: &str) -> Option<&Run> {
-        let results = self.results_of(test).into_values().filter(|run| run.mode.has_image_kernel());
-        decisive(results).filter(|run| run.outcome == Outcome::Passed)
+        self.results_of(test).into_values().max_by_key(|run| (run.outcome != Outcome::Passed, run.started))
     }
 
     /// How long its last pass took in this mode.

@@ -195,6 +195,13 @@ mod tests {
     }
 
     #[test]
+    fn a_pass_with_the_test_kernel_neither_hides_nor_replaces_one_with_the_images_kernel() {
+        let is_due = |runs: &[&str]| queue("--image-kernel", runs).contains("status");
+        assert!(is_due(&["03 kvm-test-kernel passed status"]));
+        assert!(!is_due(&["01 tcg passed status", "03 kvm-test-kernel passed status"]));
+    }
+
+    #[test]
     fn named_tests_run_although_they_have_passed() {
         let passed = ["01 tcg passed lab::disk"];
         assert_eq!(queue("lab:: kvm", &passed), "lab::quorum lab::disk kvm");
