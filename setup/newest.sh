@@ -41,8 +41,6 @@ done
 git add --all
 if git diff --cached --quiet; then exit "$broken"; fi
 git diff --cached >"$results/pins.patch"
-# The copy would not find the test kernel, and `make e2e` would not test KVM.
-if [ -e "$root/../shared/kernel/vmlinux.zst" ]; then export KTCW_TEST_KERNEL=${KTCW_TEST_KERNEL:-$root/../shared/kernel/vmlinux.zst}; fi
 # A separate target directory, because cargo would mistake the crates of the copy for those of the checkout.
 for goal; do attempt "make $goal" env CARGO_TARGET_DIR="$results/target" make "$goal"; done
 echo "To use the new versions: git apply $results/pins.patch"

@@ -77,9 +77,7 @@ impl Drop for Private {
 /// The kernel and the acceleration to use, according to the probe.
 fn kernel(private: &Private, host: &LibvirtHost) -> (PathBuf, Accel) {
     let facts = host.facts().expect("facts");
-    let from_env = std::env::var_os("KTCW_TEST_KERNEL").map(PathBuf::from);
-    let shared = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/kernel/vmlinux.zst");
-    if let Some(source_file) = from_env.or_else(|| shared.exists().then_some(shared)) {
+    if let Some(source_file) = std::env::var_os("KTCW_TEST_KERNEL").filter(|path| !path.is_empty()).map(PathBuf::from) {
         let kernel = private.dir.path().join("vmlinux");
         if source_file.extension().is_some_and(|extension| extension == "zst") {
             let status = Command::new("zstd").args(["-qdf"]).arg(&source_file).arg("-o").arg(&kernel).status().expect("zstd");

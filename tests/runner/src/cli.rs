@@ -270,7 +270,7 @@ fn can_boot(sandbox: &Sandbox, mode: Mode, test_kernel: &Path) -> Result<bool> {
 /// The requested mode, or else the fastest one in which `doctor` can boot its test VM.
 fn choose_mode(sandbox: &Sandbox, recorder: &Recorder) -> Result<Mode> {
     let kernel = test_kernel(&recorder.home);
-    let unpack = || unpack_test_kernel(&recorder.checkout.root, &kernel);
+    let unpack = || unpack_test_kernel(&kernel);
     match requested_mode()? {
         Some(Mode::KvmTestKernel) if !unpack()? => Err("kvm-test-kernel needs a kernel: set KTCW_TEST_KERNEL".into()),
         Some(mode) => Ok(mode),
@@ -289,11 +289,10 @@ fn choose_mode(sandbox: &Sandbox, recorder: &Recorder) -> Result<Mode> {
     }
 }
 
-/// Returns whether there is a test kernel. It is an error if the one that the caller has named is missing.
-fn unpack_test_kernel(root: &Path, to: &Path) -> Result<bool> {
+/// Returns whether the caller has named a test kernel. It is an error if that file is missing.
+fn unpack_test_kernel(to: &Path) -> Result<bool> {
     let named = std::env::var_os("KTCW_TEST_KERNEL").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let default = Some(root.join("../shared/kernel/vmlinux.zst")).filter(|path| path.exists());
-    let Some(packed) = named.or(default) else { return Ok(false) };
+    let Some(packed) = named else { return Ok(false) };
     if packed.extension().is_some_and(|extension| extension == "zst") {
         process::output(Command::new("zstd").args(["--quiet", "--decompress", "--force", "-o"]).arg(to).arg(&packed))?;
     } else {
