@@ -28,7 +28,8 @@ spec:
             - {name: MINIO_ROOT_PASSWORD, valueFrom: {secretKeyRef: {name: minio, key: password}}}
             - {name: MINIO_BROWSER, value: "off"}
             - {name: MINIO_UPDATE, value: "off"}
-            # By default, MinIO flushes an object, but not the rename that makes it visible.
+            # By default, MinIO RELEASE.2025-01-20 flushes an object, but not the rename that makes it visible. A power cut could
+            # then lose an acknowledged object.
             - {name: MINIO_FS_OSYNC, value: "on"}
           readinessProbe: {httpGet: {port: 9000, path: /minio/health/cluster}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}]

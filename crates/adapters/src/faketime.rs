@@ -34,8 +34,8 @@ const TIMER_SLACK: Duration = Duration::from_micros(500);
 
 /// Saves CPU time in the QEMU of a VM on this computer.
 ///
-/// libfaketime 0.9.10 does not stretch timeouts of `ppoll` below one second (findings/libfaketime-short-ppoll.sh). QEMU therefore wakes
-/// too early, dozens of times for each timer and at ever shorter intervals. Timer slack skips most of these.
+/// libfaketime 0.9.10 does not stretch timeouts of `ppoll` below one second. QEMU therefore wakes too early, dozens of
+/// times for each timer and at ever shorter intervals. Timer slack skips most of these.
 ///
 /// # Errors
 /// This needs root. The VM also works without it.

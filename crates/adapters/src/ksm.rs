@@ -27,8 +27,8 @@ impl Ksm {
         self.number("run") == Some(1)
     }
 
-    /// Returns the memory that merged pages save. That is 0 if KSM is off, because its counters then still include processes that have
-    /// exited.
+    /// Returns the memory that merged pages save. That is 0 if KSM is off, because in Linux 7.3 only the scanner updates
+    /// the counter, which then still includes processes that have exited.
     pub fn saved_mib(&self) -> u64 {
         const PAGE_KIB: u64 = 4;
         let pages = self.number("pages_sharing").unwrap_or(0);

@@ -52,6 +52,7 @@ pub(super) enum LoadError {
 
 /// A new private key, PKCS#8 PEM.
 pub(super) fn key() -> Result<Secret, PkiError> {
+    // The default curve of `KeyPair::generate` is not stable: P-256 in rcgen 0.14.10, and P-384 in 0.14.12.
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| failed("a key", &error))?;
     Ok(Secret::new(pair.serialize_pem()))
 }

@@ -175,6 +175,8 @@ pub(crate) fn a_power_cut_after_a_pull_breaks_no_image_and_leaks_no_address(rig:
     rig.apply(&pod("pulled", json!({ "containers": [{ "name": "main", "image": image }] })));
     until_ready(rig, "pulled");
     eventually("the earlier pod runs again", PATIENCE, || rig.run(&["kubectl", "exec", "early", "--", "true"]).code == 0);
+    // Reservations survive a boot, because images/base/disk.sh removes a rule of Debian's podman 4.3.1. It empties
+    // /var/lib/cni/networks for all runtimes, after which the plugin host-local 1.1.1 assigns its first addresses again.
     eventually("only the addresses of pods are reserved", PATIENCE, || {
         let sorted = |list: String| list.split_whitespace().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
         sorted(rig.on("worker-0", "cd /var/lib/cni/networks/ktcw && ls [0-9]*"))

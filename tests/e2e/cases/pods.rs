@@ -32,8 +32,8 @@ pub(crate) fn pods_have_host_ports_and_directories_and_log_collectors_find_them(
     healthy(cluster);
 }
 
-/// There is no NFS server, so this checks only that `mount.nfs` is installed and starts with NFS 4.1. Some servers return wrong
-/// data with NFS 4.2.
+/// There is no NFS server, so this checks only that `mount.nfs` is installed and starts with NFS 4.1. With NFS 4.2,
+/// nfs-ganesha 4.3 answers `READ_PLUS` without data, and Linux 6.12 then reads zeros.
 pub(crate) fn workers_can_mount_nfs(cluster: &Rig) {
     // `mount.nfs` finally falls back to NFS 3, which starts services that listen on ports. Stop them again.
     let mount = cluster.on(

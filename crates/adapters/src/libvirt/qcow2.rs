@@ -99,8 +99,11 @@ impl Snapshot {
         target.write_all_at(&self.entry, number(&self.header[header::SNAPSHOT_TABLE]))
     }
 
-    /// Frees the disk space of the saved memory, after which the snapshot must be deleted. Deleting alone frees nothing once the
-    /// snapshot has been loaded: see findings/qcow2-keeps-loaded-memory.sh. No metadata changes, so QEMU may have the file open.
+    /// Frees the disk space of the saved memory, after which the snapshot must be deleted. No metadata changes, so QEMU may have
+    /// the file open.
+    ///
+    /// With QEMU 10.0.2, deleting alone frees nothing once the snapshot has been loaded. Loading copies its whole mapping to the
+    /// active disk, including the memory, which lies behind the end of the disk, where no guest can discard it.
     pub(crate) fn discard_memory(self) -> io::Result<()> {
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         for run in runs(self.memory) {

@@ -2,6 +2,9 @@
 //!
 //! They go through SSH to a controller, and from there to a Service's cluster IP or to a pod. So they follow the Service like those of any
 //! pod, need no NodePort, and still arrive at a worker that is cut off from its peers. A worker carries them only while no controller can.
+//!
+//! After an unanswered connection to a Service, Linux (6.12 and 7.3) takes a new SYN from the same port for a retransmission, and sends
+//! it to the same dead pod for 120 s. So `cloud-init/kube-proxy.container` lowers `nf_conntrack_tcp_timeout_syn_sent` on controllers.
 
 use futures::StreamExt as _;
 use futures::future::{join_all, select_ok};

@@ -19,7 +19,8 @@ fn check_args(component: Component, args: &[String], programs: &Path) -> Result<
     let name = component.program();
     let table = component.table();
     let program = programs.join(name);
-    // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
+    // The kubelet of Kubernetes 1.34.3 and 1.36.3 answers `--version` without checking its feature gates. It does check them before
+    // it reads its configuration.
     let last = if component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
     let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
     let output = output.map_err(|error| OpError::failed(error).context(program.display()))?;

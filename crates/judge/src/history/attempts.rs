@@ -8,6 +8,8 @@ use std::fmt;
 use std::time::Duration;
 
 /// Failures in a row that end within this time are one hiccup. A single failure is one too, however long its timeout is.
+///
+/// Healthy servers have them: `/healthz` of nats-server 2.15.1 can answer with 500 if it loses the processor for a few milliseconds.
 const HICCUP: Duration = Duration::from_secs(1);
 /// How long things must look well before the observation begins. Services need a moment to follow their pods.
 pub const STEADY: Duration = Duration::from_secs(3);
@@ -26,15 +28,17 @@ const MAX_USUAL_SHARE: f64 = 0.15;
 
 /// One try of a probe, one write of the client, or the user's final check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(missing_docs, reason = "doc comments would change the published schema")]
 pub struct Attempt {
     pub sent: At,
     /// When the answer came, or the timeout.
-    pub(crate) ended: At,
+    pub ended: At,
     /// `None`: it succeeded in time.
     pub failure: Option<Failure>,
 }
 
 impl Attempt {
+    /// Whether it has succeeded.
     pub fn is_ok(&self) -> bool {
         self.failure.is_none()
     }
@@ -43,6 +47,7 @@ impl Attempt {
         self.failure.as_ref().is_some_and(|failure| failure.blame == Blame::KtcwVm)
     }
 
+    /// The time from its start to its end.
     pub fn time(&self) -> Gap {
         Gap { from: self.sent, to: self.ended }
     }
@@ -50,12 +55,13 @@ impl Attempt {
 
 /// How often a series of attempts has failed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(missing_docs, reason = "doc comments would change the published schema")]
 pub struct Tally {
     pub attempts: usize,
     /// Counts each failed attempt, also several in a row.
     pub failures: usize,
     /// Series of failures in a row.
-    pub(crate) episodes: usize,
+    pub episodes: usize,
 }
 
 impl Tally {
@@ -68,6 +74,7 @@ impl Tally {
         }
     }
 
+    /// The sum of two tallies.
     pub fn plus(self, other: Tally) -> Tally {
         Tally {
             attempts: self.attempts + other.attempts,
