@@ -6,31 +6,22 @@
 kafka://[USER:PASSWORD@]HOST[:PORT][,HOST…], with tls=true for TLS. A login uses the SASL `mechanism`, such as SCRAM-SHA-512.
 tls_cert and tls_key are the PEM files of a client certificate.
 """
-import functools, json, os, ssl, sys, time
-from urllib.parse import parse_qsl, unquote, urlsplit
+import functools, os, sys, time
+from urllib.parse import unquote, urlsplit
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from client_support import TIMEOUT, check_certificate, note_arrival, parse_options, serve, time_out
+
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"acks": "all", "replicas": "-1", "mechanism": "PLAIN", "tls": "false", "tls_cert": "", "tls_key": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+OPTIONS = parse_options(URL.query, DEFAULTS)
 if OPTIONS["tls"].lower() not in ["true", "false"]:
     sys.exit("tls must be true or false")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 TOPIC = "ktcw-values"
 refusals = []
-last_arrival = float("-inf")
-# The driver would notice a wrong file only when it connects, and not name the parameter.
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+check_certificate(OPTIONS)
 
 
 def note_refusal(error):
@@ -70,21 +61,6 @@ def add(value):
         writer().purge()
         raise KafkaException(*(refusals[-1:] or reports or ["no delivery report"]))
     return {}
-
-
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
 
 
 def partitions(admin):
@@ -142,16 +118,4 @@ def read(timeout):
     return {"replicas": {"leader": values}, "acknowledged": meaning}
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        if request["op"] == "add":
-            writer.cache_clear()
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+serve(add, read, after_failed_add=writer.cache_clear)

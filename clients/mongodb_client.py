@@ -7,11 +7,13 @@ mongodb://[USER:PASSWORD@]HOST[:PORT][,HOST…][/DATABASE], or mongodb+srv:// wi
 tls_cert and tls_key are the PEM files of a client certificate. The driver gets all other parameters, such as w, journal and replicaSet,
 except those about the server's certificate. With tls=true, any certificate is accepted.
 """
-import contextlib, json, os, signal, ssl, sys, tempfile, time, warnings
+import json, os, sys, tempfile, warnings
 from pathlib import Path
 from urllib.parse import parse_qsl
 
 import pymongo
+
+from client_support import TIMEOUT, check_certificate, note_arrival, serve, time_limit
 
 ADDRESS, _, QUERY = os.environ["KTCW_URL"].partition("?")
 DEFAULTS = {"tls_cert": "", "tls_key": ""}
@@ -24,22 +26,13 @@ OPTIONS = DEFAULTS | {name.lower(): value for name, value in parse_qsl(QUERY)}
 WITHHELD = {"tls", "ssl", *DEFAULTS, *CHECKS}
 DRIVER_QUERY = "&".join(pair for pair in QUERY.split("&") if pair.partition("=")[0].lower() not in WITHHELD)
 URL = ADDRESS + (f"?{DRIVER_QUERY}" if DRIVER_QUERY else "")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 # With mongodb+srv:// or with any parameter for TLS, it is on unless the URL turns it off.
 IMPLIES_TLS = URL.startswith("mongodb+srv:") or bool(OPTIONS.keys() & {"tlscertificatekeyfile", *CHECKS})
 TLS_SETTING = OPTIONS.get("tls", OPTIONS.get("ssl", str(IMPLIES_TLS))).lower()
 if TLS_SETTING not in ["true", "false"]:
     sys.exit("tls must be true or false")
 TLS = {"tls": True, "tlsInsecure": True} if TLS_SETTING == "true" else {"tls": False}
-last_arrival = float("-inf")
-# The driver would notice a wrong file only when it connects, and not name the parameter.
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+check_certificate(OPTIONS)
 
 
 def join_in_memory(*paths):
@@ -72,31 +65,6 @@ def add(value):
     return {}
 
 
-class StillArriving(BaseException):
-    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
-
-
-@contextlib.contextmanager
-def time_limit(seconds):
-    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-
-
 def read(timeout):
     # Each read has new connections, so that it sees what a new client would see.
     reader = open_collection()
@@ -116,14 +84,4 @@ def read(timeout):
     return {"values": values, "acknowledged": f"the insert has returned, with the write concern {CONCERN}"}
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+serve(add, read)

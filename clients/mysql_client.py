@@ -5,11 +5,13 @@
 
 mysql://USER[:PASSWORD]@HOST[:PORT]/DATABASE, with tls=true for TLS. tls_cert and tls_key are the PEM files of a client certificate.
 """
-import contextlib, functools, json, os, signal, ssl, sys, time
-from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
+import functools, os, sys
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 import pymysql
 from pymysql.constants.ER import NO_SUCH_TABLE
+
+from client_support import TIMEOUT, note_arrival, parse_options, serve, time_limit, tls_context
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"tls": "false", "tls_cert": "", "tls_key": ""}
@@ -17,11 +19,7 @@ DEFAULTS = {"tls": "false", "tls_cert": "", "tls_key": ""}
 DEFAULTS |= {"ssl": "", "useSSL": "", "ssl-mode": "", "ssl_mode": "", "sslmode": "", "sslMode": ""}
 # With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
 DEFAULTS |= {"ssl-ca": "", "ssl_ca": "", "ssl_verify_cert": "", "ssl_verify_identity": "", "sslaccept": "", "verifyServerCertificate": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+OPTIONS = parse_options(URL.query, DEFAULTS)
 BATCH = 1000  # values
 TLS_ON = {"true", "1", "skip-verify", "require", "required", "verify_ca", "verify-ca", "verify_identity", "verify-full"}
 TLS_OFF = {"", "false", "0", "disable", "disabled", "prefer", "preferred"}
@@ -30,15 +28,7 @@ for name in ["tls", "ssl", "useSSL", "ssl-mode", "ssl_mode", "sslmode", "sslMode
     if OPTIONS[name].lower() not in TLS_ON | TLS_OFF:
         sys.exit(f"{name} has an unknown value; write tls=true or tls=false instead")
     USES_TLS |= OPTIONS[name].lower() in TLS_ON
-TLS = ssl.create_default_context()
-TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
-last_arrival = float("-inf")
+TLS = tls_context(OPTIONS)
 
 
 def connect(read_timeout=TIMEOUT):
@@ -73,31 +63,6 @@ def add(value):
     return {}
 
 
-class StillArriving(BaseException):
-    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
-
-
-@contextlib.contextmanager
-def time_limit(seconds):
-    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-
-
 def read(timeout):
     # Each read has a new connection, so that the reads reach all replicas behind a Service.
     # The driver's connect_timeout does not cover the login.
@@ -119,16 +84,4 @@ def read(timeout):
     return {"values": values, "acknowledged": "the commit has returned"}
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        if request["op"] == "add":
-            writer.cache_clear()
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+serve(add, read, after_failed_add=writer.cache_clear)

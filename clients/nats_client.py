@@ -6,37 +6,27 @@
 nats://[USER:PASSWORD@]HOST[:PORT] or nats://TOKEN@HOST[:PORT], with tls=true for TLS.
 tls_cert and tls_key are the PEM files of a client certificate.
 """
-import asyncio, contextlib, itertools, json, os, ssl, sys, time
+import asyncio, contextlib, itertools, json, os, sys, time
 from functools import partial
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
 import nats
 from nats.js.errors import NotFoundError
 
+from client_support import TIMEOUT, StillArriving, note_arrival, parse_options, reply_for_error, seconds_for_read, send_reply, time_out, tls_context
+
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"replicas": "1", "tls": "false", "tls_cert": "", "tls_key": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+OPTIONS = parse_options(URL.query, DEFAULTS)
 if OPTIONS["tls"].lower() not in ["true", "false"]:
     sys.exit("tls must be true or false")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 USES_TLS = OPTIONS["tls"].lower() == "true" or bool(OPTIONS["tls_cert"])
-TLS = ssl.create_default_context()
-TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+TLS = tls_context(OPTIONS)
 STREAM, SUBJECT = "ktcw", "ktcw.values"
 NO_SUCH_MESSAGE, NO_SUCH_STREAM = 10037, 10059
 USER = unquote(URL.username or "") or None
 LOGIN = {"token": USER} if URL.password is None else {"user": USER, "password": unquote(URL.password)}
 writer = None
-last_arrival = float("-inf")
 
 
 async def ignore(_error):
@@ -60,21 +50,6 @@ async def add(value):
     writer = writer or await connect()
     await writer.jetstream(timeout=TIMEOUT).publish(SUBJECT, str(value).encode(), stream=STREAM)
     return {}
-
-
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
 
 
 async def ask(request, missing=NO_SUCH_MESSAGE):
@@ -123,18 +98,15 @@ async def main():
     # Read in a thread, so that the driver can answer the server's pings meanwhile.
     while line := await asyncio.to_thread(sys.stdin.readline):
         request = json.loads(line)
-        work = asyncio.wait_for(add(request["value"]), TIMEOUT) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        work = asyncio.wait_for(add(request["value"]), TIMEOUT) if request["op"] == "add" else read(seconds_for_read(request))
         try:
             reply = {"result": "ok", **await work}
-        except StillArriving as error:
-            reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-        except Exception as error:
-            # The write may have arrived, so this is not "failed".
-            reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
+        except (StillArriving, Exception) as error:
+            reply = reply_for_error(error)
             if request["op"] == "add":
                 await close(writer)
                 writer = None
-        print(json.dumps({"id": request["id"], **reply}), flush=True)
+        send_reply(request, reply)
     await close(writer)
 
 

@@ -7,11 +7,13 @@ postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE. Parameters that DEFAULTS lack
 tls_cert and tls_key are the PEM files of a client certificate.
 Like a connection pool, the client keeps its connection until that fails, so it stays with an isolated primary.
 """
-import contextlib, functools, json, os, signal, ssl, sys, time
+import contextlib, functools, os, sys
 from urllib.parse import parse_qsl, urlsplit
 
 import psycopg
 from psycopg.sql import quote
+
+from client_support import TIMEOUT, check_certificate, has_certificate, note_arrival, serve, time_limit
 
 URL = urlsplit(os.environ["KTCW_URL"])
 # `standbys` lists further hosts to read from, such as db-0,db-1:5432. Those that are not standbys at that moment are left out.
@@ -30,49 +32,16 @@ if LIBPQ.get("sslmode") in ["no-verify", "verify-ca", "verify-full"]:
     if LIBPQ["sslmode"] == "no-verify" or not has_authority:
         LIBPQ["sslmode"] = "require"
 # libpq would connect without a certificate whose file is missing.
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+check_certificate(OPTIONS)
+if has_certificate(OPTIONS):
     LIBPQ |= {"sslcert": OPTIONS["tls_cert"], "sslkey": OPTIONS["tls_key"] or OPTIONS["tls_cert"]}
     if not LIBPQ.get("sslmode", "").startswith("verify-"):
         LIBPQ["sslmode"] = "require"
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 # The level lasts for one transaction, because a pooler shares its sessions among clients. NULL stands for the server's level.
 LEVEL = None if OPTIONS["synchronous_commit"] == "default" else OPTIONS["synchronous_commit"]
 SET_LEVEL = f"set_config('synchronous_commit', {quote(LEVEL)}, true)"
 # This tells servers apart even behind a pooler, which may reach a server at another address than we do.
 START_TIME = "extract(epoch FROM pg_postmaster_start_time())"
-last_arrival = float("-inf")
-
-
-class StillArriving(BaseException):
-    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
-
-
-@contextlib.contextmanager
-def time_limit(seconds):
-    """It does not cancel the statement, because a cancel ends the wait for a synchronous standby with success."""
-    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 def connect(**address):
@@ -97,6 +66,7 @@ def add(value):
     # If someone else cancels the wait for the standby, the only sign is a warning, which psycopg does not raise.
     notices = []
     note = lambda notice: notices.append((notice.severity_nonlocalized, notice.message_primary))
+    # The limit does not cancel the statement, because a cancel ends the wait for a synchronous standby with success.
     with time_limit(TIMEOUT):
         writer().add_notice_handler(note)
         execute(writer(), f"INSERT INTO ktcw_values (value) SELECT {value:d} FROM {SET_LEVEL}")
@@ -147,17 +117,10 @@ def read(timeout):
         return read_all()
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        if request["op"] == "add" and writer.cache_info().currsize:
-            writer().close()
-            writer.cache_clear()
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+def close_writer():
+    if writer.cache_info().currsize:
+        writer().close()
+        writer.cache_clear()
+
+
+serve(add, read, after_failed_add=close_writer)

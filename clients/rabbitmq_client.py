@@ -6,30 +6,21 @@
 amqp://USER:PASSWORD@HOST[:PORT][/VHOST], or amqps:// for TLS. queue_type is classic or quorum.
 tls_cert and tls_key are the PEM files of a client certificate. Without a USER, the certificate is the login.
 """
-import asyncio, contextlib, json, logging, os, ssl, sys, time
-from urllib.parse import parse_qsl, urlsplit
+import asyncio, contextlib, json, logging, os, sys, time
+from urllib.parse import urlsplit
 
 import aio_pika
+
+from client_support import TIMEOUT, StillArriving, has_certificate, note_arrival, parse_options, reply_for_error, seconds_for_read, send_reply, time_out, tls_context
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"queue_type": "classic", "tls_cert": "", "tls_key": ""}
 # With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
 DEFAULTS |= {"verify": "", "cacertfile": "", "server_name_indication": "", "fail_if_no_peer_cert": "", "no_verify_ssl": "", "cafile": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
-TLS = ssl.create_default_context()
-TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    if URL.scheme != "amqps":
-        sys.exit("tls_cert and tls_key need TLS: write amqps:// instead of amqp://")
-    try:
-        TLS.load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+OPTIONS = parse_options(URL.query, DEFAULTS)
+if has_certificate(OPTIONS) and URL.scheme != "amqps":
+    sys.exit("tls_cert and tls_key need TLS: write amqps:// instead of amqp://")
+TLS = tls_context(OPTIONS)
 MECHANISM = "external" if OPTIONS["tls_cert"] and not URL.username else "plain"
 QUEUE = "ktcw.values"
 # By default, a quorum queue drops a message after 20 deliveries, and each read is one.
@@ -41,7 +32,6 @@ ARGUMENTS = {
 PREFETCH = 65535
 writer = None
 exchange = None
-last_arrival = float("-inf")
 logging.disable()
 
 
@@ -65,21 +55,6 @@ async def add(value):
     message = aio_pika.Message(str(value).encode(), delivery_mode=aio_pika.DeliveryMode.PERSISTENT)
     await exchange.publish(message, QUEUE, mandatory=True)
     return {}
-
-
-class StillArriving(Exception):
-    """The read needs more time, which is not the server's fault."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
 
 
 async def fetch_all(connection):
@@ -125,18 +100,15 @@ async def main():
     # Read in a thread, so that the driver notices meanwhile if the connection closes.
     while line := await asyncio.to_thread(sys.stdin.readline):
         request = json.loads(line)
-        work = asyncio.wait_for(add(request["value"]), TIMEOUT) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
+        work = asyncio.wait_for(add(request["value"]), TIMEOUT) if request["op"] == "add" else read(seconds_for_read(request))
         try:
             reply = {"result": "ok", **await work}
-        except StillArriving as error:
-            reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-        except Exception as error:
-            # The write may have arrived, so this is not "failed".
-            reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
+        except (StillArriving, Exception) as error:
+            reply = reply_for_error(error)
             if request["op"] == "add":
                 await close(writer)
                 writer = None
-        print(json.dumps({"id": request["id"], **reply}), flush=True)
+        send_reply(request, reply)
     await close(writer)
 
 

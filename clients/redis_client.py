@@ -7,10 +7,12 @@ redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. In a Redis
 redis+sentinel://[USER:PASSWORD@]HOST[:PORT]/MASTER asks a Sentinel for the primary. If that has a login of its own, add
 sentinel_password and perhaps sentinel_username. tls_cert and tls_key are the PEM files of a client certificate.
 """
-import contextlib, functools, json, os, signal, ssl, sys, time
-from urllib.parse import parse_qsl, unquote, unquote_to_bytes, urlsplit
+import functools, os, sys
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 import redis
+
+from client_support import TIMEOUT, check_certificate, has_certificate, note_arrival, parse_options, serve, time_limit
 
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"wait": "0", "waitaof_local": "0", "waitaof_replicas": "0"}
@@ -18,11 +20,7 @@ DEFAULTS |= {"sentinel_username": "", "sentinel_password": "", "tls_cert": "", "
 # With these, drivers are told how to check the server's certificate. Here they have no effect, because any is accepted.
 DEFAULTS |= {"ssl_cert_reqs": "", "ssl_check_hostname": "", "ssl_ca_certs": "", "skip_verify": "", "verifyPeer": ""}
 # A password may have bytes that are not UTF-8.
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query, errors="surrogateescape"))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
+OPTIONS = parse_options(URL.query, DEFAULTS, errors="surrogateescape")
 KEY = "ktcw:values"
 BATCH = 1000  # values
 LOGIN = {"username": unquote(URL.username or ""), "password": unquote_to_bytes(URL.password or "")}
@@ -31,20 +29,14 @@ USES_SENTINEL = URL.scheme.endswith("+sentinel")
 if any(SENTINEL_LOGIN.values()) and not USES_SENTINEL:
     sys.exit(f"sentinel_username and sentinel_password need a Sentinel: write {URL.scheme}+sentinel://HOST/MASTER")
 USES_TLS = URL.scheme.startswith(("rediss", "valkeys"))
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    if not USES_TLS:
-        sys.exit(f"tls_cert and tls_key need TLS: write {'rediss+sentinel' if USES_SENTINEL else 'rediss'}:// instead of {URL.scheme}://")
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
+if has_certificate(OPTIONS) and not USES_TLS:
+    sys.exit(f"tls_cert and tls_key need TLS: write {'rediss+sentinel' if USES_SENTINEL else 'rediss'}:// instead of {URL.scheme}://")
+check_certificate(OPTIONS)
 REPLICAS, ON_DISK = int(OPTIONS["wait"]), [int(OPTIONS["waitaof_local"]), int(OPTIONS["waitaof_replicas"])]
 ACKNOWLEDGED = "RPUSH has returned" + "".join([
     f", and WAIT has counted {REPLICAS} of the replicas" if REPLICAS else "",
     f", and WAITAOF has counted {ON_DISK[0]} local file and {ON_DISK[1]} of the replicas" if any(ON_DISK) else "",
 ])
-last_arrival = float("-inf")
 
 
 def open_connection(host, port, **settings):
@@ -114,31 +106,6 @@ def add(value):
     return {}
 
 
-class StillArriving(BaseException):
-    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
-
-
-@contextlib.contextmanager
-def time_limit(seconds):
-    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-
-
 def read(timeout):
     values = []
     with time_limit(timeout):
@@ -155,16 +122,4 @@ def read(timeout):
             connection.disconnect()
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-        if request["op"] == "add":
-            writer.cache_clear()
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+serve(add, read, after_failed_add=writer.cache_clear)

@@ -5,34 +5,25 @@
 
 s3://ACCESS_KEY:SECRET_KEY@HOST[:PORT]/BUCKET, with tls=true for TLS. tls_cert and tls_key are the PEM files of a client certificate.
 """
-import contextlib, functools, json, os, signal, ssl, sys, time, warnings
+import functools, os, sys, warnings
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
 import boto3
 from botocore import UNSIGNED
 from botocore.config import Config
 
+from client_support import TIMEOUT, check_certificate, note_arrival, parse_options, serve, time_limit
+
 URL = urlsplit(os.environ["KTCW_URL"])
 DEFAULTS = {"region": "us-east-1", "tls": "false", "tls_cert": "", "tls_key": ""}
-OPTIONS = DEFAULTS | dict(parse_qsl(URL.query))
-if unknown := OPTIONS.keys() - DEFAULTS:
-    sys.exit(f"unknown parameter in the URL: {min(unknown)}; accepted: {', '.join(DEFAULTS)}")
+OPTIONS = parse_options(URL.query, DEFAULTS)
 if OPTIONS["tls"].lower() not in ["true", "false"]:
     sys.exit("tls must be true or false")
-DILATION = int(os.environ["KTCW_TIME_DILATION"])
-TIMEOUT = 4 * DILATION  # seconds, for an add and for opening a connection
 BUCKET, PREFIX = URL.path.strip("/"), "ktcw/"
 USES_TLS = OPTIONS["tls"].lower() == "true" or bool(OPTIONS["tls_cert"])
 CERTIFICATE = (OPTIONS["tls_cert"], OPTIONS["tls_key"] or None) if OPTIONS["tls_cert"] else None
-# The driver would notice a wrong file only when it connects, and not name the parameter.
-if OPTIONS["tls_cert"] or OPTIONS["tls_key"]:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(OPTIONS["tls_cert"], OPTIONS["tls_key"] or None)
-    except OSError as error:
-        # Since Python 3.15, the whole error has the path, which may be a key that was passed by mistake.
-        sys.exit(f"tls_cert must name a PEM file with a certificate, and tls_key one with its key: {error.strerror}")
-last_arrival = float("-inf")
+check_certificate(OPTIONS)
 
 warnings.filterwarnings("ignore", "Unverified HTTPS request")
 
@@ -60,31 +51,6 @@ writer = connect(TIMEOUT)
 def add(value):
     writer.put_object(Bucket=BUCKET, Key=f"{PREFIX}{value}", Body=str(value).encode())
     return {}
-
-
-class StillArriving(BaseException):
-    """The read needs more time, which is not the server's fault. A signal raises this inside the driver, which may wrap any Exception."""
-
-
-def note_arrival():
-    global last_arrival
-    last_arrival = time.monotonic()
-
-
-def time_out(seconds):
-    if time.monotonic() - last_arrival < min(TIMEOUT, seconds / 2):
-        raise StillArriving("the time for the read has ended")
-    raise TimeoutError("the server has not answered")
-
-
-@contextlib.contextmanager
-def time_limit(seconds):
-    signal.signal(signal.SIGALRM, lambda *_: time_out(seconds))
-    signal.setitimer(signal.ITIMER_REAL, seconds)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 def is_intact(s3, name):
@@ -125,14 +91,4 @@ def read(timeout):
     return {"values": values, "acknowledged": "PutObject has returned the status 200"}
 
 
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = add(request["value"]) if request["op"] == "add" else read(request.get("timeout", 15 * DILATION))
-        reply = {"result": "ok", **answer}
-    except StillArriving as error:
-        reply = {"result": "unknown", "still_arriving": True, "error": str(error)}
-    except Exception as error:
-        # The write may have arrived, so this is not "failed".
-        reply = {"result": "unknown", "error": f"{type(error).__name__}: {error}"}
-    print(json.dumps({"id": request["id"], **reply}), flush=True)
+serve(add, read)
