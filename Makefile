@@ -23,7 +23,7 @@ ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh setup/debian/* images/*/*.sh tests/*.sh tests/*/*.sh examples/*/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
 # The Python that runs on the nodes, and that of tests. Older files are not checked.
 python_sources := crates/engine/src/apply/time_source clients/client_support.py
-python_tests := tests/desktop tests/clients/test_tls_options.py
+python_tests := tests/desktop tests/clients/test_tls_options.py tests/clients/test_support.py
 target := $(or $(CARGO_TARGET_DIR),target)
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(target)/debug/ktcw-vm)
