@@ -56,7 +56,7 @@ def add(value):
     reports = []
     writer().produce(TOPIC, str(value), on_delivery=lambda error, _message: reports.append(error))
     writer().flush(TIMEOUT)
-    # Comparing a KafkaError with `== None` raises a SystemError in a later call.
+    # In confluent-kafka 2.16.2, comparing a KafkaError with `== None` raises a SystemError in a later call.
     if not reports or reports[0] is not None:
         writer().purge()
         raise KafkaException(*(refusals[-1:] or reports or ["no delivery report"]))

@@ -24,7 +24,8 @@ mkdir -p "$share/man/man1" "$share/doc/ktcw-vm"
 cargo build --locked --workspace --profile test --example manual
 "$target/debug/examples/manual" "$share/man/man1"
 gzip -9 --no-name "$share"/man/man1/*
-cp -r README.md ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md LICENSE clients docs "$share/doc/ktcw-vm"
+cp -r README.md ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md LICENSE docs "$share/doc/ktcw-vm"
+install -D -m 0644 -t "$share/doc/ktcw-vm/clients" clients/*.py
 # The links lead to images in the cache.
 find examples -mindepth 2 -type f -not -path '*cache*' -exec cp --parents --target-directory "$share/doc/ktcw-vm" {} +
 

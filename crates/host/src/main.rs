@@ -2,9 +2,9 @@
 
 #![expect(clippy::print_stderr, reason = "this is a command line")]
 
-use crate::error::Unmet;
-use crate::setup::{Purpose, Setup};
-use crate::sudo;
+use ktcw_host::error::Unmet;
+use ktcw_host::setup::{Purpose, Setup};
+use ktcw_host::sudo;
 use std::process::ExitCode;
 
 /// The exit code of ktcw-vm for a host that does not meet the requirements.

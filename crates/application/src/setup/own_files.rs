@@ -3,6 +3,7 @@
 
 use super::archive_path;
 use ktcw_judge::file::catalogue;
+use ktcw_judge::file::drill::Drill;
 use ktcw_model::input_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -62,7 +63,14 @@ fn own_files_named_by(file: &Path) -> Vec<PathBuf> {
 fn files_of_drill(file: &Path) -> Option<Vec<PathBuf>> {
     let drill = catalogue::find(&file.to_string_lossy()).ok().filter(|drill| drill.watches_application())?;
     let images = drill.setup.iter().flat_map(|setup| &setup.images);
-    Some(images.filter_map(|image| archive_path(&drill, image)).chain(drill.client_script()).collect())
+    Some(images.filter_map(|image| archive_path(&drill, image)).chain(files_of_client(&drill)).collect())
+}
+
+/// The client's script, and the part that the ready-made clients share if it lies beside the script.
+pub(super) fn files_of_client(drill: &Drill) -> Vec<PathBuf> {
+    let Some(script) = drill.client_script() else { return Vec::new() };
+    let shared_part = Some(script.with_file_name("client_support.py")).filter(|file| file.is_file());
+    [script].into_iter().chain(shared_part).collect()
 }
 
 fn is_junit(file: &Path) -> bool {
@@ -107,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_drill_and_what_belongs_to_it_are_left_out() {
-        let own = ["db-client.py", ".db-client.py.swp", "db.toml~", "db.tar", ".git/index"].map(|name| (name, ""));
+        let own =
+            ["db-client.py", "client_support.py", ".db-client.py.swp", "db.toml~", "db.tar", ".git/index"].map(|name| (name, ""));
         assert_eq!(listed(&[&own[..], &[("db.toml", DRILL), ("Chart.yaml", "")]].concat()), ["Chart.yaml"]);
     }
 
@@ -131,7 +140,7 @@ mod tests {
     fn a_dangling_link_is_an_error_except_in_a_chart_where_helm_decides() {
         let (_directory, root) = tree(&[("db.toml", DRILL), ("db-client.py", ""), ("Chart.yaml", "")]);
         std::os::unix::fs::symlink("missing", root.join("python")).expect("linked");
-        assert_eq!(files_of_chart(&root), [root.join("Chart.yaml"), root.join("python")]);
+        assert_eq!(BTreeSet::from_iter(files_of_chart(&root)), ["Chart.yaml", "python"].map(|name| root.join(name)).into());
         assert!(application_files(&root).is_err());
     }
 }

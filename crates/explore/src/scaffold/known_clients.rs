@@ -25,7 +25,18 @@ pub(super) fn named(name: &str) -> Option<&'static KnownClient> {
 /// The values of `--client`, for an error message.
 pub(super) const NAMES: &str = "postgresql, mysql, redis, mongodb, nats, rabbitmq, kafka, s3, http";
 
+/// The line with which each script imports what all clients share.
+const IMPORT: &str = "from client_support import ";
+
+const SHARED_PART: &str = include_str!("../../../../clients/client_support.py");
+
 impl KnownClient {
+    /// The script with the shared part in place of its import, so that the user gets one file to read and edit.
+    pub(super) fn standalone_script(&self) -> String {
+        let without_docstring = SHARED_PART.split_once("\"\"\"\n").map_or(SHARED_PART, |(_, code)| code);
+        self.script.split_inclusive('\n').map(|line| if line.starts_with(IMPORT) { without_docstring } else { line }).collect()
+    }
+
     /// The names of all parameters that the script accepts, or `None` if it accepts any.
     pub(super) fn accepted_parameters(&self) -> Option<Vec<&'static str>> {
         let others = self.other_parameters?.iter().copied();
@@ -181,6 +192,15 @@ mod tests {
             for (name, value) in client.parameters {
                 assert!(defaults.contains(&format!("{name:?}: {value:?}")), "{}: {name}", client.schemes[0]);
             }
+        }
+    }
+
+    #[test]
+    fn a_generated_script_has_the_shared_part_once_and_imports_nothing_of_ours() {
+        for client in ALL {
+            let script = client.standalone_script();
+            assert_eq!(script.matches("class StillArriving").count(), 1, "{}", client.schemes[0]);
+            assert!(!script.contains("client_support"), "{}", client.schemes[0]);
         }
     }
 
