@@ -6,7 +6,7 @@
 #   docs/pictures/drill.svg   the timeline in the report of that drill
 #   docs/pictures/tour.svg    a step of the tour
 #
-# docs/pictures/report.png is a screenshot, 1100 pixels wide, of the HTML report of a run like the one that the README shows.
+# docs/pictures/report.png is a screenshot, 1100 pixels wide, of the HTML report of a run like the one in docs/your-application.md.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"

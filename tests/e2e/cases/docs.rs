@@ -12,11 +12,11 @@ use std::process::{Child, Command, Stdio};
 const GUIDE: [(&str, &str); 9] = [
     ("drills.md", "true"),
     ("troubleshooting.md", "true"),
-    ("addons/metrics.md", "true"),
+    ("addons.md", "true"),
     ("addons/storage.md", "true"),
-    ("addons/network-policies.md", "true"),
     ("getting-started.md", "ktcw-vm image load hello.tar"),
     ("snapshots.md", "ktcw-vm snapshot restore golden"),
+    ("labs.md", "true"),
     ("settings.md", "ktcw-vm lab reset --yes"),
     ("using.md", "true"),
 ];

@@ -1,4 +1,4 @@
-//! The README's first examples, in `make e2e`: the same power cut must pass one setting of Redis, and fail the other.
+//! The examples of the tutorial, in `make e2e`: the same power cut must pass one setting of Redis, and fail the other.
 //! The disk stall makes the first cut of a search lose writes, no matter when Redis has last flushed.
 
 use crate::support::examples::{example, run_expecting, search_until_it_fails};
