@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 mod args;
+mod change_output;
 pub(crate) mod cluster;
 mod completions;
 mod config;

@@ -1,7 +1,7 @@
 //! `ktcw-vm certs`. Only the kubeconfig of a new user contains a secret.
 
-use super::change_output::ChangeOutput;
 use crate::cli::args::{CaName, CertsCommand, Format, Global};
+use crate::cli::change_output::ChangeOutput;
 use crate::cli::{exit, render};
 use comfy_table::ColumnConstraint;
 use ktcw_commands::cluster::certs::sign::{Answer, answer_all, keep_signing};

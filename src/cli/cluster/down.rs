@@ -1,12 +1,11 @@
 //! `ktcw-vm down`.
 
 use crate::cli::args::{Down, Format, Global};
+use crate::cli::change_output::print_removed;
 use crate::cli::{exit, render};
 use ktcw_commands::cluster::down::{self, DownOutcome};
 use ktcw_engine::OpError;
 use ktcw_engine::apply::Removed;
-use ktcw_model::plural::counted;
-use ktcw_model::spec::ClusterName;
 
 /// Deletes the cluster, or all clusters with a prefix, or everything but the cluster's golden snapshot.
 pub(crate) async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
@@ -66,30 +65,4 @@ async fn by_prefix(global: &Global, prefix: &str) -> Result<u8, OpError> {
         return Ok(exit::OK);
     }
     Err(OpError::failed(format!("could not delete {}", failed.join(", "))).hint(format!("ktcw-vm down --prefix {prefix}")))
-}
-
-/// Prints what was deleted of a cluster, and which storage pools had to be kept.
-pub(crate) fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
-    if global.format == Format::Json {
-        let mut line = serde_json::json!({ "event": "removed", "cluster": name });
-        if let (Some(line), Ok(serde_json::Value::Object(what))) = (line.as_object_mut(), serde_json::to_value(removed)) {
-            line.extend(what);
-        }
-        render::print_line(&line.to_string());
-        return;
-    }
-    render::print_line(&format!(
-        "cluster {name} deleted: {}, {}, {}",
-        counted(removed.domains.len(), "VM"),
-        counted(removed.volumes, "volume"),
-        counted(removed.networks.len(), "network")
-    ));
-    for kept in &removed.kept {
-        render::print_line(&format!(
-            "storage pool {} was kept because it contains other files: {}
-To delete it, move them away, then run: ktcw-vm down -c {name}",
-            kept.pool,
-            kept.paths.join(", ")
-        ));
-    }
 }

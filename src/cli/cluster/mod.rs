@@ -2,7 +2,6 @@
 
 pub(crate) mod addon;
 pub(crate) mod certs;
-pub(crate) mod change_output;
 pub(crate) mod down;
 pub(crate) mod node;
 pub(crate) mod plan;

@@ -1,7 +1,7 @@
 //! `ktcw-vm node add` and `node remove`.
 
-use super::change_output::ChangeOutput;
 use crate::cli::args::{Global, NodeAdd, NodeCommand, NodeRemove, NodeRole};
+use crate::cli::change_output::ChangeOutput;
 use ktcw_commands::cluster::node::{self, AddRequest, prepare_removal};
 use ktcw_engine::OpError;
 use ktcw_engine::provision::data_loss::RemoveRequest;

@@ -1,7 +1,7 @@
 //! `ktcw-vm up` and `ktcw-vm start`.
 
-use super::change_output::ChangeOutput;
 use crate::cli::args::{Global, Start, Up};
+use crate::cli::change_output::ChangeOutput;
 use crate::cli::spec::{RequestedSpec, spec_of};
 use crate::cli::{exit, render};
 use ktcw_commands::cluster::start;

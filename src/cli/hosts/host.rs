@@ -1,7 +1,7 @@
 //! `ktcw-vm host` and `ktcw-vm adopt`.
 
 use crate::cli::args::{Adopt, Format, Global, HostAdd, HostCommand, HostDrain, HostRemove};
-use crate::cli::cluster::change_output::ChangeOutput;
+use crate::cli::change_output::ChangeOutput;
 use crate::cli::inspect::doctor;
 use crate::cli::{exit, render};
 use ktcw_commands::hosts::adopt;

@@ -1,7 +1,7 @@
 //! `ktcw-vm snapshot export` and `import`.
 
 use crate::cli::args::{BackupFile, Format, Global, SnapshotImport};
-use crate::cli::cluster::change_output::ChangeOutput;
+use crate::cli::change_output::ChangeOutput;
 use crate::cli::{exit, render};
 use ktcw_commands::state::snapshot::backup;
 use ktcw_engine::{OpError, Reason};

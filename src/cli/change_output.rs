@@ -1,10 +1,10 @@
 //! The output that all commands share which change a cluster step by step.
 
-use super::down;
 use crate::cli::args::{Format, Global};
 use crate::cli::{exit, render};
 use crate::progress;
 use ktcw_engine::OpError;
+use ktcw_engine::apply::Removed;
 use ktcw_engine::apply::outcome::{ApplyOutcome, Golden};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::host_time;
@@ -39,7 +39,7 @@ impl ChangeOutput<'_> {
         }
         let outcome = result?;
         if let Some(removed) = &outcome.replaced {
-            down::print_removed(self.global, self.cluster, removed);
+            print_removed(self.global, self.cluster, removed);
         }
         if format == Format::Json {
             let mut summary = json_summary(self.cluster, &outcome, begin.elapsed());
@@ -109,4 +109,30 @@ fn text_summary(outcome: &ApplyOutcome, elapsed: Duration) -> String {
         plan.network.vip,
         plan.controllers().next().map_or_else(String::new, |node| node.name.to_string()),
     )
+}
+
+/// Prints what was deleted of a cluster, and which storage pools had to be kept.
+pub(crate) fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
+    if global.format == Format::Json {
+        let mut line = serde_json::json!({ "event": "removed", "cluster": name });
+        if let (Some(line), Ok(serde_json::Value::Object(what))) = (line.as_object_mut(), serde_json::to_value(removed)) {
+            line.extend(what);
+        }
+        render::print_line(&line.to_string());
+        return;
+    }
+    render::print_line(&format!(
+        "cluster {name} deleted: {}, {}, {}",
+        counted(removed.domains.len(), "VM"),
+        counted(removed.volumes, "volume"),
+        counted(removed.networks.len(), "network")
+    ));
+    for kept in &removed.kept {
+        render::print_line(&format!(
+            "storage pool {} was kept because it contains other files: {}
+To delete it, move them away, then run: ktcw-vm down -c {name}",
+            kept.pool,
+            kept.paths.join(", ")
+        ));
+    }
 }
