@@ -1,8 +1,8 @@
 //! Exit codes. Scripts depend on them; `docs/formats.md` documents them.
 
 use ktcw_engine::Kind;
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::ExitStatus;
+
+pub(crate) use ktcw_host::sudo::exit_code as of_program;
 
 pub(crate) const OK: u8 = 0;
 /// An operation failed. The message says what it left behind.
@@ -34,9 +34,4 @@ pub(crate) fn of(kind: Kind) -> u8 {
 
 pub(crate) fn of_checks(passed: bool) -> u8 {
     if passed { OK } else { CHECK_FAILED }
-}
-
-/// The exit code of another program, or 128 plus the signal that has ended it, as shells report it.
-pub(crate) fn of_program(status: ExitStatus) -> u8 {
-    status.code().or(status.signal().map(|signal| 128 + signal)).and_then(|code| code.try_into().ok()).unwrap_or(FAILED)
 }

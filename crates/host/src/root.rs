@@ -96,7 +96,8 @@ impl Root {
 impl Drop for Root {
     fn drop(&mut self) {
         let Some(user) = self.user else { return };
-        let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+        let uid = Uid::from_raw(user.uid);
+        let gid = Gid::from_raw(user.gid);
         let returned = set_thread_res_gid(gid, gid, gid).and_then(|()| set_thread_res_uid(uid, uid, Uid::ROOT));
         assert!(returned.is_ok(), "a thread could not give up root's rights");
     }

@@ -102,8 +102,8 @@ fn wait_and_pass_signals(mut sudo: Child) -> io::Result<Option<ExitStatus>> {
     Err(io::ErrorKind::UnexpectedEof.into())
 }
 
-/// The exit code as a shell reports it.
-fn exit_code(status: ExitStatus) -> u8 {
+/// The exit code of a program, or 128 plus the signal that has ended it, as shells report it.
+pub fn exit_code(status: ExitStatus) -> u8 {
     status.code().or(status.signal().map(|signal| 128 + signal)).and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 

@@ -119,7 +119,8 @@ impl Terminal {
             assert!(!shown.contains(PASSWORD), "the screen shows the password:\n{shown}");
             if let Some((out, (code, _))) = shown.split_once("<exit ").and_then(|(out, rest)| Some((out, rest.split_once('>')?)))
             {
-                let (out, what) = (out.to_owned(), line.to_owned());
+                let out = out.to_owned();
+                let what = line.to_owned();
                 return Finished { code: code.parse().expect("a number"), out, err: String::new(), took: begin.elapsed(), what };
             }
             if shown.matches(PROMPT).count() > answers {

@@ -23,7 +23,8 @@ pub(crate) fn save_image_of_one_platform(place: &Path, name: &str) -> PathBuf {
         std::fs::write(place.join("document"), content.to_string()).expect("written");
         blob("document", kind)
     };
-    let (config, layer) = (blob("config.json", "config.v1+json"), blob("layer.tar", "layer.v1.tar"));
+    let config = blob("config.json", "config.v1+json");
+    let layer = blob("layer.tar", "layer.v1.tar");
     let mut present = document(json!({ "schemaVersion": 2, "config": config, "layers": [layer] }), "manifest.v1+json");
     present["platform"] = json!({ "os": "linux", "architecture": "amd64" });
     let mut missing = present.clone();
