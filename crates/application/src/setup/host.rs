@@ -37,7 +37,7 @@ async fn check_setup_files(env: &Env, session: &Session, drill: &Drill) -> Resul
     let Some(setup) = &drill.setup else { return Ok(()) };
     check_files(drill)?;
     passwords_in_values_files(drill)?;
-    Charts::local(drill).await?;
+    Charts::read(drill).await?;
     let (shell, _files) = user_shell(session, drill.namespace(), drill.directory())?;
     for manifest in setup.all_manifests() {
         check_syntax(&shell, &drill.directory().join(manifest)).await?;

@@ -58,8 +58,8 @@ impl Installer for VmTestbed<'_> {
             .check_size(plan.controllers().count(), plan.control_planes().count(), plan.workers().count())
             .map_err(|why| explain(plan, why.into()))?;
         let loaded = self.loaded_images()?;
-        let charts = self.interruptible(Charts::local(drill)).await?;
-        let files = [file_digests(setup, drill.directory())?, charts.digests()?].concat();
+        let charts = self.interruptible(Charts::read(drill)).await?;
+        let files = [file_digests(setup, drill.directory())?, charts.digests()].concat();
         let own = setup.images.iter().map(|image| self.read_image(drill, image, &loaded)).collect::<Result<_, _>>()?;
         Ok(Inputs { drill: drill.clone(), setup: setup.clone(), files, own, loaded, charts })
     }
@@ -84,7 +84,7 @@ impl Installer for VmTestbed<'_> {
     }
 
     async fn download(&self, inputs: &mut Inputs) -> Result<(), OpError> {
-        self.interruptible(inputs.charts.download_missing(self.env, &inputs.drill)).await
+        self.interruptible(inputs.charts.get_ready(self.env, &inputs.drill)).await
     }
 
     async fn install(&self, inputs: &Inputs) -> Result<(), OpError> {
