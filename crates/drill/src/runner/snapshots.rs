@@ -107,7 +107,12 @@ impl<T: Testbed> Runner<'_, T> {
         }
         let name = match self.snapshots.before_loss.take() {
             Some(name) => name,
-            None => self.save_installation("drill").await?,
+            None => {
+                if self.must_settle {
+                    self.testbed.settle().await?;
+                }
+                self.save_installation("drill").await?
+            }
         };
         let restore = format!("ktcw-vm snapshot restore {name} -c {}", self.env.cluster);
         self.snapshots.before_loss = Some(name);

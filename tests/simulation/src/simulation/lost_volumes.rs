@@ -8,7 +8,7 @@ use ktcw_judge::file::catalogue::parse;
 use ktcw_judge::report::text;
 use ktcw_judge::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
-const VOLUME: &str = "fault = { type = 'lose-volume' }\ntarget = { pod = 'db-1' }";
+pub(super) const VOLUME: &str = "fault = { type = 'lose-volume' }\ntarget = { pod = 'db-1' }";
 const CLAIM: &str = "fault = { type = 'lose-volume', delete_claim = true }\ntarget = { pod = 'db-1' }";
 const THEN_KILL: &str = "fault = { type = 'lose-volume', kill_after_ms = 100 }\ntarget = { pod = 'db-1' }";
 const ALL_FORMS: &[&str] = &[VOLUME, CLAIM, THEN_KILL];

@@ -1,8 +1,9 @@
 //! Which snapshots the runner saves, restores and deletes, and what becomes of the user's work.
 
+use super::lost_volumes::VOLUME;
 use super::testbed::{Content, Outcome, SimulatedCluster, User};
 use super::world::Trait;
-use super::{KILL, WITHIN_4_S};
+use super::{CLIENT, KILL, WITHIN_4_S};
 use ktcw_engine::error::Kind;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::snapshot::Keeper;
@@ -214,6 +215,20 @@ async fn without_a_setup_the_control_run_comes_first_and_no_snapshot_is_touched(
     let outcome = cluster.command(User::Absent, async |runner| runner.run_drill(&drill(None), 1, &mut 0).await).await;
     assert_eq!(outcome.verdicts(), [Pass, Pass]);
     assert_eq!(cluster.log(), "control run, run");
+}
+
+#[tokio::test(start_paused = true)]
+async fn before_a_drill_without_a_setup_loses_volumes_the_cluster_settles_and_is_saved() {
+    let cluster = SimulatedCluster::new(&[], 0);
+    let lossy = parse(&format!("name = 'db'\n{VOLUME}\n{CLIENT}")).expect("valid");
+    let series = cluster.command(User::Absent, async |runner| {
+        runner.run_drill(&drill(None), 1, &mut 0).await?;
+        cluster.state().failing = Some(("control run", Kind::Interrupted));
+        runner.run_drill(&lossy, 1, &mut 0).await
+    });
+    assert_eq!(series.await.ended.expect_err("interrupted").kind, Kind::Interrupted);
+    let [name] = &cluster.names()[..] else { panic!("{}", cluster.log()) };
+    assert_eq!(cluster.log(), format!("control run, run, save {name}, control run"));
 }
 
 #[tokio::test(start_paused = true)]

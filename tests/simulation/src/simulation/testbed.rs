@@ -12,7 +12,7 @@ use ktcw_engine::env::{Env, Frontend, Stop};
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::{Keeper, Name};
-use ktcw_engine::snapshot::save::SaveRequest;
+use ktcw_engine::snapshot::save::{Checks, SaveRequest};
 use ktcw_fault::kube::KubeView;
 use ktcw_fault::model::fault_log::{FaultLog as _, MemoryLog};
 use ktcw_fault::model::injector::Injector;
@@ -85,6 +85,8 @@ pub(super) struct State {
     pub is_tag_pushed: bool,
     /// The user's work as it was at the end of the last command.
     known_work: Option<Vec<&'static str>>,
+    /// Whether a run has ended, and nobody has waited for the cluster since.
+    is_recovering: bool,
     latest: Option<Name>,
     now: Timestamp,
 }
@@ -148,6 +150,7 @@ impl SimulatedCluster {
         work: impl AsyncFnOnce(&mut Runner<'_, &SimulatedCluster>) -> Result<T, OpError>,
     ) -> Outcome<T> {
         self.state().log.clear();
+        self.state().is_recovering = false;
         let terminal = Arc::new(Terminal { user, shown: Mutex::default() });
         let env = Env { frontend: terminal.clone(), ..ktcw_engine::samples::env(Path::new("/nonexistent"), &PLAN.cluster) };
         let mut reports = Reports::default();
@@ -168,6 +171,7 @@ impl Testbed for &SimulatedCluster {
         let dilation = if self.traits.contains(&Trait::IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
         let result = run_dilated(&world, drill, &options, dilation).await;
         assert!(!world.has_settings_of_a_run(), "the settings must end with the run");
+        self.state().is_recovering = true;
         if options.is_control {
             world.end_control_run();
         } else {
@@ -208,6 +212,9 @@ impl Snapshots for &SimulatedCluster {
         let mut state = self.state();
         if state.snapshot(request.name.as_str()).is_some() {
             return Err(OpError::usage("the name is in use").reason(Reason::AlreadyExists));
+        }
+        if state.is_recovering && request.checks == Checks::MustPass {
+            return Err(OpError::failed("the cluster is not healthy").reason(Reason::Unhealthy));
         }
         state.perform(format!("save {}", request.name))?;
         state.add_snapshot(request.name.as_str(), request.note.as_deref(), request.keeper);
@@ -281,6 +288,7 @@ impl Installer for &SimulatedCluster {
     }
 
     async fn settle(&self) -> Result<(), OpError> {
+        self.state().is_recovering = false;
         Ok(())
     }
 
