@@ -19,19 +19,19 @@ use ktcw_model::plan::Plan;
 use std::collections::BTreeMap;
 
 /// A locked cluster on which drills run.
-pub trait Testbed: Snapshots + Installer {
+pub trait Testbed: SnapshotStore + Setups {
     /// The cluster's plan.
     fn plan(&self) -> &Plan;
 
     /// Runs a drill once, from the current state. An error means that the run has not begun.
-    async fn run(&self, drill: &Drill, request: RunRequest<'_>) -> Result<Ended, OpError>;
+    async fn run(&self, drill: &Drill, order: RunOrder<'_>) -> Result<Ended, OpError>;
 
     /// Shows a report to `observer`, and saves it.
     fn publish(&self, observer: &mut dyn RunObserver, report: &Report) -> RunSummary;
 }
 
 /// The snapshots of a cluster.
-pub trait Snapshots {
+pub trait SnapshotStore {
     /// The complete snapshot with this name, if there is one. Fails if its record is damaged.
     fn find(&self, name: &Name) -> Result<Option<Snapshot>, OpError>;
 
@@ -54,7 +54,7 @@ pub trait Snapshots {
     async fn check_restore(&self, name: &Name) -> Result<Restorable, OpError>;
 
     /// Restores a snapshot, which discards the current state.
-    async fn restore(&self, name: &Name) -> Result<Restored, OpError>;
+    async fn restore(&self, name: &Name) -> Result<AfterRestore, OpError>;
 
     /// Deletes a snapshot.
     async fn delete(&self, name: &Name) -> Result<(), OpError>;
@@ -67,7 +67,7 @@ pub trait Snapshots {
 }
 
 /// Installs the applications of drills.
-pub trait Installer {
+pub trait Setups {
     /// Everything that a setup needs from this computer and from the network.
     type Inputs;
 
@@ -127,7 +127,7 @@ pub struct Restorable {
 }
 
 /// The cluster after a restore.
-pub enum Restored {
+pub enum AfterRestore {
     /// Runs can start from it.
     Healthy,
     /// It has the state of the snapshot, but also these problems.
@@ -155,7 +155,7 @@ pub enum Purpose<'a> {
 }
 
 /// What the runner has decided about one run.
-pub struct RunRequest<'a> {
+pub struct RunOrder<'a> {
     /// Chooses the targets.
     pub seed: u64,
     /// Whether it has faults.
@@ -170,7 +170,7 @@ pub struct RunRequest<'a> {
     pub way_back: Option<String>,
 }
 
-impl RunRequest<'_> {
+impl RunOrder<'_> {
     /// Adds these decisions to the `options` that connect a run to its cluster.
     pub fn complete(self, mut options: Options) -> Options {
         options.seed = self.seed;

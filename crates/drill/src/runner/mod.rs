@@ -11,7 +11,7 @@ use crate::control::ControlState;
 use crate::explain::explain;
 use crate::reports::RunObserver;
 use crate::run::options::RunError;
-use crate::testbed::{Ended, Purpose, RunRequest, Testbed};
+use crate::testbed::{Ended, Purpose, RunOrder, Testbed};
 use crate::vms::VmTestbed;
 use control_run::{ControlOutcome, ControlRequest};
 use jiff::Timestamp;
@@ -113,7 +113,7 @@ impl<'a, T: Testbed> Runner<'a, T> {
         }
         let way_back = if start.is_none() { Box::pin(self.save_before_loss(drill)).await? } else { None };
         self.snapshots.current = None;
-        let request = RunRequest {
+        let order = RunOrder {
             seed,
             purpose,
             must_settle: std::mem::replace(&mut self.must_settle, true),
@@ -121,7 +121,7 @@ impl<'a, T: Testbed> Runner<'a, T> {
             earlier_writes: std::mem::take(&mut self.control_writes),
             way_back,
         };
-        let ended = Box::pin(self.testbed.run(drill, request)).await?;
+        let ended = Box::pin(self.testbed.run(drill, order)).await?;
         self.conclude(ended)
     }
 

@@ -1,7 +1,7 @@
 //! Decides when snapshots are saved, restored and deleted, and asks or saves before the user's work is discarded.
 
 use super::Runner;
-use crate::testbed::{Restorable, Restored, Testbed};
+use crate::testbed::{AfterRestore, Restorable, Testbed};
 use jiff::Timestamp;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
@@ -138,7 +138,7 @@ impl<T: Testbed> Runner<'_, T> {
         self.snapshots.origin = None;
         let restored = self.testbed.restore(name).await?;
         self.snapshots.origin = Some(name.clone());
-        if let Restored::Unhealthy(problems) = restored {
+        if let AfterRestore::Unhealthy(problems) = restored {
             return Err(OpError::failed(problems.join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));
         }
         self.snapshots.current = Some(name.clone());

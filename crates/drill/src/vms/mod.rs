@@ -1,8 +1,8 @@
 //! The testbed of real drills: a locked cluster of VMs.
 
-mod installer;
 pub mod options;
 mod run;
+mod setups;
 mod snapshots;
 pub mod watchdog;
 

@@ -5,7 +5,7 @@ use super::options::options;
 use super::watchdog::WatchdogLog;
 use crate::reports::{RunObserver, judged};
 use crate::run::options::{Options, RunError};
-use crate::testbed::{Ended, RunRequest, Testbed};
+use crate::testbed::{Ended, RunOrder, Testbed};
 use ktcw_application::access::caveats;
 use ktcw_application::interface::Application as _;
 use ktcw_application::setup::connection::Connection;
@@ -23,14 +23,14 @@ impl Testbed for VmTestbed<'_> {
         &self.cluster.session.plan
     }
 
-    async fn run(&self, drill: &Drill, request: RunRequest<'_>) -> Result<Ended, OpError> {
+    async fn run(&self, drill: &Drill, order: RunOrder<'_>) -> Result<Ended, OpError> {
         let context = self.context()?;
-        if request.must_settle {
+        if order.must_settle {
             self.interruptible(context.settle()).await?;
         }
         let connection =
             drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill)).transpose()?;
-        let mut options = options(&context, drill, request.seed, &self.cancel);
+        let mut options = options(&context, drill, order.seed, &self.cancel);
         if let Some(connection) = &connection {
             let limits = caveats::limits_of_a_verdict(&context.kube.fresh, &context.plan, drill);
             let preparation = async { Ok((connection.access().await?, limits.await)) };
@@ -38,7 +38,7 @@ impl Testbed for VmTestbed<'_> {
             options.warnings = warnings.iter().map(|warning| access.mask(warning)).collect();
             options.application = Some(Arc::new(access));
         }
-        let result = Box::pin(self.run_watched(&context, drill, request.complete(options))).await;
+        let result = Box::pin(self.run_watched(&context, drill, order.complete(options))).await;
         Ok(Ended { result, cleanup: context.forget_snapshot_unless_needed() })
     }
 

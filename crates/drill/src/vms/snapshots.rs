@@ -3,7 +3,7 @@
 use super::VmTestbed;
 use crate::explain::explain;
 use crate::run::options::RunError;
-use crate::testbed::{Restorable, Restored, Snapshot, Snapshots};
+use crate::testbed::{AfterRestore, Restorable, Snapshot, SnapshotStore};
 use futures::future::try_join_all;
 use ktcw_adapters::ssh::{Cmd, run_ok};
 use ktcw_engine::cluster::locked::or_interrupted;
@@ -26,7 +26,7 @@ impl From<SnapshotRecord> for Snapshot {
     }
 }
 
-impl Snapshots for VmTestbed<'_> {
+impl SnapshotStore for VmTestbed<'_> {
     fn find(&self, name: &Name) -> Result<Option<Snapshot>, OpError> {
         match lookup::named(&self.cluster.session.dir, name) {
             Err(error) if error.reason == Some(Reason::NotFound) => Ok(None),
@@ -71,10 +71,10 @@ impl Snapshots for VmTestbed<'_> {
         Ok(Restorable { taken: record.taken, undoes_upgrade: record.restored_plan(plan) != **plan })
     }
 
-    async fn restore(&self, name: &Name) -> Result<Restored, OpError> {
+    async fn restore(&self, name: &Name) -> Result<AfterRestore, OpError> {
         let record = lookup::named(&self.cluster.session.dir, name)?;
         let restored = Box::pin(restore_record(&self.cluster, record, Verification::Skip)).await?;
-        Ok(if restored.is_healthy() { Restored::Healthy } else { Restored::Unhealthy(restored.lines()) })
+        Ok(if restored.is_healthy() { AfterRestore::Healthy } else { AfterRestore::Unhealthy(restored.lines()) })
     }
 
     async fn delete(&self, name: &Name) -> Result<(), OpError> {

@@ -1,6 +1,6 @@
 //! Runs the schedules of a search, and saves its progress, its page and the files of its failures after each run.
 
-use super::installation::{digest_of, observe};
+use super::observation::{digest_of, observe};
 use crate::files::write;
 use crate::loops::budget::Budget;
 use crate::loops::progress::{Progress, Saved, explain_interruption, stuck};

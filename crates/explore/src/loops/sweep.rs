@@ -2,7 +2,7 @@
 //!
 //! Drills without a setup test what is installed now. So each call saves that as a new snapshot, and never restores an older one.
 
-use super::installation::{digest_of, observe};
+use super::observation::{digest_of, observe};
 use crate::files::write;
 use crate::loops::budget::Budget;
 use crate::loops::progress::{Progress, Saved, explain_interruption};

@@ -7,7 +7,7 @@ use ktcw_drill::reports::RunObserver;
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runner::Runner;
 use ktcw_drill::samples::{Kubernetes, etcd_cluster, options};
-use ktcw_drill::testbed::{Ended, Installer, Restorable, Restored, RunRequest, Snapshot, Snapshots, TagChange, Testbed};
+use ktcw_drill::testbed::{AfterRestore, Ended, Restorable, RunOrder, Setups, Snapshot, SnapshotStore, TagChange, Testbed};
 use ktcw_engine::env::{Env, Frontend, Stop};
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
@@ -164,9 +164,9 @@ impl Testbed for &SimulatedCluster {
         &PLAN
     }
 
-    async fn run(&self, drill: &Drill, request: RunRequest<'_>) -> Result<Ended, OpError> {
+    async fn run(&self, drill: &Drill, order: RunOrder<'_>) -> Result<Ended, OpError> {
         let world = self.world.borrow().clone();
-        let options = request.complete(Options { contention: world.contention(), ..options_for(&world) });
+        let options = order.complete(Options { contention: world.contention(), ..options_for(&world) });
         self.state().perform(if options.is_control { "control run" } else { "run" }.to_owned())?;
         let dilation = if self.traits.contains(&Trait::IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
         let result = run_dilated(&world, drill, &options, dilation).await;
@@ -186,7 +186,7 @@ impl Testbed for &SimulatedCluster {
     }
 }
 
-impl Snapshots for &SimulatedCluster {
+impl SnapshotStore for &SimulatedCluster {
     fn find(&self, name: &Name) -> Result<Option<Snapshot>, OpError> {
         Ok(self.state().snapshot(name.as_str()).map(|(snapshot, _)| snapshot.clone()))
     }
@@ -229,13 +229,13 @@ impl Snapshots for &SimulatedCluster {
         Ok(Restorable { taken, undoes_upgrade: taken < self.state().upgraded })
     }
 
-    async fn restore(&self, name: &Name) -> Result<Restored, OpError> {
+    async fn restore(&self, name: &Name) -> Result<AfterRestore, OpError> {
         let mut state = self.state();
         state.perform(format!("restore {name}"))?;
         state.content = state.snapshot(name.as_str()).expect("the snapshot exists").1.clone();
         state.latest = Some(name.clone());
         self.world.replace(World::new(self.traits, self.seed));
-        Ok(Restored::Healthy)
+        Ok(AfterRestore::Healthy)
     }
 
     async fn delete(&self, name: &Name) -> Result<(), OpError> {
@@ -256,7 +256,7 @@ impl Snapshots for &SimulatedCluster {
     }
 }
 
-impl Installer for &SimulatedCluster {
+impl Setups for &SimulatedCluster {
     /// The command of the setup.
     type Inputs = String;
 

@@ -2,7 +2,7 @@
 
 use super::VmTestbed;
 use crate::explain::explain;
-use crate::testbed::{Installer, TagChange};
+use crate::testbed::{Setups, TagChange};
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_adapters::kube::{ImageSet, retry_read};
@@ -48,7 +48,7 @@ fn images_digest<'a>(archives: impl Iterator<Item = &'a LoadedArchive>) -> Resul
     digest(&archives.map(|archive| (&archive.file, &archive.images)).collect::<Vec<_>>())
 }
 
-impl Installer for VmTestbed<'_> {
+impl Setups for VmTestbed<'_> {
     type Inputs = Inputs;
 
     async fn read_inputs(&self, drill: &Drill, setup: &Setup) -> Result<Inputs, OpError> {
