@@ -55,7 +55,8 @@ pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
     move |refused| {
         let code = if refused == Refused::None { Kind::Usage } else { Kind::Failed };
         let hint = refused.hint(&cluster);
-        OpError::new(code, refused.to_string()).reason(refused.reason()).hint(hint)
+        let reason = refused.reason();
+        OpError::new(code, refused).reason(reason).hint(hint)
     }
 }
 

@@ -229,7 +229,7 @@ async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<
 
 /// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
 fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<NodeName>, OpError> {
-    let refused = |error: NoTarget| OpError::usage(format!("lab {error}"));
+    let refused = |error: NoTarget| OpError { message: format!("lab {error}"), ..OpError::usage(error) };
     let drawn = choose(&request(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
     for fault in lab.faults.iter().filter_map(|step| step.drill.as_ref()) {
         ensure_fill_fits(&lab.name, fault, view.database_size(), quota_mib).map_err(refused)?;

@@ -42,8 +42,8 @@ pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
             .map_err(|error| error.to_string())
     };
     shared::edit(&path, merged).map_err(|error| {
-        OpError::failed(format!("{}: {error}; it was not changed", path.display()))
-            .hint("KUBECONFIG=… ktcw-vm kubeconfig --merge")
+        let message = format!("{}: {error}; it was not changed", path.display());
+        OpError { message, ..OpError::failed(error) }.hint("KUBECONFIG=… ktcw-vm kubeconfig --merge")
     })?;
     Ok(path)
 }

@@ -52,7 +52,7 @@ async fn lock_after_repairs(env: &Env) -> Result<(ClusterDir, Lock), OpError> {
             }
         },
     );
-    let opened = locking.await.map_err(|timed_out| OpError::busy(timed_out.to_string()))?;
+    let opened = locking.await.map_err(OpError::busy)?;
     Ok(opened?)
 }
 

@@ -62,20 +62,23 @@ fn copy_source<'a>(dir: &ClusterDir, source: &'a str, copy: &File) -> Result<Opt
 
 /// Reads the images in the copy at `path`, and returns its record. The archive is named after its digest.
 fn check_copy(path: &Path, copy: &File, source: &str, name: Option<&str>) -> Result<LoadedArchive, OpError> {
-    let images = archive::read(path, name).map_err(|error| unusable_archive(&error, path, source))?;
+    let images = archive::read(path, name).map_err(|error| unusable_archive(error, path, source))?;
     let bytes = copy.metadata().map_err(OpError::failed)?.len();
     let digest = File::open(path).and_then(ktcw_model::digest::sha256).map_err(OpError::failed)?;
     Ok(LoadedArchive { file: format!("{}.tar", &digest[..16]), bytes, loaded: Timestamp::now(), images })
 }
 
 /// Words an error about the copy at `path` as one about the source, because the user does not know the copy.
-fn unusable_archive(error: &ArchiveError, path: &Path, source: &str) -> OpError {
-    let usage = OpError::usage(error.to_string().replace(&path.display().to_string(), describe(source)));
+fn unusable_archive(error: ArchiveError, path: &Path, source: &str) -> OpError {
+    let message = error.to_string().replace(&path.display().to_string(), describe(source));
+    let usage = |error| OpError { message, ..OpError::usage(error) };
     match error {
-        ArchiveError::Unnamed { .. } => usage.hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST"),
-        ArchiveError::Damaged { .. } => usage.reason(Reason::Damaged),
-        ArchiveError::Platform { .. } => usage.reason(Reason::Incompatible),
-        _ => usage,
+        ArchiveError::Unnamed { .. } => {
+            usage(error).hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST")
+        }
+        ArchiveError::Damaged { .. } => usage(error).reason(Reason::Damaged),
+        ArchiveError::Platform { .. } => usage(error).reason(Reason::Incompatible),
+        _ => usage(error),
     }
 }
 

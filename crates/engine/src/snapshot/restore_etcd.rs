@@ -161,7 +161,7 @@ async fn replace_data(env: &Env, context: &DrillContext, path: &Path) -> Result<
         perform(context, Act::Start { node: node.clone(), process: Process::Etcd }).await?;
     }
     let timeout = context.plan.timers.etcd_deadline();
-    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(|error| OpError::failed(error.message))?;
+    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(OpError::failed)?;
     for node in &control_planes {
         perform(context, Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
     }

@@ -40,7 +40,7 @@ pub(super) async fn open(env: &Env, command: Command, verb: &str) -> Result<(Loc
             result => Ok(result),
         }
     });
-    let cluster = locking.await.map_err(|timed_out| OpError::busy(timed_out.to_string()))??;
+    let cluster = locking.await.map_err(OpError::busy)??;
     let context = DrillContext::new(Session::open(env)?, &cluster.lock, cluster.host.clone(), command.words())?;
     context.ensure_not_stopped().await?;
     Ok((cluster, context))
