@@ -115,7 +115,7 @@ e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 .PHONY: e2e-full
 e2e-full: ## run the core VM tests that have not passed yet (options: SINCE=2027-01-02 BUDGET=2h PARTS=labs)
 	@setup/install.sh build run test e2e $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
-	@setup/e2e.sh run $(addprefix --part=,$(PARTS)) $(addprefix --tier=,$(TIER)) $(addprefix --since=,$(SINCE)) \
+	@setup/e2e.sh run $(addprefix --part=,$(PARTS) $(PART)) $(addprefix --tier=,$(TIER)) $(addprefix --since=,$(SINCE)) \
 	  $(addprefix --budget=,$(BUDGET)) $(if $(filter-out 0,$(FAIL_FAST)),--fail-fast) $(if $(filter-out 0,$(UNCHANGED)),--unchanged) \
 	  $(if $(filter-out 0,$(IMAGE_KERNEL)),--image-kernel)
 

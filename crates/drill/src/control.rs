@@ -100,7 +100,7 @@ pub fn needs_control(report: &Report) -> bool {
     if !had_all_pods(report, history) || has_failed_attempt_outside_faults(report, history) {
         return true;
     }
-    // An RPO may have accepted the loss, which it must not do for writes that the application drops by itreport.
+    // An RPO may have accepted the loss, which it must not do for writes that the application drops by itself.
     let has_loss = report.judgement.loss.is_some();
     if has_loss && !is_loss_around_faults(report, history) {
         return true;
@@ -134,7 +134,7 @@ pub fn with_failed_control(mut report: Report, why: Failure) -> Report {
 }
 
 /// The reasons why a run has not passed, with the blame for the first.
-pub fn as_failure(report: &Report) -> Failure {
+pub(crate) fn as_failure(report: &Report) -> Failure {
     let blame = report.judgement.blame.unwrap_or(Blame::Application);
     Failure { blame, ..Failure::application(report.judgement.reasons.join("; ")) }
 }

@@ -35,7 +35,7 @@ pub fn write(path: &Path, text: &str) -> Result<(), OpError> {
 
 /// Writes a drill file. The drill's directory becomes relative to the file, so that the file also works in another checkout, as
 /// after a search in CI.
-pub fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
+pub(crate) fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
     let own = path.with_file_name(".").canonicalize().ok();
     let directory = own.map_or_else(|| drill.directory().to_owned(), |own| relative(&own, drill.directory()));
     write(path, &toml::to_string(&Drill { directory: Some(directory), ..drill.clone() }).map_err(OpError::failed)?)

@@ -2,6 +2,9 @@
 //! `scaffold` writes a new drill file.
 //!
 //! Those modules only decide. `loops` does the runs that they choose, and saves the progress.
+//!
+//! # Errors
+//! The loops share the errors of all operations on a cluster, which [`OpError`](ktcw_engine::error::OpError) describes.
 
 pub mod choose;
 pub mod files;

@@ -16,7 +16,7 @@ pub fn load(dir: &ClusterDir) -> Result<LabRecords<Lab>, OpError> {
 }
 
 /// Records the score of a check.
-pub fn record_score(open: &mut Open<Lab>, score: &Score, now: Timestamp) {
+pub(crate) fn record_score(open: &mut Open<Lab>, score: &Score, now: Timestamp) {
     open.looks = open.looks.saturating_add(1);
     open.best = open.best.max(score.got);
     if score.done {

@@ -81,7 +81,7 @@ fn target_warning(pods: &[PodView]) -> Option<Warning> {
 }
 
 /// Names all images that these pods cannot pull. The next attempt may succeed, so this is no reason to stop waiting.
-pub fn image_warning(pods: &[Pod]) -> Option<Warning> {
+pub(crate) fn image_warning(pods: &[Pod]) -> Option<Warning> {
     let failing = pods.iter().flat_map(containers).filter(|container| {
         let reason = container.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
         matches!(reason, Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull"))
@@ -94,7 +94,7 @@ pub fn image_warning(pods: &[Pod]) -> Option<Warning> {
 }
 
 /// The application's pods that cannot get a node. The list is empty if the API does not answer.
-pub async fn pending_pods(api: &Api, plan: &Plan, scope: &Scope) -> Vec<PendingPod> {
+pub(crate) async fn pending_pods(api: &Api, plan: &Plan, scope: &Scope) -> Vec<PendingPod> {
     let mut pods = pending::find(api, &plan.spec).await.unwrap_or_default();
     pods.retain(|pod| scope.namespaces.contains(&pod.namespace));
     pods

@@ -12,7 +12,11 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// The API has not answered, so no text from the cluster is safe to show.
-pub async fn secrets_of_namespaces(api: &Api, drill: &Drill, other_namespaces: &BTreeSet<String>) -> Result<Secrets, ApiError> {
+pub(crate) async fn secrets_of_namespaces(
+    api: &Api,
+    drill: &Drill,
+    other_namespaces: &BTreeSet<String>,
+) -> Result<Secrets, ApiError> {
     let mut scope = Scope::of(drill);
     let added: Vec<String> = other_namespaces.iter().filter(|other| !scope.namespaces.contains(other)).cloned().collect();
     scope.namespaces.extend(added);

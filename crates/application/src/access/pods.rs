@@ -280,7 +280,7 @@ pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(d
 }
 
 /// The last log lines of the pods that look worst, by `POD/CONTAINER (STATUS)`.
-pub async fn last_logs(api: &Api, mut pods: Vec<Pod>, secrets: &Secrets) -> BTreeMap<String, Vec<String>> {
+pub(crate) async fn last_logs(api: &Api, mut pods: Vec<Pod>, secrets: &Secrets) -> BTreeMap<String, Vec<String>> {
     let api = &api.within(Duration::from_secs(5));
     pods.sort_by_key(|pod| (has_ended(pod), is_serving(pod), -state(pod).restarts));
     let containers = pods.iter().flat_map(|pod| container_specs(pod).map(move |container| (pod, &container.name)));

@@ -78,7 +78,7 @@ impl Secrets {
     }
 
     /// Adds the values of Kubernetes Secrets, with the usual encodings of each.
-    pub fn and_data(mut self, secrets: &SecretData) -> Secrets {
+    pub(crate) fn and_data(mut self, secrets: &SecretData) -> Secrets {
         let referenced: Vec<Vec<u8>> = self.referenced_keys.iter().filter_map(|key| key.value_in(secrets).cloned()).collect();
         self.logins.extend(Secrets::default().and_values(&referenced).texts);
         self.and_values(&Vec::from_iter(secrets.values().flat_map(|values| values.values().cloned())))

@@ -82,7 +82,7 @@ pub fn stuck(why: Stuck) -> OpError {
 }
 
 /// Words an interruption for the whole series. The error of the last run alone may say that no fault was injected.
-pub fn explain_interruption(error: OpError) -> OpError {
+pub(crate) fn explain_interruption(error: OpError) -> OpError {
     if error.kind != Kind::Interrupted || error.hint.is_some() {
         return error;
     }
@@ -119,13 +119,13 @@ impl Progress {
     }
 
     /// Whether any run so far has failed a check.
-    pub fn has_failures(&self) -> bool {
+    pub(crate) fn has_failures(&self) -> bool {
         self.saved.iter().flat_map(|saved| &saved.search.runs).any(|run| !run.result.failed.is_empty())
     }
 
     /// Does a control run as long as the schedule that is `next`, unless one has passed before. It shows which pod takes the
     /// writes. A longer schedule gets a control run of its own only if its verdict needs one.
-    pub async fn ensure_control(
+    pub(crate) async fn ensure_control(
         &mut self,
         runner: &mut Runner<'_>,
         start: &Name,

@@ -116,7 +116,7 @@ pub fn fault_names() -> Vec<&'static str> {
 /// Returns the faults that a shard tries, out of those that are `wanted`, or out of all if that list is empty.
 ///
 /// Shards divide faults and not rows, because each plans its rows on its own cluster, where the pods may have other names or nodes.
-pub fn faults_of_shard(wanted: &[String], shard: Shard) -> Vec<&'static str> {
+pub(crate) fn faults_of_shard(wanted: &[String], shard: Shard) -> Vec<&'static str> {
     let all = fault_names().into_iter().filter(|name| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name));
     all.enumerate().filter(|(index, _)| shard.has(*index)).map(|(_, name)| name).collect()
 }

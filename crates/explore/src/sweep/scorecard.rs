@@ -76,7 +76,7 @@ pub struct DrillCells<'a> {
 }
 
 /// The path of a run's timeline, relative to the page of its sweep.
-pub fn timeline_path(run: &str) -> PathBuf {
+pub(crate) fn timeline_path(run: &str) -> PathBuf {
     Path::new(TIMELINES).join(format!("{run}.html"))
 }
 
