@@ -5,6 +5,7 @@ use crate::support::examples::run_expecting;
 use crate::support::rig::{Finished, ROOT, Rig, command, command_with, host_time, step};
 use ktcw_judge::report::text;
 use ktcw_judge::verdict::DrillOutcome::Pass;
+use std::path::Path;
 use std::time::Duration;
 
 const STORE_RESOURCE: &str = "{apiVersion: test.example/v1, kind: Store, metadata: {name: db}}";
@@ -97,6 +98,44 @@ pub(crate) fn a_drill_inside_its_chart_is_no_part_of_it_and_a_line_break_in_a_pa
     edit(&file, "redis://:${secret:db/password}@db", "${secret:db/uri}");
     edit(&format!("{chart}/db-client.py"), "import redis", "import redis  # edited");
     try_drill(&user, rig, &file).exits(0).mentions("reusing snapshot");
+}
+
+pub(crate) fn helm_decides_which_files_a_chart_has_and_both_versions_of_a_subchart_are_installed(rig: &Rig) {
+    let user = HelmUser::new();
+    let chart = user.path("store");
+    command("cp", &["-r", &store_chart(), &chart]).exits(0);
+    let append = |name: &str, text: &str| {
+        let path = Path::new(&chart).join(name);
+        std::fs::create_dir_all(path.with_file_name("")).expect("created");
+        std::fs::write(&path, std::fs::read_to_string(&path).unwrap_or_default() + text).expect("written");
+    };
+    append("Chart.yaml", "dependencies: [{name: part, version: 1.0.0, alias: old}, {name: part, version: 2.0.0, alias: new}]\n");
+    append(".helmignore", ".venv/\n*.log\n");
+    let file = user.path("db.toml");
+    new_drill(&user, &file, "${secret:db/uri}", &format!("--client redis --chart {chart}")).exits(0);
+
+    step("a missing dependency is refused before anything changes");
+    let snapshots = rig.snapshots().len();
+    try_drill(&user, rig, &file).exits(2).mentions("directory: part").mentions("hint: helm dependency build /");
+    assert_eq!(rig.snapshots().len(), snapshots);
+
+    for version in ["1.0.0", "2.0.0"] {
+        append(&format!("charts/{version}/Chart.yaml"), &format!("{{apiVersion: v2, name: part, version: {version}}}"));
+        let map = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: part-{{ .Chart.Name }}\n";
+        append(&format!("charts/{version}/templates/map.yaml"), map);
+    }
+    append(".venv/pyvenv.cfg", "");
+    std::os::unix::fs::symlink("missing", format!("{chart}/.venv/python")).expect("linked");
+    try_drill(&user, rig, &file).exits(0);
+    assert_eq!(rig.kubectl("get configmap part-old part-new -o name").lines().count(), 2);
+
+    step("an ignored file keeps the setup, and a subchart's template does not");
+    append("notes.log", "edited");
+    append(".venv/pyvenv.cfg", "edited");
+    try_drill(&user, rig, &file).exits(0).mentions("reusing snapshot");
+    append("charts/1.0.0/templates/map.yaml", "data: {edited: twice}\n");
+    try_drill(&user, rig, &file).exits(0);
+    assert_eq!(rig.kubectl("get configmap part-old -o jsonpath={.data.edited}").trim(), "twice");
 }
 
 pub(crate) fn a_setup_names_its_obstacles_while_helm_is_still_running(rig: &Rig) {

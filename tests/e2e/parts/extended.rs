@@ -222,6 +222,7 @@ fn charts() -> Vec<Test> {
         on(PAIR, 5.0, charts::a_chart_from_a_registry_installs_its_namespace_before_its_resource_and_is_reused_offline)
             .needs(NEEDS),
         on(PAIR, 5.0, charts::a_drill_inside_its_chart_is_no_part_of_it_and_a_line_break_in_a_password_is_named).needs(NEEDS),
+        on(PAIR, 8.0, charts::helm_decides_which_files_a_chart_has_and_both_versions_of_a_subchart_are_installed).needs(NEEDS),
         on(PAIR, 3.0, charts::a_setup_names_its_obstacles_while_helm_is_still_running).needs(NEEDS),
         on(PAIR, 3.0, charts::a_resource_before_its_operator_ends_the_setup_early).needs(NEEDS),
         on(REPLICAS, 30.0, charts::cloudnative_pg_gets_a_verdict_from_the_uri_in_its_secret)
