@@ -14,6 +14,9 @@ import (
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
 )
 
+// schemes know all built-in kinds. The API server consists of three servers, and each has its own scheme.
+var schemes = []*runtime.Scheme{legacyscheme.Scheme, extensions.Scheme, aggregator.Scheme}
+
 // kind is a type of object that the API server can decode.
 type kind struct {
 	APIVersion string `json:"api_version"`
@@ -35,7 +38,7 @@ func kindsCommand() *cobra.Command {
 }
 
 func kinds(release *version.Version) (all []kind) {
-	for _, scheme := range []*runtime.Scheme{legacyscheme.Scheme, extensions.Scheme, aggregator.Scheme} {
+	for _, scheme := range schemes {
 		for name := range scheme.AllKnownTypes() {
 			object, err := scheme.New(name)
 			if err != nil || name.Version == runtime.APIVersionInternal {

@@ -48,6 +48,7 @@ var components = []struct {
 	// Passes a plain context, because the kubelet installs the signal handlers itself, and they can be installed only once.
 	{"kubelet", func() *cobra.Command { return kubelet.NewKubeletCommand(context.Background()) }},
 	{"kinds", kindsCommand},
+	{"decode", decodeCommand},
 }
 
 func main() {

@@ -49,6 +49,9 @@ pub(crate) async fn run(global: &Global, command: &ImageCommand) -> Result<u8, O
         ImageCommand::Import { source, sha256 } => {
             let imported = ktcw_image::bundle::import(&cache, source, sha256.as_deref(), &mut on_event);
             let image = imported.map_err(|error| OpError::from(error).left("No image was changed."))?;
+            if matches!(ktcw_image::find(&cache), Ok(None)) {
+                render::status("note: this image serves the clusters of an earlier release. New ones need: ktcw-vm image build");
+            }
             render::print_line(&match format {
                 Format::Json => json_line(&image),
                 Format::Text => summary(&image),

@@ -1,6 +1,6 @@
 //! Reads a bundle into a temporary directory of the cache, checks all of it, and only then moves its directories into place.
 
-use super::{BundleError, MANIFEST, Manifest, download, sources_key};
+use super::{BundleError, MANIFEST, Manifest, download, is_of_a_release};
 use crate::cache::{self, Cache, IMAGE_FILE, IMPORTED_STAGES};
 use crate::{Image, ImageError, ImageEvent, recipes};
 use flate2::read::GzDecoder;
@@ -134,10 +134,10 @@ fn unpacked_image(work: &Path) -> Result<Image, ImageError> {
     }
 }
 
-/// Whether an image is built from our sources, and all its paths lead to the expected places in `dir`.
+/// Whether an image is built from the sources of a release, and all its paths lead to the expected places in `dir`.
 fn is_consistent(image: &Image, dir: &Path) -> bool {
     let paths = [(&image.disk, "base.qcow2"), (&image.kernel, "vmlinuz"), (&image.initrd, "initrd.img"), (&image.bin, "bin")];
-    image.sources_key == sources_key()
+    is_of_a_release(&image.sources_key)
         && paths.iter().all(|(path, name)| **path == dir.join(name) && path.exists())
         && image.files.keys().all(|name| super::is_cache_path(&format!("images/{}/{name}", image.key)))
 }

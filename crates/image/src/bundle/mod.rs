@@ -22,6 +22,9 @@ const MANIFEST: &str = "manifest.json";
 const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
 const ARCHITECTURE: &str = "x86_64";
 
+/// The sources of the images that earlier releases have exported. Their clusters still run on them, so they can still be imported.
+const EARLIER_SOURCES: [&str; 1] = ["648036042191faf2d5f48aa33544ef481490aa2077a0bc266e083a20af2cbb24"];
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Manifest {
     program_version: String,
@@ -95,7 +98,7 @@ impl Manifest {
         if self.architecture != ARCHITECTURE {
             return Err(BundleError::OtherArchitecture(self.architecture.clone()));
         }
-        if self.sources_key != sources_key() {
+        if !is_of_a_release(&self.sources_key) {
             return Err(BundleError::OtherProgram(self.program_version.clone()));
         }
         let unexpected = self.files.keys().find(|path| !is_cache_path(path));
@@ -109,6 +112,10 @@ impl Manifest {
 
 fn sources_key() -> String {
     Inputs::embedded("").keys().sources
+}
+
+fn is_of_a_release(sources: &str) -> bool {
+    sources == sources_key() || EARLIER_SOURCES.contains(&sources)
 }
 
 /// Whether a path names a file of an image, an add-on or a release.

@@ -229,6 +229,5 @@ fn a_stored_index_is_read_whole() {
     let text = include_str!("../../../../tests/fixtures/stored/image-manifest.json");
     let manifest: Manifest = serde_json::from_str(text).unwrap();
     whole::assert_whole(&serde_json::from_str(text).unwrap(), &manifest);
-    // A change of the image's sources would keep every exported image from being imported.
     assert!(matches!(manifest.check(), Ok(())));
 }
