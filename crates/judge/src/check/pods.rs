@@ -20,7 +20,7 @@ pub(crate) fn check(record: &Record, application: &ApplicationHistory) -> Option
     let Some(last_frame_at) = application.last_frame_at.filter(|at| *at >= observation.to) else {
         return Some(question.unknown("the API did not answer at the end of the observation"));
     };
-    let pods = record.pod_history(&application.frames);
+    let pods = record.pod_history(&application.frames).with_events(&application.events);
     // The final reads and the check belong to the run, so the frames after the observation count too.
     let period = Gap::since(if record.is_control { record.marks.measured().from } else { observation.from });
     let restarted = pods.restarted(period);

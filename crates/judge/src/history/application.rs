@@ -6,6 +6,7 @@ use crate::history::contacts::Contacts;
 use crate::history::failure::Failure;
 use crate::history::host::merged;
 use crate::history::log::LogLine;
+use crate::history::note::Note;
 use crate::history::pods::{Frame, PodState};
 use crate::history::write_pod::{Alternatives, WritePod, WriteTrace};
 use crate::history::writes::Writes;
@@ -132,15 +133,6 @@ pub enum Wait {
     TimedOut,
     /// The host or our connection took so much time that the run gave up before that.
     Starved,
-}
-
-/// An action or event, for the list in the report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Note {
-    /// When ktcw-vm noted it.
-    pub at: At,
-    /// For people to read, such as "kill pod db-0".
-    pub text: String,
 }
 
 impl ApplicationHistory {

@@ -10,6 +10,8 @@ pub mod host;
 pub mod kube;
 pub mod log;
 pub mod marks;
+pub mod note;
+mod obstacles;
 pub mod ops;
 pub mod pods;
 pub mod record;

@@ -1,6 +1,8 @@
 //! The application's pods over time, and whether each of their owners has its replicas.
 
 use crate::history::log::shape;
+use crate::history::note::Note;
+use crate::history::obstacles;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::spec::NodeName;
@@ -254,12 +256,17 @@ pub struct Replicas {
     pub wanted: usize,
     /// The names and states of its pods that are not ready.
     pub not_ready: Vec<String>,
+    /// Why some are missing, in the words of Kubernetes.
+    pub obstacle: Option<String>,
 }
 
 impl fmt::Display for Replicas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} has {} of {} replicas ready", self.owner, self.ready, self.wanted)?;
-        if self.not_ready.is_empty() { Ok(()) } else { write!(f, " ({})", self.not_ready.join(", ")) }
+        if !self.not_ready.is_empty() {
+            write!(f, " ({})", self.not_ready.join(", "))?;
+        }
+        self.obstacle.as_ref().map_or(Ok(()), |obstacle| write!(f, "; Kubernetes says: {obstacle}"))
     }
 }
 
@@ -310,6 +317,8 @@ pub struct PodHistory<'a> {
     dead: BTreeSet<&'a str>,
     /// When the user's commands ran.
     commands: Vec<Gap>,
+    /// Kubernetes' Events, which only explain.
+    events: &'a [Note],
 }
 
 impl<'a> PodHistory<'a> {
@@ -317,7 +326,7 @@ impl<'a> PodHistory<'a> {
     pub fn new(frames: &'a [Frame], first_fault: At, acts: &[(At, &'a Act)], commands: Vec<Gap>) -> PodHistory<'a> {
         let incomplete_before = frames.iter().take(1).flat_map(|frame| frame.incomplete.keys().map(String::as_str)).collect();
         let mut history =
-            PodHistory { frames, ready_before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands };
+            PodHistory { frames, ready_before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands, events: &[] };
         for frame in frames.iter().take_while(|frame| frame.at <= first_fault) {
             history.add_to_baseline(frame);
         }
@@ -359,6 +368,11 @@ impl<'a> PodHistory<'a> {
     pub fn with_dead(mut self, containers: impl Iterator<Item = &'a String>) -> PodHistory<'a> {
         self.dead.extend(containers.map(String::as_str));
         self
+    }
+
+    /// Adds the Events that can say why a replica is missing.
+    pub(crate) fn with_events(self, events: &'a [Note]) -> PodHistory<'a> {
+        PodHistory { events, ..self }
     }
 
     /// Believes the API about all containers. Otherwise one that a late fault has ended counts as dead from the start.
@@ -475,7 +489,19 @@ impl<'a> PodHistory<'a> {
             ready: ready.len(),
             wanted: self.wanted(owner, frame),
             not_ready: others.into_iter().map(PodState::describe_not_ready).collect(),
+            obstacle: None,
         }
+    }
+
+    /// What Kubernetes has said about the pods that an owner lacks in a frame: those that it has not created, or else those that
+    /// have not started.
+    fn obstacle(&self, replicas: &Replicas, frame: &Frame) -> Option<String> {
+        // An Event may arrive after the frame that it explains. It counts until the next frame shows a change.
+        let until = self.frames.iter().map(|next| next.at).find(|at| *at > frame.at).unwrap_or(At::NEVER);
+        let active: Vec<&PodState> = frame.pods_of(&replicas.owner).filter(|pod| pod.active).collect();
+        let unstarted: Vec<&str> = active.iter().filter(|pod| pod.containers.is_empty()).map(|pod| pod.name.as_str()).collect();
+        let of_owner = obstacles::of_owner(self.events, until, &replicas.owner).filter(|_| active.len() < replicas.wanted);
+        of_owner.or_else(|| obstacles::of_pods(self.events, until, &unstarted))
     }
 
     /// The replicas of each owner at one moment.
@@ -485,10 +511,12 @@ impl<'a> PodHistory<'a> {
 
     /// The owners that lack replicas at any time in `period`, each as it was at the last such time.
     pub fn lacking(&self, period: Gap) -> Vec<Replicas> {
-        let all = self.during(period).iter().flat_map(|frame| self.replicas_in(frame));
-        let last: BTreeMap<String, Replicas> =
-            all.filter(|replicas| replicas.ready < replicas.wanted).map(|replicas| (replicas.owner.clone(), replicas)).collect();
-        last.into_values().collect()
+        let mut last: BTreeMap<String, (Replicas, &Frame)> = BTreeMap::new();
+        for frame in self.during(period) {
+            let lacking = self.replicas_in(frame).into_iter().filter(|replicas| replicas.ready < replicas.wanted);
+            last.extend(lacking.map(|replicas| (replicas.owner.clone(), (replicas, frame))));
+        }
+        last.into_values().map(|(replicas, frame)| Replicas { obstacle: self.obstacle(&replicas, frame), ..replicas }).collect()
     }
 
     /// A sentence for each owner that lacks replicas at any time in `period`, and then for each incomplete rollout or resource.

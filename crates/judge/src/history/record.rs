@@ -1,12 +1,13 @@
 //! The record of a run: everything that was measured and done, without any verdict. A saved record can be judged again.
 
 use crate::file::drill::Drill;
-use crate::history::application::{ApplicationHistory, Note};
+use crate::history::application::ApplicationHistory;
 use crate::history::etcd::{Baseline, FinalState, Sample, WatchLog};
 use crate::history::failure::Failure;
 use crate::history::host::{HostHistory, merged};
 use crate::history::kube::KubeRecord;
 use crate::history::marks::Marks;
+use crate::history::note::Note;
 use crate::history::ops::{Member, Op, Restored};
 use crate::history::pods::{Frame, PodHistory, boot_end};
 use crate::history::step::{StepRecord, crashed_containers, injected_acts};

@@ -4,12 +4,13 @@
 
 use crate::file::TEMPLATE;
 use crate::file::catalogue::{find, parse};
-use crate::history::application::{ApplicationHistory, Note};
+use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Attempt;
 use crate::history::etcd::{Baseline, FinalState, Hashed, LogSource, Sample, WatchLog};
 use crate::history::failure::Failure;
 use crate::history::host::HostHistory;
 use crate::history::marks::Marks;
+use crate::history::note::Note;
 use crate::history::ops::{Answer, Change, Member, Op, OpKind, Outcome, Session};
 use crate::history::pods::{Frame, PodState};
 use crate::history::record::Record;

@@ -2,7 +2,7 @@
 //! The verdict is not affected, because it was computed from the complete record. A note in the report lists what was removed.
 
 use super::data::{Report, ReportError};
-use crate::history::application::Note;
+use crate::history::note::Note;
 use crate::history::record::Record;
 
 /// Maximum size of a saved report, in bytes.
