@@ -24,6 +24,7 @@ jobs:
           - labs
           - drills
           - etcd
+          - inside
           - faults
           - crashes
           - workloads

@@ -21,7 +21,7 @@ mod spec;
 pub(crate) mod state;
 mod wrapping;
 
-use args::{CertsCommand, Cli, DrillCommand, FaultCommand, Format, ImageCommand, LabCommand, SnapshotCommand, Verb};
+use args::{CertsCommand, Cli, DrillCommand, EtcdCommand, FaultCommand, Format, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use hosts::host;
 use hosts::libvirt::enter_if_needed;
@@ -122,7 +122,7 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
-        Verb::Setup(_) => false,
+        Verb::Setup(_) | Verb::Etcd(_) | Verb::Trace(_) => false,
         // No wildcard: a new command must not leave outdated copies on the hosts by default.
         Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) | Verb::Addon(_) => false,
         Verb::Plan(_) | Verb::Verify { .. } | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
@@ -139,6 +139,7 @@ fn may_change_files(verb: &Verb) -> bool {
     match verb {
         Verb::Ssh(_) | Verb::Console { .. } | Verb::Open(_) | Verb::Proxy(_) => true,
         Verb::Drill(args) => matches!(args.command, DrillCommand::Exec(_)),
+        Verb::Trace(args) => !args.command.is_empty(),
         Verb::Kubectl(passed) => passed.args.iter().any(|word| WAYS_INTO_PODS.contains(&word.as_str())),
         _ => false,
     }
@@ -176,6 +177,12 @@ fn print_error(error: &OpError, format: Format) -> u8 {
 
 /// Prints an error of the argument parser. clap also reports `--help` and `--version` as errors, with exit code 0.
 fn print_clap_error(error: &clap::Error) -> u8 {
+    if error.kind() == clap::error::ErrorKind::DisplayHelp
+        && let Some(help) = practice::fault::help_of_type(&own_arguments())
+    {
+        render::print(&help);
+        return exit::OK;
+    }
     render::record(error.print());
     let code = u8::try_from(error.exit_code()).unwrap_or(exit::USAGE);
     if code != exit::OK && wants_json() {
@@ -187,9 +194,14 @@ fn print_clap_error(error: &clap::Error) -> u8 {
     code
 }
 
+/// The arguments before `--`. The others belong to another program.
+fn own_arguments() -> Vec<String> {
+    std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).take_while(|arg| arg != "--").collect()
+}
+
 /// Whether JSON output was requested, for a command line that clap rejected.
 fn wants_json() -> bool {
-    let args: Vec<_> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).take_while(|arg| arg != "--").collect();
+    let args = own_arguments();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     args.windows(2).any(|pair| matches!(pair, ["--format" | "-o", "json"]))
         || args.iter().any(|arg| ["--format=json", "-ojson", "-o=json"].contains(arg))
@@ -205,7 +217,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Libvirt(args) => hosts::libvirt::run(&args.command),
         Verb::Setup(_) => unreachable!("it runs without a runtime"),
         Verb::Versions => cluster::versions::run(global),
-        Verb::Verify { junit } => inspect::verify::run(global, junit.as_deref()).await,
+        Verb::Verify { junit, no_workload } => inspect::verify::run(global, junit.as_deref(), *no_workload).await,
         Verb::Down(down) => cluster::down::run(global, down).await,
         Verb::Stop(args) => cluster::power::stop(global, args).await,
         Verb::Start(args) => cluster::up::start(global, args).await,
@@ -229,6 +241,8 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
             Ok(exit::OK)
         }
         Verb::Status(output) => inspect::status::status(global, output).await,
+        Verb::Etcd(EtcdCommand::Show(args)) => inspect::etcd::show(global, args, cli.format()).await,
+        Verb::Trace(args) => inspect::trace::run(global, args).await,
         Verb::List(output) => inspect::list::run(global, output),
         Verb::Ssh(args) => access::ssh::ssh(global, args).await,
         Verb::Logs(args) => inspect::logs::run(global, args).await,

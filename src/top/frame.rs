@@ -22,7 +22,7 @@ pub(crate) fn full_height(state: &State) -> u16 {
 
 /// A problem of etcd is too long for one line.
 fn heading_height(state: &State) -> u16 {
-    if state.etcd_problems.is_empty() { 2 } else { 3 }
+    if state.etcd_problems.is_empty() { 3 } else { 4 }
 }
 
 /// Draws the state. If not all nodes fit, unhealthy ones come first, and the last row summarizes the rest.
@@ -95,7 +95,11 @@ fn heading(state: &State) -> Paragraph<'static> {
         None if low.is_empty() => Line::default(),
         None => Line::styled(format!("low on memory: {}", low.join(", ")), caution()),
     };
-    let heading = Paragraph::new(vec![title, warning]);
+    let quorum = match &state.quorum {
+        Some(headline) => Line::styled(headline.to_string(), if headline.is_held() { good() } else { bad() }),
+        None => Line::raw("quorum: not known yet"),
+    };
+    let heading = Paragraph::new(vec![quorum, title, warning]);
     if state.etcd_problems.is_empty() { heading } else { heading.wrap(Wrap { trim: false }) }
 }
 

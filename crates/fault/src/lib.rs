@@ -14,6 +14,7 @@ mod catalogue;
 pub mod choose;
 pub mod etcd;
 pub mod harm;
+pub mod help;
 pub mod inject;
 pub mod journal;
 pub mod kinds;

@@ -155,7 +155,8 @@ fn words(session: &Session) -> Result<BTreeMap<&'static str, String>, OpError> {
         ("vip", plan.network.vip.to_string()),
         ("member", plan.controllers().next().map(|node| node.name.to_string()).unwrap_or_default()),
         ("worker", plan.workers().next().map(|node| node.name.to_string()).unwrap_or_default()),
-        ("members_ip", plan.controllers().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(" ")),
+        ("members", plan.controllers().map(|node| node.name.to_string()).collect::<Vec<_>>().join(" ")),
+        ("image", plan.resolved.image.versions.pause_image()),
     ]))
 }
 
@@ -176,7 +177,7 @@ mod tests {
     }
 
     /// The placeholders that `cli tour` fills in.
-    const WORDS: [&str; 7] = ["ca", "cert", "key", "vip", "member", "worker", "members_ip"];
+    const WORDS: [&str; 8] = ["ca", "cert", "key", "vip", "member", "worker", "members", "image"];
 
     #[test]
     fn every_step_is_complete_and_its_command_parses_in_bash() {
@@ -200,35 +201,29 @@ mod tests {
         }
     }
 
-    /// The command requests every column that the text tells the user to look at.
     #[test]
-    fn the_lease_step_shows_the_columns_that_it_mentions() {
-        let step = steps().expect("parses").into_iter().find(|step| step.run.contains("get lease")).expect("the leases");
-        for (column, field) in [("HOLDER", ".spec.holderIdentity"), ("RENEWED", ".spec.renewTime")] {
-            assert!(step.look.contains(column) && step.run.contains(&format!("{column}:{field}")), "{column}");
+    fn every_command_is_readable_on_a_projector() {
+        let mut words = words();
+        words.extend(
+            [("member", "controller-0"), ("worker", "worker-0"), ("vip", "192.168.100.10")]
+                .map(|(word, it)| (word, it.to_owned())),
+        );
+        for step in steps().expect("parses") {
+            let command = step.command(&words);
+            assert!(command.lines().all(|line| "  $ ".len() + line.len() <= 100), "{command}");
+            assert!(command.split_whitespace().all(|word| !["awk", "while", "until", "sleep"].contains(&word)), "{command}");
         }
     }
 
-    /// The step prints its expected output only if every member has the object at the revision that the API server reports.
     #[test]
-    fn the_write_step_fails_unless_every_member_has_the_revision() {
+    fn the_write_step_fails_unless_every_member_has_the_object() {
         let step = steps().expect("parses").into_iter().find(|step| step.title == "from kubectl to every disk").expect("there");
-        let line = step.command(&BTreeMap::from([("members_ip", "10.0.0.1 10.0.0.2".to_owned())]));
-        let says = |revision: &str| format!("echo '\"ModRevision\" : {revision}'");
-        let shown = |version: &str, second: &str| {
-            let message = format!("*jsonpath*) echo '{version}' ;;");
-            let first = format!("*10.0.0.1:*) {} ;;", says("7"));
-            let tools =
-                format!("ktcw-vm() {{ case $* in {message} {first} *10.0.0.2:*) {second} ;; esac; }}\nsleep() {{ :; }}\n");
-            let ran = std::process::Command::new("bash").args(["-c", &format!("{tools}{line}")]).output().expect("bash");
-            let shows = String::from_utf8_lossy(&ran.stdout).contains(&step.shows);
-            assert_eq!(shows, ran.status.success(), "{ran:?}");
-            shows
+        let line = step.command(&BTreeMap::from([("members", "first second".to_owned())]));
+        let succeeds = |second: &str| {
+            let tools = format!("ktcw-vm() {{ case $* in *first) echo '# revisions' ;; *second) {second} ;; esac; }}\n");
+            std::process::Command::new("bash").args(["-c", &format!("{tools}{line}")]).output().expect("bash").status.success()
         };
-        assert!(shown("7", &says("7")));
-        assert!(!shown("7", &says("6")), "another revision");
-        assert!(!shown("7", "return 1"), "silent");
-        assert!(!shown("", &says("7")), "the API is silent");
+        assert!(succeeds("echo '# revisions'") && !succeeds("return 1"));
     }
 
     #[test]

@@ -77,6 +77,8 @@ words! {
         Etcd = "etcd",
         Learner = "learner",
         Promote = "promote",
+        /// Gives a controller a new etcd member, because the old one has lost its data.
+        Replace = "replace member",
         ApiserverReady = "apiserver ready",
         Apiserver = "apiserver",
         ControlPlane = "control plane",

@@ -275,6 +275,11 @@ impl ClusterDir {
         self.path.join("ssh").join("id_ed25519")
     }
 
+    /// The command that is working on the cluster at this moment, if any.
+    pub fn lock_holder(&self) -> Option<lock::Holder> {
+        lock::holder(&self.path)
+    }
+
     /// Takes the lock, then removes files left by interrupted writes. `command` is what the user typed.
     ///
     /// # Errors

@@ -158,6 +158,11 @@ fn live_holder(file: &mut File) -> Option<Holder> {
     read_holder(file).filter(is_alive)
 }
 
+/// The process that has the lock now. This takes no lock, so that it is in nobody's way.
+pub(super) fn holder(dir: &Path) -> Option<Holder> {
+    live_holder(&mut File::open(dir.join(NAME)).ok()?)
+}
+
 fn read_holder(file: &mut File) -> Option<Holder> {
     let mut text = Vec::new();
     file.rewind().ok()?;

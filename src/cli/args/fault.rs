@@ -27,18 +27,13 @@ pub(crate) enum FaultCommand {
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Examples:
-  ktcw-vm fault inject power-off --target node=worker-0
-  ktcw-vm fault inject partition from=peers-and-api --target node-of=role=primary --for 2m
-  ktcw-vm fault inject slow delay_ms=200 --target all-workers
-  ktcw-vm fault inject kill process=etcd --target leader")]
+#[command(after_help = examples())]
 pub(crate) struct FaultInject {
     /// power-off, crash, reboot, freeze, partition, slow, drain, stall-disk, slow-disk, fail-disk, fill-disk, skew-clock, kill-pod,
     /// delete-pod, rollout-restart, pause-pod, lose-volume, kill, stop, pause or cut
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// The fault's options, as in a drill file
+    /// The fault's options; `fault inject TYPE --help` lists them
     #[arg(value_name = "KEY=VALUE")]
     pub options: Vec<String>,
     /// pod=NAME, pods=SELECTOR, one-pod=SELECTOR, node-of=SELECTOR, node=NAME, worker, all-workers, leader, …
@@ -53,6 +48,11 @@ pub(crate) struct FaultInject {
     /// Seed for the choice among several targets [default: random]
     #[arg(long, value_parser = number)]
     pub seed: Option<u64>,
+}
+
+fn examples() -> String {
+    let lines: String = ktcw_fault::help::EXAMPLES.map(|example| format!("  ktcw-vm fault inject {example}\n")).concat();
+    format!("Examples:\n{lines}\n`cut` separates etcd's members, and `partition` cuts off a worker.")
 }
 
 #[cfg(test)]

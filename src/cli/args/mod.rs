@@ -6,6 +6,7 @@ mod fault;
 mod fork;
 mod groups;
 mod hosts;
+mod inside;
 mod install;
 mod output;
 mod practice;
@@ -18,6 +19,7 @@ pub(crate) use cluster_name::GivenName;
 pub(crate) use fault::*;
 pub(crate) use fork::*;
 pub(crate) use hosts::*;
+pub(crate) use inside::*;
 pub(crate) use output::*;
 pub(crate) use practice::*;
 pub(crate) use tools::*;
@@ -88,6 +90,7 @@ impl Cli {
         let own = match &self.verb {
             Verb::Status(output) | Verb::List(output) => output.output,
             Verb::Snapshot(SnapshotArgs { command: SnapshotCommand::List(output) }) => output.output,
+            Verb::Etcd(EtcdCommand::Show(show)) => show.output.map(Format::from),
             _ => None,
         };
         own.unwrap_or(self.global.format)
@@ -101,11 +104,14 @@ pub(crate) enum Verb {
     Up(Up),
     /// Show what `up` would create, without changing anything
     Plan(PlanArgs),
-    /// Check the health of the cluster
+    /// Check the health of the cluster, and run a test workload through it
     Verify {
         /// Also write the results as JUnit XML
         #[arg(long, value_name = "FILE")]
         junit: Option<PathBuf>,
+        /// Skip the test workload, and create no object
+        #[arg(long)]
+        no_workload: bool,
     },
     /// Delete the cluster: VMs, disks, network and keys
     #[command(aliases = ["delete", "destroy"])]
@@ -138,6 +144,11 @@ pub(crate) enum Verb {
     Status(Output),
     /// Show a live view of the cluster (press q to quit)
     Top(Top),
+    /// Read what etcd stores, decoded
+    #[command(subcommand)]
+    Etcd(EtcdCommand),
+    /// Show the writes to etcd that a command causes, and who makes them
+    Trace(Trace),
     /// List clusters
     #[command(alias = "ls")]
     List(Output),

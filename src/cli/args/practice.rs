@@ -77,8 +77,8 @@ pub(crate) struct SnapshotSave {
     /// Note for `snapshot list`
     #[arg(long, short = 'm', value_name = "TEXT")]
     pub note: Option<String>,
-    /// Save even if health checks fail
-    #[arg(long, conflicts_with = "etcd_only")]
+    /// Save even if health checks fail; with --etcd-only, even without a quorum
+    #[arg(long)]
     pub force: bool,
     /// Save only etcd's data, like `etcdctl snapshot save`
     #[arg(long)]

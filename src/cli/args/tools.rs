@@ -42,6 +42,9 @@ pub(crate) struct Logs {
     /// Show lines since this time, as in journalctl
     #[arg(long)]
     pub since: Option<String>,
+    /// Show only etcd's elections, in sentences with the names of the nodes
+    #[arg(long, alias = "election")]
+    pub elections: bool,
 }
 
 /// Arguments for another program. Each command that uses them sets their help.

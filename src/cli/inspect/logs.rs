@@ -8,9 +8,9 @@ use ktcw_commands::inspect::logs::{self, LogRequest};
 use ktcw_engine::OpError;
 
 pub(crate) async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
-    let Logs { what, other, follow, lines, since } = args.clone();
-    let request = LogRequest { what, other, lines, since, follow };
-    let print = |line: &Line| render::try_print(&format!("{}\n", format_line(line, global.format)));
+    let Logs { what, other, follow, lines, since, elections } = args.clone();
+    let request = LogRequest { what, other, lines, since, follow, elections };
+    let print = |line: &Line| render::try_print(&format!("{}\n", format_line(line, global.format, elections)));
     Ok(match logs::read(&global.env()?, &request, print).await? {
         End::OutputClosed | End::Finished => exit::OK,
         End::Stopped => exit::INTERRUPTED,
@@ -18,13 +18,16 @@ pub(crate) async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
     })
 }
 
-/// Formats a log line. Text has only the time of day, and JSON has the full timestamp.
-fn format_line(line: &Line, format: Format) -> String {
+/// Formats a log line. Text has only the time of day, and JSON has the full timestamp. A sentence names its node itself.
+fn format_line(line: &Line, format: Format, is_sentence: bool) -> String {
     let at = i64::try_from(line.at).ok().and_then(|at| jiff::Timestamp::from_microsecond(at).ok());
     if format == Format::Json {
         return serde_json::json!({ "at": at, "node": line.node, "unit": line.unit, "message": line.text }).to_string();
     }
     let at = at.map_or_else(|| "-".to_owned(), |at| at.strftime("%H:%M:%S%.3f").to_string());
+    if is_sentence {
+        return format!("{at} {}", line.text);
+    }
     format!("{at} {:<13} {:<24} {}", line.node.to_string(), line.unit, line.text)
 }
 
@@ -39,8 +42,8 @@ mod tests {
         let unit = "etcd".to_owned();
         let text = "ready".to_owned();
         let line = Line { at: 1_700_000_000_123_456, node, unit, text };
-        assert_eq!(format_line(&line, Format::Text), "22:13:20.123 controller-1  etcd                     ready");
+        assert_eq!(format_line(&line, Format::Text, false), "22:13:20.123 controller-1  etcd                     ready");
         let json = r#"{"at":"2023-11-14T22:13:20.123456Z","message":"ready","node":"controller-1","unit":"etcd"}"#;
-        assert_eq!(format_line(&line, Format::Json), json);
+        assert_eq!(format_line(&line, Format::Json, false), json);
     }
 }

@@ -38,6 +38,8 @@ fn etcd_cell(node: &NodeStatus) -> String {
     match &node.etcd {
         Some(etcd) if etcd.foreign => "in another cluster".to_owned(),
         Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
+        Some(etcd) if !etcd.has_leader => format!("no leader, term {}", etcd.term),
+        Some(etcd) if etcd.learner => format!("learner, term {}", etcd.term),
         Some(etcd) => format!("follower, term {}", etcd.term),
         None if !node.is_worker && node.runs() => "no answer".to_owned(),
         None => String::new(),
@@ -67,10 +69,10 @@ fn readiness_suffix(node: &NodeStatus) -> &'static str {
     }
 }
 
-/// The whole text output: the API, everything that needs attention, the nodes, and then the versions, leases and add-ons.
+/// The whole text output: the quorum, the API, everything that needs attention, the nodes, and then the versions, leases and add-ons.
 fn text(status: &Status) -> String {
     let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
-    let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
+    let mut out = format!("{}\ncluster {}  {}  (VIP holder: {holder})\n", status.quorum, status.cluster, status.api);
     let next_command = if status.golden_only { Some("up") } else { status.vms.command_to_run() };
     if let Some(verb) = next_command.filter(|_| status.unreachable_hosts.is_empty()) {
         out.push_str(&format!("VMs: {}; to run the cluster: ktcw-vm {verb} -c {}\n", status.vms, status.cluster));
@@ -124,7 +126,8 @@ fn holder_name<'a>(holder: Option<&'a str>, unknown: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_commands::inspect::status::DomainState;
+    use ktcw_commands::inspect::status::{DomainState, EtcdStatus};
+    use ktcw_engine::observe::headline::{Headline, Signs};
     use ktcw_engine::power::state::ClusterPower;
     use ktcw_model::plan::{Accel, ELECTIONS, samples};
     use ktcw_model::spec::NodeName;
@@ -138,11 +141,22 @@ mod tests {
     }
 
     #[test]
+    fn a_member_without_a_leader_is_no_follower() {
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let cell = |has_leader| {
+            let etcd = EtcdStatus { has_leader, term: 4, ..EtcdStatus::default() };
+            etcd_cell(&NodeStatus { etcd: Some(etcd), ..NodeStatus::of(&plan.nodes[0]) })
+        };
+        assert_eq!([cell(true), cell(false)], ["follower, term 4", "no leader, term 4"]);
+    }
+
+    #[test]
     fn a_missing_answer_is_not_shown_as_no_holder() {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
         let running = |node| NodeStatus { vm: Some(DomainState::Running), ..NodeStatus::of(node) };
         let mut status = Status {
             cluster: "ktcw".to_owned(),
+            quorum: Headline::new(None, Signs { api_answers: false, runs_pods: true }),
             api: "https://192.168.77.10:6443".to_owned(),
             vms: ClusterPower::Running,
             golden_only: false,

@@ -1,10 +1,12 @@
 //! `ktcw-vm fault`.
 
 use crate::cli::args::{FaultCommand, FaultInject, Format, Global};
+use crate::cli::wrapping::{self, wrap};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::fault::inject::{InjectRequest, inject as inject_fault};
 use ktcw_commands::practice::fault::{self, repair};
 use ktcw_engine::OpError;
+use ktcw_fault::help;
 use serde_json::json;
 
 pub(crate) async fn run(global: &Global, command: &FaultCommand) -> Result<u8, OpError> {
@@ -35,6 +37,26 @@ async fn inject(global: &Global, args: FaultInject) -> Result<u8, OpError> {
     }
     render::print_line(&injected.id);
     Ok(exit::OK)
+}
+
+/// The help of one type of fault, if these arguments ask for it. clap knows only the help of `fault inject` as a whole.
+pub(crate) fn help_of_type(arguments: &[String]) -> Option<String> {
+    let start = arguments.windows(2).position(|pair| pair == ["fault", "inject"])?;
+    let (kind, help) = arguments[start..].iter().find_map(|word| Some((word, help::of(word)?)))?;
+    let indented = |text: &str, indent: usize| -> String {
+        wrap(text.split(' '), wrapping::width() - indent).iter().map(|line| format!("{:indent$}{line}\n", "")).collect()
+    };
+    let mut text = format!("{}\nUsage: ktcw-vm fault inject {kind} [KEY=VALUE]... --target <RULE>\n\n", indented(&help.about, 0));
+    text += if help.options.is_empty() { "It has no options of its own.\n" } else { "Options:\n" };
+    for option in &help.options {
+        text +=
+            &format!("  {}{}\n{}", option.usage, if option.is_required { " (required)" } else { "" }, indented(&option.about, 6));
+        text.extend(option.choices.iter().map(|(choice, about)| indented(&format!("- {choice}: {about}"), 6)));
+    }
+    Some(format!(
+        "{text}\nExample:\n  ktcw-vm fault inject {}\n\nFor --target, --for and more: ktcw-vm fault inject --help\n",
+        help.example
+    ))
 }
 
 fn list(global: &Global) -> Result<u8, OpError> {

@@ -53,7 +53,10 @@ pub(crate) async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
             continue;
         }
         let command = step.command(&guide.words);
-        command.trim().lines().for_each(|line| render::print_line(&format!("  $ {line}")));
+        for line in command.trim().lines() {
+            let continues_a_command = line.starts_with(' ') || line == "done";
+            render::print_line(&format!("  {} {line}", if continues_a_command { ' ' } else { '$' }));
+        }
         let answer = if global.yes { Answer::Run } else { ask()? };
         match answer {
             Answer::Run => {}

@@ -1,6 +1,8 @@
 use super::*;
 use jiff::Timestamp;
+use ktcw_adapters::etcd::state::{Quorum, Standing};
 use ktcw_commands::inspect::top::state::{Etcd, changes};
+use ktcw_engine::observe::headline::{Headline, Signs};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use std::collections::{BTreeMap, VecDeque};
@@ -55,6 +57,7 @@ fn worker() -> Node {
 }
 
 fn state() -> State {
+    let quorum = Quorum { standing: Standing::Held, present: 3, voters: 3, needed: 2, has_alarm: false };
     let holder = |holder: &str| Some(holder.to_owned());
     State {
         cluster: "ktcw".to_owned(),
@@ -67,6 +70,7 @@ fn state() -> State {
         ]),
         held: BTreeMap::new(),
         open: vec![],
+        quorum: Some(Headline::new(Some(quorum), Signs { api_answers: true, runs_pods: true })),
         etcd_problems: vec![],
         events: VecDeque::new(),
     }
@@ -163,7 +167,7 @@ fn below_the_table(text: &str) -> String {
 fn nodes_that_do_not_fit_are_counted() {
     let text = shown(&largest(), 80, 24);
     let names = listed(&text);
-    assert_eq!((names.len(), names[0], names[15]), (16, "controller-0", "worker-8"), "{text}");
+    assert_eq!((names.len(), names[0], names[14]), (15, "controller-0", "worker-7"), "{text}");
     let tall = shown(&largest(), 80, 100);
     assert_eq!(listed(&tall).len(), 57, "all nodes must fit: {tall}");
     insta::assert_snapshot!([below_the_table(&text), below_the_table(&tall)].join("\n\n"));

@@ -153,3 +153,12 @@ pub(crate) fn is_gone(cluster: &Rig) {
     assert_eq!(now.lines().filter(is_in_sandbox).collect::<Vec<_>>(), before.lines().filter(is_in_sandbox).collect::<Vec<_>>());
     assert!(!cluster.dir().exists());
 }
+
+/// systemd warns about a unit that has "changed on disk", which would send a learner the wrong way.
+pub(crate) fn only_an_edited_unit_is_said_to_have_changed(rig: &Rig) {
+    let stale = "systemctl show -P NeedDaemonReload '*.service' | grep -c yes || true";
+    assert!(rig.on_each(&rig.nodes(), stale).iter().all(|count| count.trim() == "0"));
+    assert_eq!(rig.on("controller-0", "systemctl show -P UnitFileState keepalived").trim(), "enabled");
+    let edit = "unit=/etc/containers/systemd/etcd.container; cp -p $unit /tmp/kept; touch $unit";
+    assert_eq!(rig.on("controller-0", &format!("{edit}; {stale}; touch -r /tmp/kept $unit; rm /tmp/kept")).trim(), "1");
+}

@@ -2,8 +2,10 @@
 
 use crate::support::kernel_crashes::healthy;
 use crate::support::rig::{Rig, eventually, step};
+use crate::support::writer::{get, put};
 use ktcw_engine::Reason;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 fn address(rig: &Rig, node: &str) -> String {
@@ -81,4 +83,45 @@ pub(crate) fn a_member_that_was_restored_alone_does_not_count_and_can_be_replace
     rig.run(&["node", "remove", "controller-0", "--yes"]).exits(0);
     assert!(!status_warns_about_etcd(rig));
     healthy(rig);
+}
+
+const LOSE_DATA: &str = "systemctl stop etcd && rm -r /var/lib/etcd/data";
+
+/// The ID of each member, by its name.
+fn member_ids(rig: &Rig) -> BTreeMap<String, Value> {
+    let list = rig.run(&["etcdctl", "member", "list", "-w", "json"]).exits(0).json();
+    let members = list["members"].as_array().expect("members").iter();
+    members.map(|member| (member["name"].as_str().expect("a name").to_owned(), member["ID"].clone())).collect()
+}
+
+pub(crate) fn up_replaces_a_member_only_if_its_data_is_missing_or_damaged(rig: &Rig) {
+    let damage = "systemctl stop etcd && dd if=/dev/zero of=/var/lib/etcd/data/member/snap/db bs=4096 count=16 conv=notrunc";
+    put(rig, "kept", "yes");
+    for (node, script, is_replaced) in
+        [("controller-0", "systemctl stop etcd", false), ("controller-1", LOSE_DATA, true), ("controller-2", damage, true)]
+    {
+        let mut before = member_ids(rig);
+        rig.on(node, script);
+        let up = rig.up(&[]).exits(0);
+        step(&format!("{node}: up took {:.1} s", up.took.as_secs_f64()));
+        let mut after = member_ids(rig);
+        assert_eq!(before.remove(node) != after.remove(node), is_replaced, "{node}");
+        assert_eq!(before, after);
+        rig.run(&["etcd", "show", "kept", "--member", node]).exits(0).mentions("yes");
+    }
+    rig.on("controller-2", "ls /var/lib/etcd/old-data-*/member/wal/*.wal && test ! -e /run/containers/systemd/etcd.container");
+    assert_eq!(rig.on("controller-2", "systemctl show -P NeedDaemonReload etcd").trim(), "no");
+}
+
+pub(crate) fn without_a_quorum_up_changes_nothing_and_its_way_back_works(rig: &Rig) {
+    put(rig, "kept", "yes");
+    let lost = ["controller-1", "controller-2"];
+    rig.on_each(&lost, LOSE_DATA);
+    rig.refuses(&["up"], Reason::Damaged).exits(1).mentions("snapshot save rescue --etcd-only --force");
+    rig.on_each(&lost, "test ! -e /var/lib/etcd/data && ! systemctl is-active etcd");
+    rig.run(&["snapshot", "save", "rescue", "--etcd-only"]).exits(3);
+    rig.run(&["snapshot", "save", "rescue", "--etcd-only", "--force"]).exits(0);
+    rig.run(&["snapshot", "restore", "rescue"]).exits(0);
+    assert_eq!(get(rig, "kept"), "yes");
+    rig.run(&["snapshot", "delete", "rescue"]).exits(0);
 }

@@ -133,6 +133,9 @@ pub(crate) fn the_guided_tour_succeeds(cluster: &Rig) {
     cluster.refuses(&["tour"], Reason::NeedsTerminal).exits(2).mentions("--yes");
     let tour = cluster.run(&["tour", "--yes"]).exits(0);
     assert_eq!(format!("{}{}", tour.out, tour.err).contains("Leadership transferred"), cluster.controllers().len() > 1);
+    let state_dir = cluster.dir().display().to_string();
+    let lines = tour.out.lines().chain(tour.err.lines()).filter(|line| !line.contains(&state_dir));
+    assert_eq!(lines.filter(|line| line.chars().count() > 100).collect::<Vec<_>>(), [""; 0], "too wide for a projector");
     step(&format!("the tour took {:.1} s", tour.took.as_secs_f64()));
     healthy(cluster);
 }
@@ -155,9 +158,19 @@ pub(crate) fn the_commands_of_look_inside_work(cluster: &Rig) {
     let limit = (300 * cluster.dilation()).to_string();
     let ran = command("timeout", &[&limit, "bash", "-c", &script]).exits(0);
     step(&format!("{} commands in {:.1} s", commands.len(), ran.took.as_secs_f64()));
-    for part in
-        [" started ", "/registry/", "\"kind\":\"APIService\"", "\"code\": 403", "\"APIVersions\"", "--leader-elect", PROGRAMS]
-    {
+    for part in [
+        " started ",
+        "/registry/",
+        "kind: Namespace",
+        "+ data.color",
+        "the key key1",
+        "Settled after",
+        "is elected leader",
+        "\"code\": 403",
+        "\"APIVersions\"",
+        "--leader-elect",
+        PROGRAMS,
+    ] {
         assert!(ran.out.contains(part), "{part} is not in\n{}", ran.out);
     }
     // In the table of `endpoint status` one member is the leader: IS LEADER is the first boolean column.

@@ -4,9 +4,9 @@ use super::{ADDONS, ETCD, HOSTS, OLD, PAIR, REDIS, REPLICAS, alone, named, on, o
 use crate::cases::killed_drills::{BY_REPAIRER, IN_THE_WAY_OF_DOWN, Row, UNDONE_BY_THE_HOST, UNDONE_BY_TIMERS};
 use crate::cases::{
     addons, bad_input, certificates, continuous_backups, crashes, creation, disks, drills, edits, exported_image, faults, forks,
-    generated, growth, host_paths, hosts, images, kept_connections, killed_drills, kubeadm, labs, lost_volumes, make_up, pods,
-    ports, power, power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services, settings, snapshots,
-    software, tools, upgrades, users_work, verdicts,
+    generated, growth, host_paths, hosts, images, kept_connections, killed_drills, kubeadm, labs, lost_volumes, make_up,
+    new_workloads, pods, ports, power, power_cuts, quorum, recovery, recovery_point, repairs, scripts, secrets, services,
+    settings, snapshots, software, stored_objects, tools, traces, upgrades, users_work, verdicts,
 };
 use crate::support::drill_runs::kind_of;
 use ktcw_fault::kinds::PRESETS;
@@ -24,6 +24,7 @@ pub(super) fn parts() -> Vec<Part> {
         ("labs", lab_catalogue::labs(None).expect("valid labs").into_iter().map(lab).collect()),
         ("drills", built_in().expect("a valid catalogue").into_iter().map(drill).collect()),
         ("etcd", etcd()),
+        ("inside", inside()),
         ("faults", faults()),
         ("crashes", crashes()),
         ("workloads", workloads()),
@@ -40,6 +41,7 @@ fn commands() -> Vec<Test> {
         up(PAIR, 6.0).proves(&["up"]),
         on(PAIR, 0.5, creation::a_new_cluster_passes_verify).leaves_unchanged().proves(&["verify"]),
         on(PAIR, 0.3, creation::vms_share_no_identity).leaves_unchanged(),
+        on(PAIR, 0.2, creation::only_an_edited_unit_is_said_to_have_changed).leaves_unchanged(),
         on(PAIR, 0.5, creation::a_second_up_changes_nothing).leaves_unchanged(),
         on(PAIR, 0.1, creation::the_bill_of_materials_lists_what_is_installed).leaves_unchanged(),
         on(PAIR, 0.5, creation::cloud_init_accepts_every_nodes_user_data).leaves_unchanged(),
@@ -179,6 +181,8 @@ fn etcd() -> Vec<Test> {
         on(ETCD, 2.0, drills::a_running_drill_excludes_others_and_ctrl_c_repairs).leaves_unchanged(),
         on(ETCD, 7.0, drills::a_series_has_reports_and_a_gate_can_fail_a_run).proves(&["drill report"]),
         on(ETCD, 2.0, repairs::verify_names_a_removed_etcd_member),
+        on(ETCD, 12.0, quorum::up_replaces_a_member_only_if_its_data_is_missing_or_damaged),
+        on(ETCD, 6.0, quorum::without_a_quorum_up_changes_nothing_and_its_way_back_works),
         on(ETCD, 3.0, quorum::a_voter_that_never_started_counts),
         on(ETCD, 8.0, quorum::a_member_that_was_restored_alone_does_not_count_and_can_be_replaced).spoils_snapshot(),
         on(ETCD, 4.0, repairs::the_virtual_address_leaves_a_stopped_api_server),
@@ -189,6 +193,26 @@ fn etcd() -> Vec<Test> {
     ];
     tests.extend(BY_REPAIRER.map(|row| killed_drill(ETCD, 3.5, row)));
     tests
+}
+
+/// `etcd show`, `trace`, and the workload of `verify`.
+fn inside() -> Vec<Test> {
+    vec![
+        on(PAIR, 0.5, stored_objects::the_history_outlives_a_deletion_and_begins_at_the_last_compaction).proves(&["etcd show"]),
+        on(PAIR, 5.0, traces::the_life_of_a_deployment_is_traced).proves(&["trace"]),
+        on(PAIR, 6.0, traces::a_claim_a_namespace_and_a_secret_are_traced),
+        on(PAIR, 7.0, traces::a_chain_ends_at_whoever_is_missing),
+        on(PAIR, 12.0, traces::two_hundred_replicas_are_traced_in_bounded_memory),
+        on(PAIR, 0.5, traces::without_a_command_the_trace_follows_everybody_until_ctrl_c),
+        on(PAIR, 8.0, new_workloads::dead_extensions_and_broken_policies_fail_and_working_policies_do_not),
+        on(PAIR, 16.0, new_workloads::each_missing_step_is_named_and_nothing_is_left),
+        on(PAIR, 4.0, new_workloads::a_silent_scheduler_fails_and_ctrl_c_leaves_nothing),
+        on(PAIR, 7.0, new_workloads::a_drill_quotes_the_webhook_that_refuses_the_new_pod),
+        on(ETCD, 0.5, new_workloads::without_a_worker_the_last_steps_are_not_proven).leaves_unchanged(),
+        on(ETCD, 3.0, stored_objects::a_survivor_shows_its_copy_and_the_views_begin_with_the_lost_quorum),
+        on(ETCD, 4.0, traces::a_trace_survives_the_loss_of_its_member),
+        on(ADDONS, 4.0, stored_objects::every_key_is_decoded_and_agrees_with_kubectl),
+    ]
 }
 
 pub(super) fn killed_drill(shape: &'static Shape, minutes: f64, row: Row) -> Test {
@@ -297,6 +321,12 @@ fn hosts() -> Vec<Test> {
 fn release() -> Vec<Test> {
     vec![
         up(OLD, 9.0),
+        named(
+            "stored_objects::of_the_older_version".to_owned(),
+            OLD,
+            4.0,
+            stored_objects::every_key_is_decoded_and_agrees_with_kubectl,
+        ),
         on(OLD, 22.0, upgrades::a_cluster_is_upgraded_under_load_and_goes_back)
             .upgrades()
             .injects("upgrade")

@@ -4,6 +4,10 @@
 //! may also answer for another cluster, as it does after a restore on one node. We store no cluster ID, because a correct restore of all
 //! members changes it. Our cluster is the one that lists most of our controllers.
 
+mod quorum;
+
+pub use quorum::{Quorum, Standing};
+
 use super::{Id, Member, Status};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::plural::counted;

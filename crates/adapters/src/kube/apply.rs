@@ -75,6 +75,19 @@ impl Api {
         if_exists(self.send(collection.delete(name, &DeleteParams::default())).await).map(drop)
     }
 
+    /// Removes an object at once, without its grace period and its finalizers. Use it only for objects of our own.
+    ///
+    /// # Errors
+    /// The [request errors](Api#errors). A missing object is not an error.
+    pub async fn purge(&self, object: &Value) -> Result<(), ApiError> {
+        let (collection, name) = self.locate(object);
+        let answer = if_exists(self.send(collection.delete(name, &DeleteParams::default().grace_period(0))).await)?;
+        if answer.and_then(|answer| answer.left()).is_some_and(|left| left.metadata.finalizers.is_some()) {
+            if_exists(self.merge_patch(object, &json!({ "metadata": { "finalizers": null } })).await)?;
+        }
+        Ok(())
+    }
+
     /// Changes some fields of an object with a JSON merge patch.
     pub async fn merge_patch(&self, object: &Value, patch: &Value) -> Result<(), ApiError> {
         let (collection, name) = self.locate(object);

@@ -37,7 +37,12 @@ impl Api {
     /// # Errors
     /// Status 400 if the selector is invalid. Also the [request errors](Api#errors).
     pub async fn pods_in(&self, namespace: &str, labels: &str) -> Result<Vec<Pod>, ApiError> {
-        Ok(self.read_list(Query::of::<Pod>(Some(namespace)).labels(labels)).await?.items)
+        self.labelled_in(namespace, labels).await
+    }
+
+    /// Like [`Api::pods_in`], for any kind.
+    pub async fn labelled_in<K: Watchable>(&self, namespace: &str, labels: &str) -> Result<Vec<K>, ApiError> {
+        Ok(self.read_list(Query::of::<K>(Some(namespace)).labels(labels)).await?.items)
     }
 
     /// The objects of one kind in all namespaces, and the position from which `watch_all` continues.

@@ -3,7 +3,7 @@
 use ktcw_engine::cluster::isolation::{Isolate as _, KUBERC};
 use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::cluster::tools::{no_proxy_variables, pki_path, program, var};
+use ktcw_engine::cluster::tools::{kubeconfig, no_proxy_variables, pki_path, program, var};
 use ktcw_engine::error::OpError;
 use ktcw_engine::power::Vms;
 use ktcw_engine::power::state::ClusterPower;
@@ -21,7 +21,7 @@ const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(1);
 /// `Kind::Failed` if the program is not in the image cache, or the kubeconfig is not in the key store.
 pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
-    let kubeconfig = pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
+    let kubeconfig = kubeconfig(session)?;
     let mut command = Command::new(program(session, "kubectl")?);
     command.isolate(&no_proxy_variables(&session.plan, var)).env("KUBECONFIG", kubeconfig).args(args);
     // kubectl refuses the option while the variable turns the file off.

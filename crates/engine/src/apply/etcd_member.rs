@@ -1,14 +1,17 @@
-//! Changes etcd's membership one member at a time: adds a learner, promotes it when it has caught up, removes a member.
+//! Changes etcd's membership one member at a time: adds a learner, promotes it when it has caught up, removes or replaces a member.
 //! Every function first checks whether its work is already done, and sends its change to a member that stays in our cluster.
 
+use crate::apply::rollout_effects::unit_start_deadline;
+use crate::apply::step_context::StepContext;
 use crate::apply::step_error::StepError;
 use crate::apply::world::World;
 use futures::future::join_all;
 use ktcw_adapters::etcd::etcdctl::{self, parse_members, parse_status};
 use ktcw_adapters::etcd::state::{Answer, Asked, Controller, EtcdState, Refusal};
 use ktcw_adapters::etcd::{Member, Status};
-use ktcw_adapters::ssh::{Cmd, run_ok};
+use ktcw_adapters::ssh::{Cmd, quote, run_ok};
 use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
 
@@ -110,12 +113,9 @@ pub(super) async fn promote(plan: &Plan, node: &NodePlan, world: &World) -> Resu
 /// Removes the node from the member list, after moving the leadership away from it. It checks the quorum again, because `up` may
 /// continue a removal long after it began.
 pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), NotYet> {
-    // The leaving member may be dead, and its answer would not change the decision.
-    let staying = ask_all(plan, world, permanent_members(plan)).await;
-    let leaving = Controller::of(plan, node);
-    let state: EtcdState = staying.into_iter().chain([(leaving.clone(), Err("it is leaving".to_owned()))]).collect();
+    let state = state_without(plan, node, world).await;
     let via = Contact::find(plan, &state)?;
-    let Some(member) = via.entry_of(&leaving) else { return Ok(()) };
+    let Some(member) = via.entry_of(&Controller::of(plan, node)) else { return Ok(()) };
     state.check_removal(&node.name).map_err(|refusal| NotYet::Unsafe(state.explain(&refusal)))?;
     if via.status.leader == member.id {
         // Only the leader itself accepts move-leader. If it does not answer, the others elect a new one after its removal.
@@ -127,6 +127,51 @@ pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Resul
         }
     }
     run_etcdctl(plan, world, via.node, via.node.ip, &format!("member remove {:x}", member.id.0)).await?;
+    Ok(())
+}
+
+/// Asks the members that stay. That of `node` may be dead, and its answer would not change a decision about it.
+async fn state_without(plan: &Plan, node: &NodePlan, world: &World) -> EtcdState {
+    let staying = permanent_members(plan).into_iter().filter(|other| other.name != node.name).collect();
+    let leaving = (Controller::of(plan, node), Err("it is leaving".to_owned()));
+    ask_all(plan, world, staying).await.into_iter().chain([leaving]).collect()
+}
+
+/// Gives the node a new member, and keeps what is left of the old one's data. An interrupted replacement starts again from the top.
+pub(super) async fn replace(context: StepContext<'_>, node: &NodePlan) -> Result<bool, StepError> {
+    let StepContext { plan, world, events, .. } = context;
+    let name = &node.name;
+    let deadline = plan.timers.etcd_deadline();
+    let can_do_without = async || {
+        let state = state_without(plan, node, world).await;
+        state.check_quorum().map_err(|refusal| state.explain(&refusal))
+    };
+    context.wait("the other etcd members to have a quorum", plan.timers.probe_deadline(), can_do_without).await?;
+
+    let set_aside = Cmd::script(include_str!("set_etcd_data_aside.sh"), unit_start_deadline(plan));
+    let aside = one_line(&run_ok(&*world.guest, name, set_aside).await?.stdout_text());
+    if !aside.is_empty() {
+        events.note(format!("{name}: what was left of etcd's data is now in {aside}"));
+    }
+    context.wait(format!("the old member of {name} to be removed"), deadline, || remove(plan, node, world)).await?;
+    // etcd refuses a new member until the others have been connected for five seconds.
+    context.wait(format!("{name} to be added as a learner"), deadline, async || add(plan, node, world).await.map(drop)).await?;
+    start_as_newcomer(plan, node, world).await?;
+    context.wait(format!("etcd learner {name} to be promoted"), deadline, || promote(plan, node, world)).await
+}
+
+/// The unit's own arguments are those for founding a cluster, or for the member list of an earlier day.
+async fn start_as_newcomer(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), StepError> {
+    let state = state_without(plan, node, world).await;
+    let newcomer = Controller::of(plan, node);
+    let mut entries = Vec::new();
+    for member in Contact::find(plan, &state)?.members {
+        // A member has no name before its first start.
+        let name = if newcomer.is(member) { node.name.to_string() } else { format!("member-{}", member.id) };
+        entries.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+    }
+    let script = format!("MEMBERS={}\n{}", quote(&entries.join(",")), include_str!("join_etcd.sh"));
+    run_ok(&*world.guest, &node.name, Cmd::script(script, unit_start_deadline(plan))).await?;
     Ok(())
 }
 

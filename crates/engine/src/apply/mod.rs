@@ -6,6 +6,7 @@ mod debian;
 mod etcd_member;
 mod file_rollout;
 mod inventory;
+pub(crate) mod lost_data;
 mod membership_steps;
 pub mod outcome;
 mod perform;

@@ -108,6 +108,7 @@ async fn perform_on_node(context: StepContext<'_>, node: &NodePlan) -> Result<bo
             let what = format!("etcd learner {} to be promoted", node.name);
             context.wait(what, timers.etcd_deadline(), || etcd_member::promote(plan, node, world)).await
         }
+        Action::ReplaceMember => etcd_member::replace(context, node).await,
         Action::HandOver => {
             // Ignore errors: a node that does not answer no longer holds the VIP.
             let stop = Cmd::script("systemctl stop keepalived.service\n", timers.probe_deadline());
@@ -300,7 +301,8 @@ async fn start_units(plan: &Plan, node: &NodePlan, units: &[String], reload: boo
         script.push_str("systemctl daemon-reload\n");
     }
     if !to_enable.is_empty() {
-        script.push_str(&format!("systemctl enable --quiet --no-reload {}\n", to_enable.join(" ")));
+        // With --root, systemctl only creates the links. If systemd did that, it would call every unit "changed on disk" until a reload.
+        script.push_str(&format!("systemctl enable --quiet --root=/ {}\n", to_enable.join(" ")));
     }
     script.push_str(&format!("systemctl start {}\n", units.join(" ")));
     let output = world.guest.run(&node.name, Cmd::script(script, unit_start_deadline(plan))).await?;

@@ -266,7 +266,7 @@ pub(crate) fn mark_finished_steps(journal: &Journal, history: &History, steps: &
 fn spans_several_steps(step: &StepId) -> bool {
     matches!(
         step,
-        StepId::Node(NodeStep::Add | NodeStep::Resize, _)
+        StepId::Node(NodeStep::Add | NodeStep::Resize | NodeStep::Replace, _)
             | StepId::Cluster(ClusterStep::RenewCertificates | ClusterStep::ChangeSettings | ClusterStep::Import)
     )
 }

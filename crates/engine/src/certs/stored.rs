@@ -17,7 +17,10 @@ pub fn item(keyring: &Keyring, what: &PkiItem) -> Result<Secret, OpError> {
 }
 
 /// This computer's client certificate for the servers of a CA.
-pub(crate) fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
+///
+/// # Errors
+/// The errors of [`item`].
+pub fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
     let id = if ca == Ca::Etcd { "etcd-admin" } else { "admin" }.to_owned();
     Ok(Tls {
         ca: item(keyring, &PkiItem::CaCert { ca })?.expose().to_owned(),

@@ -7,6 +7,9 @@ use ktcw_model::version::Product;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+/// The variable with which `trace` makes `ktcw-vm kubectl` use its kubeconfig. The file is named after the traced cluster.
+pub const TRACE_KUBECONFIG: &str = "KTCW_TRACE_KUBECONFIG";
+
 /// Excludes the cluster's network from proxies in the environment, which cannot reach it. Sets both spellings of the variable, because
 /// programs differ in which one they read.
 pub fn no_proxy_variables(plan: &Plan, read_variable: impl Fn(&str) -> Option<String>) -> [(OsString, OsString); 2] {
@@ -95,6 +98,32 @@ pub fn program(session: &Session, name: &str) -> Result<PathBuf, OpError> {
         OpError::failed(format!("{name} is missing, because the guest image has not been built on this host"))
             .hint("ktcw-vm image build, or ktcw-vm image import FILE")
     })
+}
+
+/// Path of a hyperkube that has the command `decode`. The image of a cluster from an earlier release lacks it, so this never takes that.
+///
+/// # Errors
+/// `Kind::Failed` if the current image is not built, and `Reason::Damaged` if it is damaged.
+pub fn decoder(session: &Session) -> Result<PathBuf, OpError> {
+    let cache = ktcw_image::cache_dir();
+    let directory = match ktcw_image::release::find(&cache, Product::Kubernetes, session.plan.releases().kubernetes) {
+        Some(release) => Some(release),
+        None => ktcw_image::find(&cache)?.map(|image| image.bin),
+    };
+    directory.map(|directory| directory.join(Product::Kubernetes.program())).ok_or_else(|| {
+        OpError::failed("the decoder for etcd's values is a part of the current VM image, which is not on this host")
+            .hint("ktcw-vm image build, or ktcw-vm image import FILE; the cluster keeps its own image")
+    })
+}
+
+/// The kubeconfig for `kubectl`: the administrator's, or that of the `trace` which has started this process.
+///
+/// # Errors
+/// The errors of [`pki_path`].
+pub fn kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
+    let traced =
+        std::env::var_os(TRACE_KUBECONFIG).map(PathBuf::from).filter(|path| path.ends_with(session.plan.cluster.as_str()));
+    traced.map_or_else(|| pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() }), Ok)
 }
 
 #[cfg(test)]

@@ -102,6 +102,11 @@ impl Observer {
         Ok(Observer { api: session.api()?.within(TIMEOUT), guests: session.guests()?, host: OnceLock::new(), members, session })
     }
 
+    /// The connection to each etcd member.
+    pub fn links(&self) -> &BTreeMap<NodeName, Link> {
+        &self.members
+    }
+
     /// The cluster's libvirt, or those of its hosts that answer.
     ///
     /// # Errors

@@ -177,12 +177,17 @@ pub fn partial(path: &Path) -> PathBuf {
 /// fails or times out, or the file cannot be written. An existing file at `path` stays unchanged. The partial file is deleted,
 /// or the message says that it is still there.
 pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), FaultError> {
+    let members = views(etcd_cluster, &statuses(etcd_cluster).await);
+    let (leader, _) = leader_among(&members).ok_or_else(|| FaultError::unhealthy("etcd has no leader"))?;
+    save_snapshot_of(etcd_cluster, leader, path).await
+}
+
+/// Like [`save_snapshot`], from the member with this index. That needs no quorum.
+pub async fn save_snapshot_of(etcd_cluster: &EtcdCluster, member: usize, path: &str) -> Result<(), FaultError> {
     if let Some(split) = state(etcd_cluster).await.split() {
         return Err(FaultError::unhealthy(split));
     }
-    let members = views(etcd_cluster, &statuses(etcd_cluster).await);
-    let (leader, _) = leader_among(&members).ok_or_else(|| FaultError::unhealthy("etcd has no leader"))?;
-    let link = link(etcd_cluster, leader)?;
+    let link = link(etcd_cluster, member)?;
     write_atomically(Path::new(path), recovery_timeout(etcd_cluster), |mut out| async move {
         let mut client = link.client().await.map_err(FaultError::ours)?;
         let mut stream = client.snapshot().await.map_err(FaultError::ours)?;

@@ -71,7 +71,7 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
         .replace("{{ volume_disk_gib }}", &spec.vms.volume_disk_gib.to_string())
         .replace("{{ image coredns }}", &format!("localhost/ktcw/coredns:{}", versions.coredns))
-        .replace("{{ image pause }}", &format!("localhost/ktcw/pause:{}", versions.pause));
+        .replace("{{ image pause }}", &versions.pause_image());
     for (program, version) in &versions.addons {
         text = text.replace(&format!("{{{{ image {program} }}}}"), &format!("localhost/ktcw/{program}:{version}"));
     }

@@ -132,6 +132,13 @@ pub struct Versions {
     pub debian: String,
 }
 
+impl Versions {
+    /// The container image with a shell and a program that only waits. Every node has it.
+    pub fn pause_image(&self) -> String {
+        format!("localhost/ktcw/pause:{}", self.pause)
+    }
+}
+
 /// A kernel chosen by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelRef {

@@ -25,7 +25,7 @@ pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8
     match command {
         SnapshotCommand::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
         SnapshotCommand::Save(args) => {
-            let checks = if args.force { Checks::MayFail } else { Checks::MustPass };
+            let checks = checks(args.force);
             let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), keeper: Keeper::User, checks };
             let saved = save::save(&env, &request).await?;
             print_saved(global, &env, &saved);
@@ -48,6 +48,10 @@ pub(crate) async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8
             Ok(exit::OK)
         }
     }
+}
+
+fn checks(force: bool) -> Checks {
+    if force { Checks::MayFail } else { Checks::MustPass }
 }
 
 fn print_saved(global: &Global, env: &Env, saved: &Saved) {
@@ -90,7 +94,7 @@ pub(crate) fn print_restored(global: &Global, env: &Env, restored: &Restored) {
 async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8, OpError> {
     let begin = host_time::now();
     let cluster = &env.cluster;
-    let record = etcd_only::save(env, &args.name, args.note.as_ref()).await?;
+    let record = etcd_only::save(env, &args.name, args.note.as_ref(), checks(args.force)).await?;
     render::print_line(&match global.format {
         Format::Json => json!({ "cluster": cluster, "etcd_snapshot": record }).to_string(),
         Format::Text => format!(

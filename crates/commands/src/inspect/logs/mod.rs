@@ -1,12 +1,15 @@
 //! `ktcw-vm logs`: journals of nodes and components, merged by the nodes' clocks.
 
+use elections::Narrator;
 use entry::{Line, failed, parse};
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
+use ktcw_adapters::etcd::Id;
 use ktcw_adapters::ssh::client::SshGuests;
-use ktcw_adapters::ssh::{Cmd, Guest, quote};
+use ktcw_adapters::ssh::{Cmd, Exit, Guest, quote};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::observe::observer::{Observer, TIMEOUT};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -15,6 +18,7 @@ use merge::End;
 use std::sync::Arc;
 use std::time::Duration;
 
+mod elections;
 pub mod entry;
 pub mod merge;
 
@@ -30,6 +34,8 @@ pub struct LogRequest {
     pub since: Option<String>,
     /// Keep reading new lines until Ctrl-C.
     pub follow: bool,
+    /// Show only etcd's elections, in sentences.
+    pub elections: bool,
 }
 
 /// Calls `print` for each line in order of time, until it returns false.
@@ -37,16 +43,40 @@ pub struct LogRequest {
 /// # Errors
 /// `Kind::Usage` for an unknown node or component, or a node that does not run the component. A journal that cannot be read is no error:
 /// see [`End::Failed`]. See also the [common errors](crate#errors).
-pub async fn read(env: &Env, request: &LogRequest, print: impl FnMut(&Line) -> bool) -> Result<End, OpError> {
+pub async fn read(env: &Env, request: &LogRequest, mut print: impl FnMut(&Line) -> bool) -> Result<End, OpError> {
     let session = Session::open(env)?;
     let (nodes, unit) = choose(&session.plan, &request.what, request.other.as_deref())?;
+    if request.elections && unit.as_deref() != Some("etcd.service") {
+        return Err(OpError::usage("--elections reads the log of etcd").hint("ktcw-vm logs etcd --elections"));
+    }
     let guests = session.guests()?;
     let command = journalctl_command(unit.as_deref(), request);
+    let mut narrator = if request.elections { Some(Narrator::new(member_names(env).await?)) } else { None };
     if request.follow {
-        Ok(follow(env, &guests, &nodes, &command, print).await)
-    } else {
-        Ok(read_once(env, &*guests, &nodes, &command, print).await)
+        return Ok(follow(env, &guests, &nodes, &command, |line| show(line, &mut narrator, &mut print)).await);
     }
+    let (mut lines, end) = read_once(env, &*guests, &nodes, &command).await;
+    if let Some(narrator) = &mut narrator {
+        lines.iter().for_each(|line| narrator.learn(line));
+        elections::sort_by_cause(&mut lines);
+    }
+    Ok(if lines.iter().all(|line| show(line, &mut narrator, &mut print)) { end } else { End::OutputClosed })
+}
+
+/// Prints a line, or what the narrator makes of it. Returns false if the output is closed.
+fn show(line: &Line, narrator: &mut Option<Narrator>, print: &mut impl FnMut(&Line) -> bool) -> bool {
+    match narrator {
+        Some(narrator) => narrator.tell(line).is_none_or(|told| print(&told)),
+        None => print(line),
+    }
+}
+
+/// The IDs of etcd's members, from the first one that answers. Without an answer, the lines themselves show most of them.
+async fn member_names(env: &Env) -> Result<Vec<(Id, NodeName)>, OpError> {
+    let observer = Observer::open(env)?;
+    let asked = observer.links().values().map(|link| Box::pin(link.members(TIMEOUT)));
+    let members = select_ok(asked).await.map(|(members, _)| members).unwrap_or_default();
+    Ok(members.into_iter().filter_map(|member| Some((member.id, NodeName::parse(&member.name).ok()?))).collect())
 }
 
 /// Selects nodes and a unit from a node name, a component name, or both in any order. A component alone selects all nodes that run it,
@@ -115,20 +145,17 @@ fn journalctl_command(unit: Option<&str>, args: &LogRequest) -> String {
     if let Some(since) = &args.since {
         line.push_str(&format!(" --since {}", quote(since)));
     }
+    if args.elections {
+        line.push_str(&format!(" --grep {}", quote(elections::PATTERN)));
+    }
     if args.follow {
         line.push_str(" -f");
     }
     line
 }
 
-/// Runs `command` on all nodes, and prints their lines in order of time. A node that fails is reported, and the others still count.
-async fn read_once(
-    env: &Env,
-    guests: &dyn Guest,
-    nodes: &[NodeName],
-    command: &str,
-    mut print: impl FnMut(&Line) -> bool,
-) -> End {
+/// Runs `command` on all nodes, and returns their lines in order of time. A node that fails is reported, and the others still count.
+async fn read_once(env: &Env, guests: &dyn Guest, nodes: &[NodeName], command: &str) -> (Vec<Line>, End) {
     let asked = nodes.iter().map(|node| async move {
         let output = guests.run(node, Cmd { limit: 64 << 20, ..Cmd::new(command, Duration::from_secs(120)) }).await;
         (node.clone(), output)
@@ -138,7 +165,8 @@ async fn read_once(
     for (node, output) in join_all(asked).await {
         match output {
             Ok(output) => {
-                if !output.ok() {
+                // With --grep, journalctl fails without a word if no line matches.
+                if !output.ok() && (output.exit != Exit::Code(1) || !output.stderr.is_empty()) {
                     env.status(&failed(&node, output.exit, &one_line(&output.stderr_text())));
                     end = End::Failed;
                 }
@@ -151,7 +179,7 @@ async fn read_once(
         }
     }
     lines.sort_by(|a, b| (a.at, &a.node).cmp(&(b.at, &b.node)));
-    if lines.iter().all(&mut print) { end } else { End::OutputClosed }
+    (lines, end)
 }
 
 /// Prints new lines as they arrive, and reports why a node's journal ended.

@@ -1,6 +1,7 @@
 //! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
 use futures::future::join_all;
+use ktcw_adapters::etcd::Id;
 use ktcw_adapters::etcd::state::{Answer, EtcdState};
 pub use ktcw_adapters::hosts::route::RouteConflict;
 use ktcw_adapters::kube::objects::vip_holder;
@@ -8,10 +9,11 @@ use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork}
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::observe::headline::{Headline, Signs};
 use ktcw_engine::observe::node_memory::{self, Memory};
 use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::observe::observer::{Observer, System};
-use ktcw_engine::observe::{addon_warnings, pending, quorum};
+use ktcw_engine::observe::{addon_warnings, extensions, pending, quorum};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
@@ -35,6 +37,8 @@ use tokio::sync::watch;
 pub struct Status {
     /// The cluster's name.
     pub cluster: String,
+    /// etcd's quorum, and what still works.
+    pub quorum: Headline,
     /// `https://VIP:6443`, whether or not it answers.
     pub api: String,
     /// During an upgrade, the versions from before it.
@@ -126,16 +130,22 @@ impl NodeStatus {
 }
 
 /// What an etcd member says about itself.
-#[derive(Debug, Serialize, PartialEq, Eq)]
+#[derive(Debug, Default, Serialize, PartialEq, Eq)]
 pub struct EtcdStatus {
     /// Whether it considers itself the leader.
     pub leader: bool,
+    /// Whether it knows a leader, which may be itself.
+    pub has_leader: bool,
+    /// Whether it receives the log without having a vote.
+    pub learner: bool,
     /// Whether it belongs to another cluster than ours.
     pub foreign: bool,
     /// The Raft term that it reports. Each election starts a higher one.
     pub term: u64,
-    pub(crate) revision: i64,
-    pub(crate) db_bytes: i64,
+    /// The revision of its copy of the data.
+    pub revision: i64,
+    /// The size of its database file, including free pages.
+    pub db_bytes: i64,
 }
 
 /// The timeout for all answers if a host is unreachable, which takes up to 3 s to find out. API servers may stall for half a minute
@@ -171,8 +181,11 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let control_planes = plan.nodes.iter().zip(&nodes).filter(|(node, _)| node.control_plane);
     let vip_flags: Vec<_> = control_planes.map(|(_, answer)| (answer.status.name.as_str(), answer.has_vip())).collect();
     let vip_holder = holder_of(&vip_flags);
+    let api_answers = leases.values().any(Option::is_some);
+    let runs_pods = plan.kubelets().any(|node| power.is_running(&node.name));
     Ok(Status {
         cluster: plan.cluster.to_string(),
+        quorum: Headline::new(etcd.quorum(), Signs { api_answers, runs_pods }),
         api: format!("https://{}:6443", plan.network.vip),
         vms: power.summary(),
         // This is true from `down --keep-golden` until the cluster is restored.
@@ -220,7 +233,7 @@ struct Answers {
     nodes: Vec<NodeAnswer>,
     leases: BTreeMap<String, Option<String>>,
     addons: BTreeMap<String, Option<bool>>,
-    /// The warnings about missing add-ons and pending pods.
+    /// The warnings about extensions without a server, missing add-ons and pending pods.
     api_warnings: Vec<String>,
 }
 
@@ -255,7 +268,11 @@ async fn ask_all(observer: &Observer) -> Result<Answers, OpError> {
     }));
     let missing = asker.ask_if(Power::runs, addon_warnings::missing(&observer.api, plan));
     let pods = asker.ask_if(Power::runs, pending::find(&observer.api, &plan.spec));
-    let (vms, mut nodes, leases, addons, missing, pods) = tokio::join!(vms, nodes, leases, addons, missing, pods);
+    let apis = asker.ask_if(Power::runs, extensions::unavailable_apis(&observer.api, &plan.cluster));
+    let webhooks = asker.ask_if(Power::runs, extensions::webhooks_without_server(&observer.api, &plan.cluster));
+    let (vms, mut nodes, leases, addons, missing, pods, apis, webhooks) =
+        tokio::join!(vms, nodes, leases, addons, missing, pods, apis, webhooks);
+    let dead_extensions = [apis, webhooks].into_iter().flatten().flat_map(Result::unwrap_or_default);
 
     let (power, host) = vms?;
     for (node, answer) in plan.nodes.iter().zip(&mut nodes) {
@@ -268,7 +285,11 @@ async fn ask_all(observer: &Observer) -> Result<Answers, OpError> {
         nodes,
         leases: leases.unwrap_or_else(|| ELECTIONS.map(|name| (name.to_owned(), None)).into()),
         addons: addons.into_iter().collect(),
-        api_warnings: missing.into_iter().flatten().chain(pending).map(|warning| warning.to_string()).collect(),
+        api_warnings: dead_extensions
+            .chain(missing.into_iter().flatten())
+            .chain(pending)
+            .map(|warning| warning.to_string())
+            .collect(),
     })
 }
 
@@ -296,6 +317,8 @@ impl Asker {
         let member = etcd.flatten();
         let etcd = member.iter().flatten().next().map(|Answer { status, .. }| EtcdStatus {
             leader: status.is_leader(),
+            has_leader: status.leader != Id::NONE,
+            learner: status.learner,
             foreign: false,
             term: status.term,
             revision: status.revision,
@@ -334,7 +357,6 @@ fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_adapters::etcd::Id;
     use ktcw_adapters::etcd::state::samples::Answers;
     use ktcw_model::plan::samples;
 

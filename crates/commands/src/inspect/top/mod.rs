@@ -7,6 +7,7 @@ use ktcw_adapters::etcd::{Id, Status};
 use ktcw_adapters::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_engine::observe::headline::{Headline, Signs};
 use ktcw_engine::observe::observer::{Observer, TIMEOUT};
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_model::cluster_time;
@@ -97,6 +98,7 @@ impl Poller {
         let plan = observer.session.plan.clone();
         let seen = State {
             cluster: plan.cluster.to_string(),
+            quorum: None,
             vip: plan.network.vip.to_string(),
             at: Timestamp::now(),
             nodes: plan.nodes.iter().map(unpolled_node).collect(),
@@ -117,6 +119,10 @@ impl Poller {
             |name: &NodeName| state.nodes.iter().any(|node| node.name == name.to_string() && node.etcd.value().is_some());
         let etcd = self.observer.etcd_state(|name| members.get(name).filter(|_| answers(name)).cloned().map(Ok));
         state.etcd_problems = etcd.problems().iter().map(ToString::to_string).collect();
+        let api_answers = state.nodes.iter().any(|node| node.api.value().is_some_and(Result::is_ok));
+        let runs_pods = self.plan.nodes.iter().zip(&state.nodes).any(|(node, shown)| node.has_kubelet() && shown.runs());
+        let is_known = !state.nodes.iter().any(Node::awaits_first_poll);
+        state.quorum = is_known.then(|| Headline::new(etcd.quorum(), Signs { api_answers, runs_pods }));
         for (node, shown) in self.plan.nodes.iter().zip(&mut state.nodes) {
             if let Reading::Value(member) = &mut shown.etcd {
                 member.foreign = etcd.is_foreign(&node.name);

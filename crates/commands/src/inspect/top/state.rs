@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use ktcw_adapters::etcd::current_leader;
 use ktcw_adapters::kube::objects::vip_holder;
+use ktcw_engine::observe::headline::Headline;
 use ktcw_engine::observe::node_memory::Memory;
 use ktcw_engine::power::state::word;
 use ktcw_model::host::DomainState;
@@ -20,6 +21,8 @@ const ADDRESS: &str = "the API's address";
 pub struct State {
     /// The cluster's name.
     pub cluster: String,
+    /// etcd's quorum, and what still works. There is none until each source that decides it has been polled.
+    pub quorum: Option<Headline>,
     /// The API's virtual address.
     pub vip: String,
     /// The time of this state, by the host's clock. [`State::after`] gives this time to new events.
@@ -159,6 +162,13 @@ pub struct Etcd {
 }
 
 impl Node {
+    /// Whether its etcd member and its API server may run, and have not been asked yet.
+    pub(super) fn awaits_first_poll(&self) -> bool {
+        let is_unasked =
+            (self.member && self.etcd == Reading::NotPolled) || (self.control_plane && self.api == Reading::NotPolled);
+        is_unasked && (self.runs() || self.vm == VmReading::NotPolled)
+    }
+
     /// Whether libvirt reports its VM as running. `false` if the state is unknown.
     pub fn runs(&self) -> bool {
         self.vm == VmReading::State(DomainState::Running)

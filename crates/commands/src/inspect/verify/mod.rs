@@ -1,16 +1,19 @@
-//! `ktcw-vm verify`: runs all health checks from inside every node. Changes nothing.
+//! `ktcw-vm verify`: runs all health checks from inside every node, and a new workload through the cluster. It leaves nothing behind.
+
+mod workload;
 
 use futures::future::{Either, join, join_all, select};
 use ktcw_adapters::kube::Api;
 use ktcw_engine::certs::encryption::NodeKeys;
+use ktcw_engine::cluster::locked::or_interrupted;
 use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
-use ktcw_engine::observe::addon_warnings;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::observe::health::{INTERRUPTED_STOP, not_running_checks};
 use ktcw_engine::observe::observer::Observer;
+use ktcw_engine::observe::{addon_warnings, extensions};
 use ktcw_engine::power::state::Power;
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::lab::load_lab_records;
@@ -30,16 +33,44 @@ use std::time::Duration;
 /// The pause between two runs while a restarted unit has to prove that it stays up.
 const RECHECK: Duration = Duration::from_secs(2);
 
+/// Whether a new workload must prove that the cluster does its job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    /// A Deployment is created, followed and deleted.
+    Run,
+    /// No object is created.
+    Skip,
+}
+
 /// Checks the cluster from inside every node. If a unit has just restarted, as the controller manager does after some drills, this waits
 /// for up to one lease duration to see whether it stays up.
 ///
 /// # Errors
-/// Only if the cluster [cannot be opened](crate#errors), or its journal or lab records cannot be read. `Ok` does not mean healthy: the
+/// Only if the cluster [cannot be opened](crate#errors), its journal or lab records cannot be read, or at Ctrl-C. `Ok` does not mean healthy: the
 /// report has the verdict.
-pub async fn verify(env: &Env) -> Result<HealthReport, OpError> {
+pub async fn verify(env: &Env, workload: Workload) -> Result<HealthReport, OpError> {
     let observer = Observer::open(env)?;
     let begin = host_time::now();
-    let mut report = check_once(&observer, begin).await?;
+    let stop = env.frontend.interrupted();
+    // The workload handles Ctrl-C itself, because it must first remove its objects.
+    let checking = or_interrupted(&stop, "No changes were made.", check_until_settled(env, &observer, begin));
+    let (report, workload) = join(checking, Box::pin(workload_checks(&observer, workload))).await;
+    if *stop.borrow() {
+        let left = workload.into_iter().find(|check| check.id == workload::LEFT_BEHIND);
+        let error = OpError::new(Kind::Interrupted, "interrupted");
+        return Err(OpError {
+            hint: left.as_ref().and_then(|check| check.hint.clone()),
+            left: left.map(|check| check.summary),
+            ..error
+        });
+    }
+    let mut report = report??;
+    report.checks.extend(workload);
+    Ok(HealthReport { elapsed: begin.elapsed(), ..report })
+}
+
+async fn check_until_settled(env: &Env, observer: &Observer, begin: std::time::Instant) -> Result<HealthReport, OpError> {
+    let mut report = check_once(observer, begin).await?;
     let limit = Duration::from_secs(observer.session.plan.timers.lease_duration_s.into());
     let waiting_since = cluster_time::Instant::now();
     if report.is_too_early() {
@@ -50,9 +81,37 @@ pub async fn verify(env: &Env) -> Result<HealthReport, OpError> {
     }
     while report.is_too_early() && waiting_since.elapsed() < limit {
         cluster_time::sleep(RECHECK).await;
-        report = check_once(&observer, begin).await?;
+        report = check_once(observer, begin).await?;
     }
     Ok(report)
+}
+
+/// Runs the test workload, unless no VM runs. It begins before the other checks have ended, because both mostly wait.
+async fn workload_checks(observer: &Observer, wanted: Workload) -> Vec<HealthCheck> {
+    if wanted == Workload::Skip {
+        return Vec::new();
+    }
+    match observer.vms().await {
+        Ok((power, _)) if !power.runs() && !power.has_unknown() => Vec::new(),
+        _ => workload::checks(observer).await,
+    }
+}
+
+/// An aggregated API that does not answer fails, because it keeps every namespace from ending. A webhook without a server is only
+/// named, because the workload shows whether it is in the way of ordinary pods.
+async fn extension_checks(api: &Api, cluster: &ClusterName) -> Vec<HealthCheck> {
+    let (apis, webhooks) =
+        join(extensions::unavailable_apis(api, cluster), extensions::webhooks_without_server(api, cluster)).await;
+    let check =
+        |verdict, summary, hint| HealthCheck { group: Group::Apiserver, verdict, ..host_check("apiserver.apis", summary, hint) };
+    let mut checks = match apis {
+        Ok(dead) if dead.is_empty() => vec![check(Verdict::Pass, "all registered APIs answer".to_owned(), None)],
+        Ok(dead) => dead.into_iter().map(|api| check(Verdict::Fail, api.summary, Some(api.hint))).collect(),
+        Err(error) => vec![check(Verdict::Unknown, error.to_string(), Some(format!("ktcw-vm status -c {cluster}")))],
+    };
+    let webhooks = notices("apiserver.webhooks", webhooks.unwrap_or_default());
+    checks.extend(webhooks.map(|notice| HealthCheck { group: Group::Apiserver, ..notice }));
+    checks
 }
 
 /// Runs all checks once. The report's duration counts from `begin`, so that it includes earlier runs and the wait between them.
@@ -72,6 +131,7 @@ async fn check_once(observer: &Observer, begin: std::time::Instant) -> Result<He
             // In a lab, a list of changes would give away what is broken.
             let lists_changes = load_lab_records(&session.dir)?.blocking_lab().is_none();
             if api_answers {
+                checks.extend(extension_checks(&observer.api, cluster).await);
                 checks.extend(notices("addons.needed", addon_warnings::missing(&observer.api, &session.plan).await));
             }
             if api_answers && lists_changes {

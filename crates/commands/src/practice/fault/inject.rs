@@ -237,7 +237,8 @@ fn describe_if_all_held(proofs: &[(Claim, Proof)]) -> Result<Vec<String>, OpErro
 
 /// Parses the fault, and checks all of the request that can be checked without a cluster.
 fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
-    let fault = ktcw_fault::active::parse(&request.kind, &request.options).map_err(|why| invalid_request(why.message))?;
+    let fault =
+        ktcw_fault::active::parse(&request.kind, &request.options).map_err(|why| invalid_request(request, why.message))?;
     let mut problems = fault.problems(&request.target);
     if request.target.needs_drill() {
         problems.push(format!("target: {} works only in a drill; use node-of, one-pod or pod", request.target.as_str()));
@@ -248,11 +249,18 @@ fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
     if request.duration < MIN_DURATION || request.duration > MAX_DURATION {
         problems.push("--for: accepted: 1s to 24h".to_owned());
     }
-    if problems.is_empty() { Ok(fault) } else { Err(invalid_request(problems.join("\n"))) }
+    if problems.is_empty() { Ok(fault) } else { Err(invalid_request(request, problems.join("\n"))) }
 }
 
-fn invalid_request(why: String) -> OpError {
-    OpError::usage(why).hint("ktcw-vm fault inject --help")
+fn invalid_request(request: &InjectRequest, why: String) -> OpError {
+    let hint = match ktcw_fault::help::of(&request.kind) {
+        Some(_) if request.kind == "partition" && request.target.is_members() => {
+            format!("to cut off etcd's members: ktcw-vm fault inject cut shape=isolate --target {}", request.target.as_str())
+        }
+        Some(_) => format!("ktcw-vm fault inject {} --help", request.kind),
+        None => "ktcw-vm fault inject --help".to_owned(),
+    };
+    OpError::usage(why).hint(hint)
 }
 
 /// The error for a fault that does not suit its targets. It is the user's mistake, unless we could not check the targets.

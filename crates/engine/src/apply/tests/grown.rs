@@ -58,7 +58,7 @@ fn traces(test_host: &TestHost, node: &NodeName) -> Vec<String> {
 }
 
 /// A complete cluster of the default size.
-fn whole(at: &std::path::Path) -> TestHost {
+pub(super) fn whole(at: &std::path::Path) -> TestHost {
     let test_host = TestHost::fresh(at);
     test_host.comes_up("undisturbed");
     test_host

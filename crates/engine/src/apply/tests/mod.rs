@@ -9,6 +9,7 @@ mod golden;
 mod grown;
 mod killed;
 mod lab;
+mod lost_members;
 mod secrets;
 
 use super::step_error::StepError;

@@ -2,13 +2,14 @@
 
 mod explain;
 
+use crate::apply::lost_data;
 use crate::apply::{self, ApplyError, Inventory, World};
 use crate::certs::encryption::NodeKeys;
 use crate::cluster::routes::route_of;
 use crate::cluster::state_copy;
 use crate::converge::memory_image::{self, MemoryStart};
 use crate::env::{Env, Stop};
-use crate::error::OpError;
+use crate::error::{Kind, OpError};
 use crate::images::addons;
 use crate::preflight::resolve;
 use crate::records::adoptions::ensure_not_adopted;
@@ -19,6 +20,7 @@ use ktcw_adapters::ssh::client::keys;
 use ktcw_model::event::{Events, Stage};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
+use ktcw_model::step::NodeStep;
 use ktcw_pki::{Keyring, Lifetimes};
 use ktcw_state::journal::{History, Journal};
 use ktcw_state::{ClusterDir, Lock, SshKey, SshKeys};
@@ -82,6 +84,7 @@ impl Run {
         self.prepare_hosts(dir, plan, &world, events).await?;
         MemoryStart { plan, world: &world, journal: &self.journal, events }.discard_unfinished(&dir.history()?).await?;
         let mut inventory = self.observe_with_active_pools(plan, &world, events).await?;
+        let has_replaced = self.replace_lost_members(dir, plan, &world, &mut inventory, "No changes were made.", events).await?;
         self.start_new_nodes_from_memory(plan, &world, &mut inventory, events).await?;
 
         let mut steps = apply::steps(plan, &inventory);
@@ -104,14 +107,71 @@ impl Run {
             steps = apply::steps(plan, &inventory);
         }
 
-        if steps.is_empty() {
+        if steps.is_empty() && !has_replaced {
             events.note(format!("cluster {} is up to date", plan.cluster));
         }
-        self.run_steps(plan, steps, &world, events).await?;
+        self.run_steps_despite_lost_members(dir, plan, steps, &world, events).await?;
         if self.changes_files(plan) {
             self.run_steps(plan, apply::seed_steps(plan), &world, events).await?;
         }
         Ok(())
+    }
+
+    /// Only a start shows that an etcd member has damaged data, or that a VM which was off has none. After its replacement, the
+    /// steps that are left run again.
+    async fn run_steps_despite_lost_members(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        steps: Vec<apply::ApplyStep>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let Err(error) = self.run_steps(plan, steps, world, events).await else { return Ok(()) };
+        let history = dir.history()?;
+        let has_failed = |node: &NodePlan| history.is_unfinished(&NodeStep::Etcd.of(&node.name));
+        if error.kind == Kind::Interrupted || !plan.controllers().any(has_failed) {
+            return Err(error);
+        }
+        let Ok(mut inventory) = self.observe(plan, world).await else { return Err(error) };
+        if !self.replace_lost_members(dir, plan, world, &mut inventory, "The VMs are running.", events).await? {
+            return Err(error);
+        }
+        if self.changes_files(plan) {
+            self.observe_files(plan, world, &mut inventory).await?;
+        }
+        let steps = apply::steps(plan, &inventory);
+        apply::mark_finished_steps(&self.journal, &history, &steps)?;
+        self.run_steps(plan, steps, world, events).await
+    }
+
+    /// Replaces the etcd members that have lost their data, and updates `inventory`. Returns whether there were any.
+    /// `left` describes the cluster for a refusal.
+    async fn replace_lost_members(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        inventory: &mut Inventory,
+        left: &str,
+        events: &Events,
+    ) -> Result<bool, OpError> {
+        // etcd changes one member at a time, and `node remove` is a repair too.
+        if plan.spec.membership.is_changing() || self.only.is_some() {
+            return Ok(false);
+        }
+        let history = dir.history()?;
+        let lost = or_stop(plan, self.stop.clone(), lost_data::find(plan, world, inventory, &history)).await?;
+        if lost.is_empty() {
+            return Ok(false);
+        }
+        lost_data::ensure_others_have_quorum(plan, &lost).map_err(|error| error.left(left))?;
+        for node in &lost {
+            events.note(format!("{node}: etcd has lost its data; replacing the member, which gets a copy from the others"));
+        }
+        self.run_steps(plan, lost_data::replacement_steps(apply::steps(plan, inventory), &lost), world, events).await?;
+        *inventory = self.observe(plan, world).await?;
+        Ok(true)
     }
 
     /// Observes the cluster. Pools are inactive after a host reboot, and an inactive pool hides its disks, so this activates them

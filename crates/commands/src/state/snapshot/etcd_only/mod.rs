@@ -15,6 +15,7 @@ use ktcw_engine::records::golden_record;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, SnapshotRecord};
 use ktcw_engine::snapshot::restore_etcd::remove_incomplete;
+use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::etcd::statuses;
 use ktcw_model::digest::sha256_hex;
 use ktcw_model::plan::ENCRYPTION_CONFIG;
@@ -35,13 +36,13 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
     Ok((DrillContext::new(session, &lock, host, verb)?, lock))
 }
 
-/// Saves etcd's data in the cluster's directory.
+/// Saves etcd's data in the cluster's directory. With [`Checks::MayFail`], one member that answers is enough.
 ///
 /// # Errors
 /// `Kind::Usage` if the name is that of the golden snapshot or in use (`Reason::AlreadyExists`), `Kind::CheckFailed` if a member does not
 /// answer, `Kind::Host` if disk space is short, `Kind::Failed` if the download fails or is damaged. No snapshot is saved then. See also the
 /// [common errors](crate#errors).
-pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdSnapshot, OpError> {
+pub async fn save(env: &Env, name: &Name, note: Option<&String>, checks: Checks) -> Result<EtcdSnapshot, OpError> {
     ensure_not_golden(name)?;
     let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
     let dir = &context.dir;
@@ -54,7 +55,10 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
     }
     let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
     let encryption = adopt_keys(&context).await?;
-    let revision = download(&context, &path).await?;
+    let revision = match checks {
+        Checks::MustPass => download(&context, &path).await?,
+        Checks::MayFail | Checks::Skip => download_from_furthest(&context, &path).await?,
+    };
     let download = Download { path: &path, revision, encryption: Some(encryption) };
     let record = write_record(dir, &lock, name, note, download).await;
     record.map_err(|error| delete_after_failure(dir, &lock, name, error))
@@ -75,7 +79,7 @@ pub(crate) async fn adopt_keys(context: &DrillContext) -> Result<String, OpError
 /// Writes etcd's database to a file in the cluster's directory, if all members answer and the disk has room.
 /// Returns a revision that the file contains.
 pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
-    let DrillContext { dir, plan, .. } = context;
+    let plan = &context.plan;
     let cluster = &plan.cluster;
     let (answering, silent) = members(plan, &context.vms.keyring, &*context.vms.guest).await;
     if let Some((node, why)) = silent.first() {
@@ -86,16 +90,35 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
     }
     let sizes =
         statuses(&context.etcd_cluster).await.into_iter().flatten().map(|member| u64::try_from(member.db_bytes).unwrap_or(0));
-    check_disk_space(sizes.max().unwrap_or(0), dir.free_bytes()?).map_err(|message| {
-        OpError::host(format!("{}: {message}", dir.path().display()))
-            .left("No changes were made.")
-            .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
-    })?;
+    ensure_room(context, sizes.max().unwrap_or(0))?;
     let revision = answering.values().map(|member| member.revision).min().unwrap_or(0);
     ktcw_fault::kinds::restore::save_snapshot(&context.etcd_cluster, &path.display().to_string())
         .await
         .map_err(|error| not_saved(error.message))?;
     Ok(revision)
+}
+
+/// Like [`download`], from the member that has the most writes. This rescues the data when the quorum is lost.
+async fn download_from_furthest(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
+    let answers = statuses(&context.etcd_cluster).await.into_iter().enumerate();
+    let furthest = answers.filter_map(|(member, status)| Some((member, status.ok()?))).max_by_key(|(_, status)| status.revision);
+    let (member, status) = furthest.ok_or_else(|| {
+        OpError::new(Kind::CheckFailed, "no etcd member answers").left("No changes were made.").hint(format!(
+            "start one that has its data: ktcw-vm ssh NODE -c {} -- systemctl start --no-block etcd",
+            context.plan.cluster
+        ))
+    })?;
+    ensure_room(context, status.db_bytes.unsigned_abs())?;
+    let saved = ktcw_fault::kinds::restore::save_snapshot_of(&context.etcd_cluster, member, &path.display().to_string()).await;
+    saved.map(|()| status.revision).map_err(|error| not_saved(error.message))
+}
+
+fn ensure_room(context: &DrillContext, bytes: u64) -> Result<(), OpError> {
+    check_disk_space(bytes, context.dir.free_bytes()?).map_err(|message| {
+        OpError::host(format!("{}: {message}", context.dir.path().display()))
+            .left("No changes were made.")
+            .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {}", context.plan.cluster))
+    })
 }
 
 /// Refuses the name of the golden snapshot: `restore` and `delete` would find only etcd's snapshot of that name.

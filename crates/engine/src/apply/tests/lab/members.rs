@@ -129,6 +129,7 @@ impl Lab {
     pub(super) fn no_member(&self, name: &NodeName) -> Option<&'static str> {
         let inside = self.lock();
         match inside.members.get(name) {
+            Some(member) if member.started && inside.vms[name].has_lost_data => Some("the member has already been bootstrapped"),
             Some(_) => None,
             None if inside.members.is_empty() && !joined(&self.plan, name) => None,
             None => Some("the member is not in the cluster"),
@@ -233,6 +234,18 @@ impl Lab {
             other => panic!("{}: etcdctl {other:?}", node.name),
         };
         if answered { Reply::ok("") } else { Reply::lost(&node.name, cmd) }
+    }
+
+    pub(super) fn etcd_data_state(&self, name: &NodeName) -> Reply {
+        Reply::ok(if self.vm(name, |vm| vm.has_lost_data) { "missing\n" } else { "present\n" })
+    }
+
+    /// Stops a member, and deletes its data if `loses_data` says so.
+    pub(crate) fn stop_member(&self, name: &NodeName, loses_data: bool) {
+        self.vm(name, |vm| {
+            vm.units.remove("etcd.service");
+            vm.has_lost_data = loses_data;
+        });
     }
 
     /// Makes this member the leader.

@@ -72,6 +72,9 @@ struct Vm {
     /// Restarts that are really required: these units still use old files.
     #[serde(default)]
     behind: BTreeSet<String>,
+    /// Its etcd member has had data, and has none now.
+    #[serde(default)]
+    has_lost_data: bool,
 }
 
 /// An entry in etcd's member list.
@@ -386,6 +389,8 @@ impl Lab {
             _ if script.contains("boot_id") => self.inspection(node, &script),
             line if line.starts_with("umask 077; t=$(mktemp") => self.put(name, cmd),
             _ if script.contains("rm -rf /var/lib/etcd/data") => Reply::ok(""),
+            _ if script.starts_with("RECENT=") => self.etcd_data_state(name),
+            _ if script.contains("/var/lib/etcd/old-data") => self.stop(name, cmd, "etcd.service"),
             _ if script.contains("exec etcdctl ") => self.etcdctl(node, cmd, &script),
             _ if script.contains("sha256sum -- ") => self.files(name),
             _ if script.contains("--property NRestarts") => Reply::ok(""),
@@ -498,6 +503,7 @@ impl Lab {
                     inside.leader = inside.members.keys().next_back().cloned();
                 }
                 inside.members.get_mut(&node.name).expect("one of them").started = true;
+                inside.vms.get_mut(&node.name).expect("a node").has_lost_data = false;
             }
             let vm = inside.vms.get_mut(&node.name).expect("a node");
             vm.read = true;
