@@ -9,8 +9,10 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Segment {
     Field(String),
-    /// An item of a list, by its `name` or `type`, or else by its position.
+    /// An item of a list, by its `name` or `type`.
     Item(String),
+    /// An item of a list that has no such field.
+    Position(usize),
 }
 
 /// The way to a field, written like `status.conditions[Ready].status`.
@@ -18,6 +20,11 @@ pub(crate) enum Segment {
 pub struct Path(pub(crate) Vec<Segment>);
 
 impl Path {
+    /// Whether the field may only seem changed, because an item before it was added or removed.
+    pub(crate) fn has_position(&self) -> bool {
+        self.0.iter().any(|segment| matches!(segment, Segment::Position(_)))
+    }
+
     /// Whether the path begins with these fields.
     pub(crate) fn starts_with(&self, fields: &[&str]) -> bool {
         let is_field = |(segment, field): (&Segment, &&str)| matches!(segment, Segment::Field(name) if name == field);
@@ -32,6 +39,7 @@ impl fmt::Display for Path {
                 Segment::Field(name) if position == 0 => write!(f, "{name}")?,
                 Segment::Field(name) => write!(f, ".{name}")?,
                 Segment::Item(name) => write!(f, "[{name}]")?,
+                Segment::Position(number) => write!(f, "[{number}]")?,
             }
         }
         Ok(())
@@ -91,9 +99,9 @@ fn is_scalar(value: &Value) -> bool {
 fn parts(value: &Value) -> BTreeMap<Segment, &Value> {
     match value {
         Value::Object(fields) => fields.iter().map(|(name, value)| (Segment::Field(name.clone()), value)).collect(),
-        Value::Array(items) => named_items(items, "name").or_else(|| named_items(items, "type")).unwrap_or_else(|| {
-            items.iter().enumerate().map(|(position, item)| (Segment::Item(position.to_string()), item)).collect()
-        }),
+        Value::Array(items) => named_items(items, "name")
+            .or_else(|| named_items(items, "type"))
+            .unwrap_or_else(|| items.iter().enumerate().map(|(position, item)| (Segment::Position(position), item)).collect()),
         _ => BTreeMap::new(),
     }
 }

@@ -101,9 +101,11 @@ pub async fn show(env: &Env, request: &ShowRequest) -> Result<Shown, OpError> {
     let revision = member.revision().await.map_err(|error| member.failed(error))?;
     let mut reader = Reader { member, revision, decoder };
 
+    // A custom resource may have the name of a built-in one, and only its group tells them apart.
+    let has_group = type_and_name(request).is_some_and(|(kind, _)| kind.contains('.'));
     let mut keys = built_in_keys(request);
     let mut found = reader.first_of(&keys, request).await?;
-    if found.is_none()
+    if (found.is_none() || has_group)
         && let Some(key) = reader.custom_key(request).await?
     {
         keys = vec![key];
@@ -126,13 +128,14 @@ fn built_in_keys(request: &ShowRequest) -> Vec<String> {
 
 fn not_found(request: &ShowRequest, keys: &[String], member: Member<'_>) -> OpError {
     let key = keys.first().map_or("", String::as_str);
+    let tried = keys.iter().take(2).map(String::as_str).collect::<Vec<_>>().join(" or ");
     let stale = if member.may_be_stale { ", whose copy may be stale" } else { "" };
     let directory = ObjectName::of_key(key).and_then(|_| key.rsplit_once('/')).map_or("/", |(directory, _)| directory);
     let directory = directory.strip_suffix(&request.namespace).unwrap_or(directory);
     let list = format!("to list the keys: ktcw-vm etcdctl get {} --prefix --keys-only", ktcw_adapters::ssh::quote(directory));
     let namespace = type_and_name(request).map(|_| "for another namespace: -n NAME".to_owned());
     let history = (!request.history).then(|| "if it was deleted: --history".to_owned());
-    OpError::failed(format!("etcd on {}{stale} has no key {}", member.node, one_line(key)))
+    OpError::failed(format!("etcd on {}{stale} has no key {}", member.node, one_line(&tried)))
         .reason(Reason::NotFound)
         .hint([namespace, history, Some(list)].into_iter().flatten().collect::<Vec<_>>().join("; "))
 }

@@ -3,7 +3,7 @@
 //! etcd stores no writer. The API server records one in the object's `managedFields`, but only the program and not which of its
 //! controllers, and nobody for a binding or a deletion. Whatever goes beyond that record is marked as inferred.
 
-use crate::diff::Segment;
+use crate::diff::{FieldChange, Segment};
 use crate::object::{Object, Typed};
 use crate::write::{Operation, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
@@ -223,7 +223,7 @@ fn which_controller(write: &Write, object: &Object) -> Option<Writer> {
 
 /// A write that only removes fields leaves no record. It most likely comes from the only one who had them.
 fn of_unrecorded_change(write: &Write, object: &Object) -> Option<Writer> {
-    let former_owner = only(owners_of_changes(write, write.old()?))?;
+    let former_owner = only(owners_of(write.fields.iter().collect(), write.old()?))?;
     COMPONENTS.contains(&former_owner).then(|| Writer { basis: Basis::Inferred, ..of_manager(former_owner, write, object) })
 }
 
@@ -236,7 +236,8 @@ fn recorded_manager(write: &Write) -> Option<&str> {
     let is_new = |entry: &&ManagedFieldsEntry| !write.old().into_iter().flat_map(entries).any(|old| is_same_visit(old, entry));
     let newcomers = entries(object).filter(is_new).filter_map(|entry| entry.manager.as_deref());
     // Times have whole seconds, so a second write within one may not show. But a writer always comes to own what it changes.
-    only(newcomers).or_else(|| only(owners_of_changes(write, object)))
+    let written = write.fields.iter().filter(|field| !field.new.is_null() && !field.path.has_position()).collect();
+    only(newcomers).or_else(|| only(owners_of(written, object)))
 }
 
 fn entries(object: &Object) -> impl Iterator<Item = &ManagedFieldsEntry> {
@@ -247,10 +248,10 @@ fn is_same_visit(a: &ManagedFieldsEntry, b: &ManagedFieldsEntry) -> bool {
     a.manager == b.manager && a.operation == b.operation && a.subresource == b.subresource && a.time == b.time
 }
 
-/// The managers that own one of the changed fields in this version of the object.
-fn owners_of_changes<'a>(write: &'a Write, version: &'a Object) -> impl Iterator<Item = &'a str> {
-    let owns_a_change = |entry: &&ManagedFieldsEntry| {
-        entry.fields_v1.as_ref().is_some_and(|owned| write.fields.iter().any(|field| owns(&owned.0, &field.path.0)))
+/// The managers that own one of these fields in a version of the object.
+fn owners_of<'a>(fields: Vec<&FieldChange>, version: &'a Object) -> impl Iterator<Item = &'a str> {
+    let owns_a_change = move |entry: &&ManagedFieldsEntry| {
+        entry.fields_v1.as_ref().is_some_and(|owned| fields.iter().any(|field| owns(&owned.0, &field.path.0)))
     };
     entries(version).filter(owns_a_change).filter_map(|entry| entry.manager.as_deref())
 }
@@ -263,11 +264,9 @@ fn owns(owned: &Value, path: &[Segment]) -> bool {
         Some(_) if children.is_empty() => true,
         Some((Segment::Field(name), rest)) => children.get(&format!("f:{name}")).is_some_and(|child| owns(child, rest)),
         Some((Segment::Item(name), rest)) => {
-            let is_by_position = name.parse::<usize>().is_ok();
-            let mut items =
-                children.iter().filter(|(key, _)| *key != "." && (is_by_position || key.contains(&format!("{name:?}"))));
-            items.any(|(_, child)| owns(child, rest))
+            children.iter().any(|(key, child)| key.contains(&format!("{name:?}")) && owns(child, rest))
         }
+        Some((Segment::Position(_), rest)) => children.iter().any(|(key, child)| key != "." && owns(child, rest)),
     }
 }
 

@@ -113,6 +113,8 @@ fn faults_are_shown_at_the_affected_node() {
     broken.nodes[2].api = Reading::Value(Err("etcd failed".to_owned()));
     broken.nodes[3].ready = Reading::Value(false);
     broken.leases.insert("kube-scheduler".to_owned(), None);
+    let lost = Quorum { standing: Standing::Lost, present: 1, voters: 3, needed: 2, has_alarm: false };
+    broken.quorum = Some(Headline::new(Some(lost), Signs { api_answers: false, runs_pods: true }));
     broken.open = vec!["drill leader-kill".to_owned()];
     broken.at = at(60);
     insta::assert_snapshot!("broken", shown(&broken.after(&state()), 80, 24));
@@ -121,6 +123,7 @@ fn faults_are_shown_at_the_affected_node() {
 #[test]
 fn before_the_first_answer_the_holder_is_unknown() {
     let mut first = state();
+    first.quorum = None;
     first.leases.clear();
     first.nodes.iter_mut().for_each(Node::clear_readings);
     insta::assert_snapshot!(shown(&first, 80, 24));

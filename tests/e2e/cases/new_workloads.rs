@@ -152,7 +152,7 @@ pub(crate) fn without_a_worker_the_last_steps_are_not_proven(rig: &Rig) {
 pub(crate) fn a_drill_quotes_the_webhook_that_refuses_the_new_pod(rig: &Rig) {
     let drill =
         "fault = { type = 'delete-pod' }\ntarget.pod = 'db-1'\nhold = '0 s'\nprobe = [{ http = 'http://db/', recover = '20 s' }]";
-    let application = Application::new(rig, "gated", 2, "serve");
+    let application = Application::placed(rig, "gated", 2, "serve", Value::Null);
     application.gets(Pass, drill);
     rig.apply(&dead_webhook(&application.namespace));
     let report = application.gets(Fail, &format!("recovery = {{ pods = '10 s', observe = '2 s' }}\n{drill}"));

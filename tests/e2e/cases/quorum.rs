@@ -121,6 +121,10 @@ pub(crate) fn without_a_quorum_up_changes_nothing_and_its_way_back_works(rig: &R
     rig.on_each(&lost, "test ! -e /var/lib/etcd/data && ! systemctl is-active etcd");
     rig.run(&["snapshot", "save", "rescue", "--etcd-only"]).exits(3);
     rig.run(&["snapshot", "save", "rescue", "--etcd-only", "--force"]).exits(0);
+    step("after a restart, the survivor serves no client, so its file is copied");
+    rig.run(&["snapshot", "delete", "rescue"]).exits(0);
+    rig.on("controller-0", "systemctl stop etcd && systemctl start --no-block etcd");
+    rig.run(&["snapshot", "save", "rescue", "--etcd-only", "--force"]).exits(0).mentions("file of controller-0");
     rig.run(&["snapshot", "restore", "rescue"]).exits(0);
     assert_eq!(get(rig, "kept"), "yes");
     rig.run(&["snapshot", "delete", "rescue"]).exits(0);

@@ -55,7 +55,7 @@ pub(crate) fn every_key_is_decoded_and_agrees_with_kubectl(rig: &Rig) {
         "clusterrole/admin",
         "priorityclass/system-node-critical",
         "apiservice/v1.apps",
-        "crd/cakes.example.org",
+        "storageclass/standard",
         "ck/carrot",
     ] {
         let (mut shown, mut served) = (Value::Null, Value::Null);

@@ -71,7 +71,7 @@ impl Trace {
 }
 
 fn trace(rig: &Rig, code: i32, script: &str) -> Trace {
-    Trace::of(&rig.run(&["--format", "json", "trace", "--", "sh", "-ec", script]).exits(code))
+    Trace::of(&rig.run(&["trace", "--format", "json", "--", "sh", "-ec", script]).exits(code))
 }
 
 fn apply(object: &Value) -> String {
@@ -182,7 +182,7 @@ pub(crate) fn two_hundred_replicas_are_traced_in_bounded_memory(rig: &Rig) {
     let mut many = deployment("many", 200);
     many["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({ "requests": { "cpu": "70m" } });
     let mut lines = tempfile::NamedTempFile::new().expect("a file");
-    let words = ["--format", "json", "trace", "--wait", "30s", "--", "sh", "-ec", &apply(&many)];
+    let words = ["trace", "--format", "json", "--wait", "30s", "--", "sh", "-ec", &apply(&many)];
     let mut process = rig.command(&words).stdout(lines.reopen().expect("opened")).spawn().expect("started");
     let mut peak_kib = 0;
     eventually("the trace has ended", Duration::from_secs(400), || {
@@ -215,7 +215,7 @@ pub(crate) fn a_trace_survives_the_loss_of_its_member(rig: &Rig) {
         host_seconds(5)
     );
     let ran = rig
-        .command(&["--format", "json", "trace", "--all", "--", "sh", "-ec", &script])
+        .command(&["trace", "--format", "json", "--all", "--", "sh", "-ec", &script])
         .stderr(log.reopen().expect("opened"))
         .output();
     let ran = ran.expect("started");

@@ -100,8 +100,11 @@ pub(crate) enum Action {
     AddMember,
     /// Wait until the learner is in sync, and promote it to a voting member.
     PromoteMember,
-    /// Give a node a new etcd member in place of one that has lost its data.
-    ReplaceMember,
+    /// Give a node a new etcd member in place of one that has lost its data. Without `has_lost_data`, this only continues an
+    /// interrupted replacement, unless the node has a voter again.
+    ReplaceMember {
+        has_lost_data: bool,
+    },
     /// Stop keepalived, so that another node takes the VIP.
     HandOver,
     /// Transfer etcd leadership if the node has it, and remove the member.
@@ -152,7 +155,7 @@ impl Action {
             Action::Drain { .. } => "draining the node",
             Action::AddMember => "adding an etcd learner",
             Action::PromoteMember => "promoting the etcd learner",
-            Action::ReplaceMember => "replacing the etcd member",
+            Action::ReplaceMember { .. } => "replacing the etcd member",
             Action::HandOver => "releasing the virtual IP",
             Action::RemoveMember => "removing the etcd member",
             Action::PutFiles { .. } => "updating files",

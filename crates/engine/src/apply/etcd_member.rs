@@ -137,6 +137,13 @@ async fn state_without(plan: &Plan, node: &NodePlan, world: &World) -> EtcdState
     ask_all(plan, world, staying).await.into_iter().chain([leaving]).collect()
 }
 
+/// Whether the other members list the node as a voter.
+pub(super) async fn is_voter(plan: &Plan, node: &NodePlan, world: &World) -> bool {
+    let controller = Controller::of(plan, node);
+    let state = state_without(plan, node, world).await;
+    state.ours().is_ok_and(|ours| ours.members.iter().any(|member| controller.is(member) && !member.learner))
+}
+
 /// Gives the node a new member, and keeps what is left of the old one's data. An interrupted replacement starts again from the top.
 pub(super) async fn replace(context: StepContext<'_>, node: &NodePlan) -> Result<bool, StepError> {
     let StepContext { plan, world, events, .. } = context;

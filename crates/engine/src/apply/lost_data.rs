@@ -1,7 +1,7 @@
 //! Finds the etcd members that have lost their data. Such a member must not start again under its old identity: it has forgotten its
 //! votes, and several of them would even form a new, empty cluster.
 
-use crate::apply::action::{Action, ApplyStep};
+use crate::apply::action::{Action, ApplyStep, is_joining};
 use crate::apply::inventory::Inventory;
 use crate::apply::world::World;
 use crate::error::OpError;
@@ -29,20 +29,53 @@ const COMPLAINTS: [&str; 9] = [
     "failed to open WAL",
 ];
 
+/// With these causes, the same complaints say nothing about the data.
+const OUTSIDE_CAUSES: [&str; 7] = [
+    "no space left",
+    "input/output error",
+    "read-only file system",
+    "permission denied",
+    "operation not permitted",
+    "already locked",
+    "cannot allocate memory",
+];
+
 /// A member that keeps failing logs its complaint at least once in this time.
 const RECENT: Duration = Duration::from_secs(15);
 
-/// Returns the controllers whose members do not run and need a replacement, and those whose replacement was interrupted.
-pub(crate) async fn find(plan: &Plan, world: &World, seen: &Inventory, history: &History) -> Vec<NodeName> {
-    let asked = plan.controllers().map(async |node| {
-        let observed = seen.node(&node.name);
+/// The members that need a replacement.
+#[derive(Debug, Default)]
+pub(crate) struct Casualties {
+    /// These have lost their data.
+    pub lost: Vec<NodeName>,
+    /// The replacement of these was interrupted. They may have been repaired in another way since.
+    pub unfinished: Vec<NodeName>,
+}
+
+impl Casualties {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &NodeName> {
+        self.unfinished.iter().chain(&self.lost)
+    }
+}
+
+/// Asks the members that do not run about their data.
+pub(crate) async fn find(plan: &Plan, world: &World, seen: &Inventory, history: &History) -> Casualties {
+    let members = plan.controllers().filter(|node| !is_joining(plan, node)).map(|node| &node.name);
+    let asked = members.map(async |node| {
+        let observed = seen.node(node);
         let is_down = observed.ssh && !observed.active_units.contains("etcd.service");
-        let is_lost = history.is_unfinished(&NodeStep::Replace.of(&node.name))
-            || (is_down
-                && ask(plan, world, &node.name).await.is_some_and(|answer| has_lost_data(&answer, has_run(history, &node.name))));
-        is_lost.then(|| node.name.clone())
+        let answer = if is_down { ask(plan, world, node).await } else { None };
+        (node, answer.is_some_and(|answer| has_lost_data(&answer, has_run(history, node))))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    let mut casualties = Casualties::default();
+    for (node, is_lost) in join_all(asked).await {
+        if is_lost {
+            casualties.lost.push(node.clone());
+        } else if history.is_unfinished(&NodeStep::Replace.of(node)) {
+            casualties.unfinished.push(node.clone());
+        }
+    }
+    casualties
 }
 
 async fn ask(plan: &Plan, world: &World, node: &NodeName) -> Option<String> {
@@ -53,7 +86,8 @@ async fn ask(plan: &Plan, world: &World, node: &NodeName) -> Option<String> {
 
 /// Judges the output of `etcd_data_state.sh`.
 fn has_lost_data(answer: &str, has_run: bool) -> bool {
-    (has_run && answer.lines().next() == Some("missing")) || COMPLAINTS.iter().any(|complaint| answer.contains(complaint))
+    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| answer.contains(phrase));
+    (has_run && answer.lines().next() == Some("missing")) || (mentions(&COMPLAINTS) && !mentions(&OUTSIDE_CAUSES))
 }
 
 /// Whether the node's member has worked since its disks were created. Until then it is normal that it has no data.
@@ -93,12 +127,15 @@ pub(crate) fn ensure_others_have_quorum(plan: &Plan, lost: &[NodeName]) -> Resul
 }
 
 /// The steps that boot the VMs, start the other members, and then replace the lost ones. etcd accepts one learner at a time.
-pub(crate) fn replacement_steps(all: Vec<ApplyStep>, lost: &[NodeName]) -> Vec<ApplyStep> {
-    let starts_survivor = |step: &ApplyStep| matches!(&step.id, StepId::Node(NodeStep::Etcd, node) if !lost.contains(node));
-    let mut steps: Vec<ApplyStep> = all.into_iter().filter(|step| step.only_boots() || starts_survivor(step)).collect();
-    for node in lost {
+pub(crate) fn replacement_steps(plan: &Plan, all: Vec<ApplyStep>, casualties: &Casualties) -> Vec<ApplyStep> {
+    let is_survivor = |node| casualties.all().chain(&plan.spec.membership.joining).all(|other| other != node);
+    let survivors: Vec<StepId> =
+        plan.controllers().map(|node| &node.name).filter(|node| is_survivor(*node)).map(|node| NodeStep::Etcd.of(node)).collect();
+    let mut steps: Vec<ApplyStep> = all.into_iter().filter(|step| step.only_boots() || survivors.contains(&step.id)).collect();
+    for node in casualties.all() {
         let earlier: Vec<StepId> = steps.iter().map(|step| step.id.clone()).collect();
-        steps.push(ApplyStep::for_node(NodeStep::Replace, node, Stage::Etcd, Action::ReplaceMember).after(earlier));
+        let action = Action::ReplaceMember { has_lost_data: casualties.lost.contains(node) };
+        steps.push(ApplyStep::for_node(NodeStep::Replace, node, Stage::Etcd, action).after(earlier));
     }
     steps
 }
@@ -112,9 +149,12 @@ mod tests {
         assert!(has_lost_data("missing\n", true) && !has_lost_data("missing\n", false), "a new member has no data yet");
         assert!(has_lost_data("missing\nmember 1f has already been bootstrapped\n", false));
         assert!(has_lost_data("present\npanic: failed to open database\n", true));
-        for healthy in
-            ["present\n", "unknown\n", "present\nflag provided but not defined\n", "present\nno space left on device\n"]
-        {
+        for healthy in [
+            "present\n",
+            "unknown\n",
+            "present\nflag provided but not defined\n",
+            "present\nfailed to open WAL: no space left on device\n",
+        ] {
             assert!(!has_lost_data(healthy, true), "{healthy}");
         }
     }

@@ -108,7 +108,8 @@ async fn perform_on_node(context: StepContext<'_>, node: &NodePlan) -> Result<bo
             let what = format!("etcd learner {} to be promoted", node.name);
             context.wait(what, timers.etcd_deadline(), || etcd_member::promote(plan, node, world)).await
         }
-        Action::ReplaceMember => etcd_member::replace(context, node).await,
+        Action::ReplaceMember { has_lost_data: false } if etcd_member::is_voter(plan, node, world).await => Ok(false),
+        Action::ReplaceMember { .. } => etcd_member::replace(context, node).await,
         Action::HandOver => {
             // Ignore errors: a node that does not answer no longer holds the VIP.
             let stop = Cmd::script("systemctl stop keepalived.service\n", timers.probe_deadline());

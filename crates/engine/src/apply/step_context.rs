@@ -56,8 +56,10 @@ impl StepContext<'_> {
         Fut: Future<Output: Into<Readiness<()>>>,
     {
         self.show_status(&format!("waiting for {what}"));
-        let is_expensive =
-            matches!(self.step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember | Action::ReplaceMember);
+        let is_expensive = matches!(
+            self.step.action,
+            Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember | Action::ReplaceMember { .. }
+        );
         let interval = if is_expensive { SLOW_POLL } else { FAST_POLL };
         let sanitized_probe = || {
             let result = probe();

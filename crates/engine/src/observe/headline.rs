@@ -26,11 +26,15 @@ pub struct Headline {
 impl Headline {
     /// Decides what still works.
     pub fn new(quorum: Option<Quorum>, signs: Signs) -> Headline {
+        // The API needs etcd, so it may be that only we cannot reach the members.
+        let is_contradicted = |quorum: &Quorum| quorum.present == 0 && signs.api_answers;
+        let quorum = quorum.map(|it| if is_contradicted(&it) { Quorum { standing: Standing::InDoubt, ..it } } else { it });
         let works = match quorum {
             None => "the members have split into several clusters",
             Some(Quorum { standing: Standing::Held, has_alarm: true, .. }) => "reads work, but an alarm of etcd stops writes",
             Some(Quorum { standing: Standing::Held, .. }) if signs.api_answers => "reads and writes work",
             Some(Quorum { standing: Standing::Held, .. }) => "etcd works, but the API does not answer",
+            Some(Quorum { standing: Standing::InDoubt, present: 0, .. }) => "no member answers, but the API does",
             Some(Quorum { standing: Standing::InDoubt, .. }) => "too few members answer, but one reports a leader",
             Some(Quorum { present: 0, .. }) if signs.runs_pods => "running pods go on, but no member answers",
             Some(Quorum { present: 0, .. }) => "no member answers",
@@ -86,6 +90,7 @@ mod tests {
             line(three().silent(&[1, 2]), true),
             line(three().leaderless(&[0, 1, 2]), false),
             line(three().silent(&[0, 1, 2]), false),
+            line(three().silent(&[0, 1, 2]), true),
             line(three().apart(&[1, 2], Id(8)), false),
         ];
         assert!(lines.iter().all(|line| line.to_string().len() <= 80));

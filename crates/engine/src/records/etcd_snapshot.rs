@@ -74,6 +74,12 @@ pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.iter().any(|(known, _)| known == name))
 }
 
+/// Turns a database file into a snapshot, as etcd does.
+pub fn with_checksum(mut database: Vec<u8>) -> Vec<u8> {
+    database.extend(Sha256::digest(&database));
+    database
+}
+
 /// Checks the SHA-256 digest that etcd appends to a snapshot.
 pub fn has_valid_checksum(bytes: &[u8]) -> bool {
     const PAGE_BYTES: usize = 512;

@@ -6,6 +6,7 @@ mod workload;
 pub use rules::{Blame, Obstacle, Step};
 pub use workload::{LABEL, NAMESPACE};
 
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use ktcw_adapters::kube::objects::ready_condition;
 use ktcw_adapters::kube::{Api, ApiError};
@@ -16,7 +17,9 @@ use rules::Made;
 use std::time::Duration;
 use workload::Workload;
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(200);
+/// A healthy cluster takes no longer for one step.
+const SLOW: Duration = Duration::from_secs(4);
 
 /// What the workload has shown.
 #[derive(Debug, Default)]
@@ -69,11 +72,8 @@ async fn prepare(api: &Api, plan: &Plan) -> Result<Option<&'static str>, Obstacl
         ));
     }
     let has_ready_node = nodes.iter().any(|node| ready_condition(node).is_some_and(|ready| ready.status == "True"));
-    Ok(if plan.workers().next().is_none() {
-        Some("the cluster has no worker")
-    } else {
-        (!plan.spec.network.cni.is_built_in() && !has_ready_node).then_some("the cluster has no pod network yet")
-    })
+    let lacks_network = !plan.spec.network.cni.is_built_in() && !has_ready_node;
+    Ok(rules::lacks_a_place_by_design(plan).or(lacks_network.then_some("the cluster has no pod network yet")))
 }
 
 /// Whether the scheduler might evict a pod for ours. Ours requests nothing, so only the number of pods on a node can be in its way.
@@ -83,11 +83,14 @@ async fn may_preempt(api: &Api) -> Result<bool, ApiError> {
         return Ok(false);
     }
     let (nodes, pods) = tokio::try_join!(api.nodes(), api.pods("status.phase!=Succeeded,status.phase!=Failed"))?;
-    Ok(nodes.iter().any(|node| {
+    let is_full = |node: &Node| {
         let room = node.status.as_ref().and_then(|status| status.allocatable.as_ref()?.get("pods")?.0.parse().ok());
         let on_node = pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name == node.metadata.name));
         room.is_some_and(|room: usize| on_node.count() >= room)
-    }))
+    };
+    // A node that is cordoned or not ready has a taint too.
+    let open: Vec<&Node> = nodes.iter().filter(|node| node.spec.as_ref().is_none_or(|spec| spec.taints.is_none())).collect();
+    Ok(nodes.iter().any(is_full) && open.into_iter().all(is_full))
 }
 
 fn refused(error: &ApiError) -> Obstacle {
@@ -101,14 +104,9 @@ fn refused(error: &ApiError) -> Obstacle {
 
 async fn follow(workload: &Workload<'_>, excuse: Option<&str>) -> Proof {
     let mut start = lasting_obstacle(workload, Step::Controllers, |made| rules::obstacle_to_start(made, excuse)).await;
-    if let Some(obstacle) = start.as_mut().filter(|obstacle| obstacle.blame == Blame::Fault) {
-        if obstacle.cause.is_none() {
-            *obstacle = obstacle.clone().because(workload.last_warning().await.as_deref());
-        }
-        // A quota or a policy may also refuse the ReplicaSet, and only an Event tells of that.
-        if let Some(cause) = obstacle.cause.as_ref().filter(|_| obstacle.step == Step::Controllers) {
-            obstacle.blame = rules::blame_for_refusal(cause);
-        }
+    // A quota or a policy may also refuse the ReplicaSet.
+    if let Some(Obstacle { step: Step::Controllers, blame: blame @ Blame::Fault, cause: Some(cause), .. }) = &mut start {
+        *blame = rules::blame_for_refusal(cause);
     }
     // After a fault, the deletion would only wait for the same component again.
     if start.as_ref().is_some_and(|obstacle| obstacle.blame != Blame::Circumstance) {
@@ -131,7 +129,7 @@ async fn lasting_obstacle(
 ) -> Option<Obstacle> {
     let mut step_began = Instant::now();
     loop {
-        let obstacle = match workload.made().await {
+        let mut obstacle = match workload.made().await {
             Ok(made) => judge(&made)?,
             Err(error) => Obstacle::new(step, Blame::NoAnswer, "the API has stopped answering").because(Some(&error.to_string())),
         };
@@ -140,9 +138,14 @@ async fn lasting_obstacle(
             step = obstacle.step;
             step_began = Instant::now();
         }
+        let is_slow = step_began.elapsed() >= SLOW;
+        // Only an Event tells of some obstacles, such as a pod network that does not work.
+        if is_slow && obstacle.blame == Blame::Fault && obstacle.cause.is_none() && step != Step::Deletion {
+            obstacle = obstacle.because(workload.last_warning().await.as_deref());
+        }
         if step_began.elapsed() >= obstacle.patience() {
             return Some(obstacle);
         }
-        cluster_time::sleep(POLL).await;
+        cluster_time::sleep(if is_slow { POLL * 5 } else { POLL }).await;
     }
 }

@@ -3,7 +3,9 @@
 use crate::awaited::{container_problem, is_ready, of_pod, pod_condition, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
+use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::Taint;
 use std::time::Duration;
 
 /// A component acts within this time, even if another instance must first take over its lease.
@@ -96,7 +98,7 @@ impl Obstacle {
     pub(super) fn patience(&self) -> Duration {
         match (self.blame, self.step, &self.cause) {
             (Blame::Circumstance, ..) => Duration::ZERO,
-            (_, Step::Deletion, _) => PATIENCE,
+            (_, Step::Deletion, _) | (Blame::Fault, Step::Kubelet, Some(_)) => PATIENCE,
             (Blame::Fault, _, Some(_)) => PATIENCE_WITH_A_CAUSE,
             (_, Step::Kubelet, _) => PATIENCE_FOR_A_START,
             _ => PATIENCE,
@@ -120,6 +122,17 @@ pub(super) fn blame_for_refusal(message: &str) -> Blame {
     ];
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
     if mentions(&DECIDED) && !mentions(&BROKEN) { Blame::Circumstance } else { Blame::Fault }
+}
+
+/// Says why the cluster, as it is configured, has no node for an ordinary pod.
+pub(super) fn lacks_a_place_by_design(plan: &Plan) -> Option<&'static str> {
+    if plan.kubelets().any(|node| !plan.spec.taints_of(&node.name).iter().any(Taint::repels)) {
+        None
+    } else if plan.workers().next().is_none() {
+        Some("the cluster has no worker")
+    } else {
+        Some("the config file gives every worker a taint")
+    }
 }
 
 /// The objects that the cluster has made for the Deployment.
@@ -153,10 +166,10 @@ pub(super) fn obstacle_to_start(made: &Made, excuse: Option<&str>) -> Option<Obs
 
 fn obstacle_to_binding(pod: &Pod, excuse: Option<&str>) -> Obstacle {
     const FULL: [&str; 2] = ["Insufficient ", "Too many pods"];
-    if let Some(excuse) = excuse {
+    let refusal = pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False");
+    if let Some(excuse) = excuse.filter(|_| refusal.is_some()) {
         return Obstacle::new(Step::Scheduler, Blame::Circumstance, excuse);
     }
-    let refusal = pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False");
     let cause = refusal.and_then(|refusal| refusal.message.as_deref());
     let (blame, summary) = match refusal.and_then(|refusal| refusal.reason.as_deref()) {
         Some("SchedulingGated") => (Blame::Circumstance, "a policy holds new pods back".to_owned()),
@@ -201,6 +214,8 @@ pub(super) fn obstacle_to_deletion(made: &Made) -> Option<Obstacle> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_model::plan::{plan, samples};
+    use ktcw_model::spec::validate;
     use serde_json::{Value, json};
 
     fn made(set: Option<Value>, pod: Option<Value>) -> Made {
@@ -264,6 +279,24 @@ mod tests {
         let full = unbound("Unschedulable", "0/2 nodes are available: 2 Too many pods.");
         assert_eq!(judged(&full), Some((Step::Scheduler, Blame::Circumstance)));
         assert_eq!(judged(&unbound("SchedulingGated", "")), Some((Step::Scheduler, Blame::Circumstance)));
+    }
+
+    #[test]
+    fn a_cluster_lacks_a_place_only_if_no_node_is_meant_for_pods() {
+        let lacks = |config: &str| {
+            let spec = validate(&toml::from_str(config).unwrap()).unwrap();
+            lacks_a_place_by_design(&plan(&spec, &samples::resolved(samples::kvm()))).is_some()
+        };
+        assert!(lacks("workers = 0") && lacks("workers = 0\ncontroller-kubelet = true"));
+        assert!(lacks("nodes.workers.taints = ['db:NoSchedule']"));
+        assert!(!lacks("workers = 1") && !lacks("nodes.workers.taints = ['db:PreferNoSchedule']"));
+        assert!(!lacks("workers = 0\ncontroller-kubelet = true\nnodes.controllers.taints = []"));
+        let unseen = made(None, Some(json!({ "spec": { "containers": [] } })));
+        assert_eq!(
+            obstacle_to_start(&unseen, Some("no worker")).unwrap().blame,
+            Blame::Fault,
+            "the scheduler must still refuse it"
+        );
     }
 
     #[test]

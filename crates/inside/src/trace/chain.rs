@@ -79,7 +79,7 @@ pub(super) struct Chain {
 impl Chain {
     pub(super) fn add_requests(&mut self, requests: Vec<Requested>) {
         // The API server reserves a Service's address before it stores the Service.
-        let services = requests.iter().filter_map(Requested::object).filter(|object| object.resource == "services");
+        let services = requests.iter().map(|request| request.object.clone()).filter(|object| object.resource == "services");
         self.affected.extend(services.map(Link::Name));
         self.requests.extend(requests);
     }

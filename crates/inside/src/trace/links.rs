@@ -19,7 +19,9 @@ pub(super) enum Link {
 
 /// What a change of this object may cause other writes to.
 pub(super) fn affected_by(write: &Write) -> Vec<Link> {
-    let mut links = Vec::from_iter(write.name().map(Link::Name));
+    // A cordon or a taint concerns the pods of a Node, but a label or a heartbeat does not.
+    let is_idle_node = |name: &ObjectName| name.resource == "nodes" && !write.is_deletion() && !write.changes(&["spec"]);
+    let mut links = Vec::from_iter(write.name().filter(|name| !is_idle_node(name)).map(Link::Name));
     let Some(object) = write.object() else { return links };
     let namespace = object.metadata.namespace.as_deref();
     let name = object.metadata.name.as_deref().unwrap_or_default();

@@ -166,7 +166,7 @@ impl Upstream {
         let (head, body) = self.pass(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
         if head.status.is_success() {
-            self.ledger.send_modify(|ledger| ledger.done.push(target.answered(&body)));
+            self.ledger.send_modify(|ledger| ledger.done.extend(target.answered(&body)));
         }
         Ok(Response::from_parts(head, Either::Right(Full::new(body))))
     }

@@ -42,53 +42,51 @@ impl Target {
         })
     }
 
-    /// What the request has written, given the body of its successful answer.
-    pub(super) fn answered(mut self, body: &[u8]) -> Requested {
+    /// What the request has written, given the body of its successful answer. The deletion of a collection lists its objects.
+    pub(super) fn answered(self, body: &[u8]) -> Vec<Requested> {
         #[derive(Deserialize, Default)]
         struct Answer {
             #[serde(default)]
             metadata: ObjectMeta,
+            #[serde(default)]
+            items: Option<Vec<Answer>>,
         }
-        let Answer { metadata } = serde_json::from_slice(body).unwrap_or_default();
-        self.name = self.name.or(metadata.name);
+        let answer: Answer = serde_json::from_slice(body).unwrap_or_default();
+        let objects = if self.deletes && self.name.is_none() { answer.items.unwrap_or_default() } else { vec![answer] };
+        objects.into_iter().filter_map(|object| self.clone().about(object.metadata)).collect()
+    }
+
+    fn about(mut self, metadata: ObjectMeta) -> Option<Requested> {
+        let object = ObjectName { resource: self.resource, namespace: self.namespace, name: self.name.or(metadata.name)? };
         // The API server deletes an object as soon as a change has removed its last finalizer.
         let is_gone = metadata.deletion_grace_period_seconds == Some(0) && metadata.finalizers.is_none();
         // An object that is only marked has the revision of that write.
         self.deletes = is_gone || (self.deletes && metadata.deletion_timestamp.is_none());
         let revision = metadata.resource_version.and_then(|version| version.parse().ok()).filter(|_| !self.deletes);
-        Requested { target: self, revision }
+        Some(Requested { object, deletes: self.deletes, binds: self.binds, revision })
     }
 }
 
 /// A request that the API server has carried out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Requested {
-    target: Target,
+    pub object: ObjectName,
+    deletes: bool,
+    binds: bool,
     /// The revision of its write. The answer to a deletion or a binding does not tell.
     revision: Option<i64>,
 }
 
 impl Requested {
-    /// The object that the request is about, unless it is about a whole collection.
-    pub(super) fn object(&self) -> Option<ObjectName> {
-        let Target { resource, namespace, name, .. } = &self.target;
-        Some(ObjectName::new(resource, namespace.as_deref(), name.as_ref()?))
-    }
-
     pub(super) fn is_answered_by(&self, write: &Write) -> bool {
-        let Some(written) = write.name() else { return false };
-        let Target { resource, namespace, name, deletes, binds } = &self.target;
-        let is_named = name.as_ref().is_none_or(|name| *name == written.name);
-        let is_same_object = *resource == written.resource && *namespace == written.namespace && is_named;
         let is_same_write =
-            self.revision == Some(write.revision) || (*deletes && write.is_deletion()) || (*binds && write.is_binding());
-        is_same_object && is_same_write
+            self.revision == Some(write.revision) || (self.deletes && write.is_deletion()) || (self.binds && write.is_binding());
+        is_same_write && write.name().as_ref() == Some(&self.object)
     }
 
-    /// Whether no write after this revision can belong to the request.
+    /// Whether no write after this one can belong to the request.
     pub(super) fn is_over_at(&self, write: &Write) -> bool {
-        self.revision.is_some_and(|revision| revision <= write.revision)
-            || (self.target.name.is_some() && self.is_answered_by(write))
+        self.revision.is_some_and(|revision| revision <= write.revision) || self.is_answered_by(write)
     }
 }
 
@@ -99,7 +97,8 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     fn object(method: Method, path: &str) -> Option<ObjectName> {
-        Target::of(&method, &path.parse().ok()?)?.answered(br#"{"metadata":{"name":"new"}}"#).object()
+        let answer = br#"{"metadata":{"name":"new"},"items":[{"metadata":{"name":"listed"}}]}"#;
+        Some(Target::of(&method, &path.parse().ok()?)?.answered(answer).pop()?.object)
     }
 
     #[test]
@@ -110,6 +109,7 @@ mod tests {
         assert_eq!(object(Method::PUT, "/api/v1/namespaces/a/finalize"), named("namespaces", None, "a"));
         assert_eq!(object(Method::PATCH, "/apis/apps/v1/namespaces/a/deployments/b/scale"), named("deployments", Some("a"), "b"));
         assert_eq!(object(Method::DELETE, "/api/v1/nodes/b"), named("nodes", None, "b"));
+        assert_eq!(object(Method::DELETE, "/api/v1/nodes"), named("nodes", None, "listed"));
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Cluster {
     /// The next write comes from this request of the command.
     fn request(&mut self, method: Method, path: &str, answer: Value) {
         let target = Target::of(&method, &path.parse().unwrap()).unwrap();
-        self.chain.add_requests(vec![target.answered(answer.to_string().as_bytes())]);
+        self.chain.add_requests(target.answered(answer.to_string().as_bytes()));
     }
 
     fn create(&mut self, path: &str, key: &str, object: &Value) {
@@ -247,6 +247,33 @@ fn two_writes_in_one_second_are_told_apart_by_the_fields_that_they_own() {
         cluster.put(POD, None, &json!({ "status": { field: "Other" } }));
         assert!(cluster.rows.last().unwrap().starts_with(writer), "{:?}", cluster.rows.last());
     }
+}
+
+#[test]
+fn the_removal_of_a_finalizer_is_not_put_down_to_the_owner_of_another() {
+    let fields = json!({ "f:metadata": { "f:finalizers": { "v:\"mine\"": {} } } });
+    let managers = json!([{ "manager": "kubectl-create", "time": "2027-01-01T00:00:00Z", "fieldsV1": fields }]);
+    let mut cluster = deployed();
+    cluster.put(SET, Some("operator"), &json!({ "metadata": { "finalizers": ["theirs", "mine"] } }));
+    cluster.objects.get_mut(SET).unwrap()["metadata"]["managedFields"] = managers;
+    cluster.put(SET, None, &json!({ "metadata": { "finalizers": ["mine"] } }));
+    assert_eq!(cluster.rows.last().unwrap(), "not recorded: ReplicaSet web-1 changed finalizers");
+}
+
+#[test]
+fn a_binding_follows_from_an_uncordon_and_not_from_a_label() {
+    let rows_after = |patch: Value| {
+        let key = "/registry/minions/worker-1";
+        let mut cluster = Cluster::default();
+        cluster.put(key, Some("kubelet"), &object("Node", "worker-1", None, json!({ "unschedulable": true })));
+        cluster.put(POD, Some(CONTROLLERS), &pod("web-1-a"));
+        cluster.request(Method::PATCH, "/api/v1/nodes/worker-1", json!({ "metadata": { "resourceVersion": "3" } }));
+        cluster.put(key, Some("kubectl"), &patch);
+        STEPS[3](&mut cluster);
+        cluster.rows.len()
+    };
+    assert_eq!(rows_after(json!({ "spec": { "unschedulable": false } })), 2);
+    assert_eq!(rows_after(json!({ "metadata": { "labels": { "a": "b" } } })), 1);
 }
 
 /// Writes that the command has not caused.

@@ -33,6 +33,11 @@ pub struct Taint {
 }
 
 impl Taint {
+    /// Whether it keeps away every pod that does not tolerate it.
+    pub fn repels(&self) -> bool {
+        self.effect != "PreferNoSchedule"
+    }
+
     /// Whether one of `others` has the same key and effect. The API refuses two such taints on a Node.
     fn conflicts_with(&self, others: &[Taint]) -> bool {
         others.iter().any(|other| other.key == self.key && other.effect == self.effect)

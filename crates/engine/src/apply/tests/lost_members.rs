@@ -40,6 +40,20 @@ fn a_member_is_replaced_only_if_it_has_lost_its_data_and_even_if_up_is_killed() 
 }
 
 #[test]
+fn a_member_that_was_repaired_after_an_interrupted_replacement_stays() {
+    let place = temp_dir();
+    let test_host = three_members(&place.path().join("whole"));
+    let node = NodeName::controller(2);
+    let dir = test_host.dir();
+    let lock = dir.lock("up").expect("free");
+    let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "up").expect("a journal");
+    journal.begin(NodeStep::Replace.of(&node), Some(&node)).expect("written");
+    drop((journal, lock));
+    assert_eq!(test_host.up().expect("nothing is wrong"), 0);
+    test_host.comes_up("the journal is closed");
+}
+
+#[test]
 fn without_a_quorum_nothing_is_changed_and_the_error_names_the_way_back() {
     let place = temp_dir();
     let test_host = three_members(&place.path().join("whole"));

@@ -13,6 +13,7 @@ use crate::error::{Kind, OpError};
 use crate::images::addons;
 use crate::preflight::resolve;
 use crate::records::adoptions::ensure_not_adopted;
+use crate::records::lab::load_lab_records;
 use crate::records::unfinished;
 use explain::{explain, explain_with_host, prepend_route_conflict};
 use ktcw_adapters::libvirt::Host;
@@ -156,20 +157,21 @@ impl Run {
         left: &str,
         events: &Events,
     ) -> Result<bool, OpError> {
-        // etcd changes one member at a time, and `node remove` is a repair too.
-        if plan.spec.membership.is_changing() || self.only.is_some() {
+        // In a lab, the repair is the learner's task.
+        if self.only.is_some() || load_lab_records(dir)?.blocking_lab().is_some() {
             return Ok(false);
         }
         let history = dir.history()?;
-        let lost = or_stop(plan, self.stop.clone(), lost_data::find(plan, world, inventory, &history)).await?;
-        if lost.is_empty() {
+        let casualties = or_stop(plan, self.stop.clone(), lost_data::find(plan, world, inventory, &history)).await?;
+        if casualties.all().next().is_none() {
             return Ok(false);
         }
-        lost_data::ensure_others_have_quorum(plan, &lost).map_err(|error| error.left(left))?;
-        for node in &lost {
+        lost_data::ensure_others_have_quorum(plan, &casualties.lost).map_err(|error| error.left(left))?;
+        for node in &casualties.lost {
             events.note(format!("{node}: etcd has lost its data; replacing the member, which gets a copy from the others"));
         }
-        self.run_steps(plan, lost_data::replacement_steps(apply::steps(plan, inventory), &lost), world, events).await?;
+        let steps = lost_data::replacement_steps(plan, apply::steps(plan, inventory), &casualties);
+        self.run_steps(plan, steps, world, events).await?;
         *inventory = self.observe(plan, world).await?;
         Ok(true)
     }

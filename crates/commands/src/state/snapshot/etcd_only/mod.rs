@@ -1,5 +1,7 @@
 //! `snapshot save --etcd-only`: snapshots of etcd's data alone, made with etcd's own API.
 
+mod rescue;
+
 use jiff::Timestamp;
 use ktcw_engine::certs::encryption::NodeKeys;
 use ktcw_engine::cluster::preconditions;
@@ -36,7 +38,7 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
     Ok((DrillContext::new(session, &lock, host, verb)?, lock))
 }
 
-/// Saves etcd's data in the cluster's directory. With [`Checks::MayFail`], one member that answers is enough.
+/// Saves etcd's data in the cluster's directory. With [`Checks::MayFail`], one member with its data is enough.
 ///
 /// # Errors
 /// `Kind::Usage` if the name is that of the golden snapshot or in use (`Reason::AlreadyExists`), `Kind::CheckFailed` if a member does not
@@ -57,7 +59,9 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>, checks: Checks)
     let encryption = adopt_keys(&context).await?;
     let revision = match checks {
         Checks::MustPass => download(&context, &path).await?,
-        Checks::MayFail | Checks::Skip => download_from_furthest(&context, &path).await?,
+        Checks::MayFail | Checks::Skip => {
+            rescue::download(&context, &path).await.map_err(|error| delete_after_failure(dir, &lock, name, error))?
+        }
     };
     let download = Download { path: &path, revision, encryption: Some(encryption) };
     let record = write_record(dir, &lock, name, note, download).await;
@@ -96,21 +100,6 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
         .await
         .map_err(|error| not_saved(error.message))?;
     Ok(revision)
-}
-
-/// Like [`download`], from the member that has the most writes. This rescues the data when the quorum is lost.
-async fn download_from_furthest(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
-    let answers = statuses(&context.etcd_cluster).await.into_iter().enumerate();
-    let furthest = answers.filter_map(|(member, status)| Some((member, status.ok()?))).max_by_key(|(_, status)| status.revision);
-    let (member, status) = furthest.ok_or_else(|| {
-        OpError::new(Kind::CheckFailed, "no etcd member answers").left("No changes were made.").hint(format!(
-            "start one that has its data: ktcw-vm ssh NODE -c {} -- systemctl start --no-block etcd",
-            context.plan.cluster
-        ))
-    })?;
-    ensure_room(context, status.db_bytes.unsigned_abs())?;
-    let saved = ktcw_fault::kinds::restore::save_snapshot_of(&context.etcd_cluster, member, &path.display().to_string()).await;
-    saved.map(|()| status.revision).map_err(|error| not_saved(error.message))
 }
 
 fn ensure_room(context: &DrillContext, bytes: u64) -> Result<(), OpError> {
