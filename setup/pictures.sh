@@ -14,7 +14,7 @@ cd "$root"
 
 command -v tmux >/dev/null || die "$EX_HOST" "tmux is not installed"
 pictures=docs/pictures
-columns=94
+columns=100
 work=$(mktemp -d)
 terminal() { tmux -f /dev/null -L "ktcw-pictures-$$" "$@"; }
 trap 'terminal kill-server 2>/dev/null || true; rm -rf -- "$work"' EXIT

@@ -3,29 +3,29 @@
 use crate::model::fault::Fault;
 use serde_json::Value;
 
-/// An example for each type, as the arguments of `fault inject`.
+/// An example for each type.
 pub const EXAMPLES: [&str; 21] = [
-    "kill process=etcd --target leader",
-    "stop process=kube-scheduler --target all-members",
-    "pause process=kube-apiserver --target vip-holder",
-    "cut shape=isolate --target leader",
-    "partition from=peers-and-api --target node-of=role=primary --for 2m",
-    "slow delay_ms=200 --target all-workers",
-    "power-off --target node=worker-0",
-    "crash --target node-of=app=db",
-    "reboot --target worker",
-    "freeze --target follower",
-    "drain --target worker",
-    "skew-clock seconds=300 --target worker",
-    "stall-disk disk=etcd --target leader",
-    "slow-disk delay_ms=200 --target follower",
-    "fail-disk --target node-of=app=db",
-    "fill-disk disk=volumes --target node-of=app=db",
-    "kill-pod container=db --target pod=db-0",
-    "delete-pod force=true --target one-pod=app=web",
-    "pause-pod --target one-pod=app=web",
-    "rollout-restart --target pods=app=web",
-    "lose-volume --target pod=db-0",
+    "ktcw-vm fault inject kill process=etcd --target leader",
+    "ktcw-vm fault inject stop process=kube-scheduler --target all-members",
+    "ktcw-vm fault inject pause process=kube-apiserver --target vip-holder",
+    "ktcw-vm fault inject cut shape=isolate --target leader",
+    "ktcw-vm fault inject partition from=peers-and-api --target node-of=role=primary --for 2m",
+    "ktcw-vm fault inject slow delay_ms=200 --target all-workers",
+    "ktcw-vm fault inject power-off --target node=worker-0",
+    "ktcw-vm fault inject crash --target node-of=app=db",
+    "ktcw-vm fault inject reboot --target worker",
+    "ktcw-vm fault inject freeze --target follower",
+    "ktcw-vm fault inject drain --target worker",
+    "ktcw-vm fault inject skew-clock seconds=300 --target worker",
+    "ktcw-vm fault inject stall-disk disk=etcd --target leader",
+    "ktcw-vm fault inject slow-disk delay_ms=200 --target follower",
+    "ktcw-vm fault inject fail-disk --target node-of=app=db",
+    "ktcw-vm fault inject fill-disk disk=volumes --target node-of=app=db",
+    "ktcw-vm fault inject kill-pod container=db --target pod=db-0",
+    "ktcw-vm fault inject delete-pod force=true --target one-pod=app=web",
+    "ktcw-vm fault inject pause-pod --target one-pod=app=web",
+    "ktcw-vm fault inject rollout-restart --target pods=app=web",
+    "ktcw-vm fault inject lose-volume --target pod=db-0",
 ];
 
 /// What a type of fault does.
@@ -35,7 +35,7 @@ pub struct FaultHelp {
     pub about: String,
     /// Its options, the required ones first.
     pub options: Vec<OptionHelp>,
-    /// The arguments of `fault inject` for one use.
+    /// A command that uses it.
     pub example: &'static str,
 }
 
@@ -54,7 +54,8 @@ pub struct OptionHelp {
 
 /// Returns `None` for a type that `fault inject` does not accept.
 pub fn of(kind: &str) -> Option<FaultHelp> {
-    let example = EXAMPLES.into_iter().find(|example| example.split(' ').next() == Some(kind))?;
+    let example =
+        EXAMPLES.into_iter().find(|example| example.split(' ').skip_while(|word| *word != "inject").nth(1) == Some(kind))?;
     let schema = schemars::schema_for!(Fault).to_value();
     let variant = items(&schema["oneOf"]).find(|variant| variant["properties"]["type"]["const"] == kind)?;
     let properties = variant["properties"].as_object()?.iter().filter(|(key, _)| *key != "type");
@@ -105,7 +106,7 @@ mod tests {
     fn every_example_is_accepted_and_every_option_is_explained() {
         for example in EXAMPLES {
             let (fault, rest) = example.split_once(" --target ").unwrap();
-            let words: Vec<String> = fault.split(' ').map(str::to_owned).collect();
+            let words: Vec<String> = fault.split(' ').skip(3).map(str::to_owned).collect();
             let target: FaultTarget = rest.split(' ').next().unwrap().parse().unwrap();
             assert_eq!(parse(&words[0], &words[1..]).unwrap().problems(&target), [""; 0], "{example}");
             for option in of(&words[0]).unwrap().options {

@@ -1,7 +1,7 @@
 //! `ktcw-vm etcd show`: one key of etcd, decoded, and its history.
 
 use crate::diff::FieldChange;
-use crate::key::{self, ObjectName};
+use crate::key;
 use crate::store::Member;
 use crate::store::decoder::Decoder;
 use crate::summary::summarize;
@@ -9,6 +9,7 @@ use crate::value::{Content, Encoding};
 use crate::write::{Operation, Write};
 use crate::writer::{Writer, Writers};
 use etcd_client::KeyValue;
+use ktcw_adapters::ssh::quote;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::observe::observer::Observer;
 use ktcw_engine::{Env, OpError, Reason};
@@ -127,17 +128,17 @@ fn built_in_keys(request: &ShowRequest) -> Vec<String> {
 }
 
 fn not_found(request: &ShowRequest, keys: &[String], member: Member<'_>) -> OpError {
-    let key = keys.first().map_or("", String::as_str);
     let tried = keys.iter().take(2).map(String::as_str).collect::<Vec<_>>().join(" or ");
-    let stale = if member.may_be_stale { ", whose copy may be stale" } else { "" };
-    let directory = ObjectName::of_key(key).and_then(|_| key.rsplit_once('/')).map_or("/", |(directory, _)| directory);
-    let directory = directory.strip_suffix(&request.namespace).unwrap_or(directory);
-    let list = format!("to list the keys: ktcw-vm etcdctl get {} --prefix --keys-only", ktcw_adapters::ssh::quote(directory));
-    let namespace = type_and_name(request).map(|_| "for another namespace: -n NAME".to_owned());
-    let history = (!request.history).then(|| "if it was deleted: --history".to_owned());
+    let stale = if member.may_be_stale { ", whose copy may be stale," } else { "" };
+    let (advice, prefix) = match type_and_name(request) {
+        Some((kind, _)) => ("check the type, the name and the namespace (-n)", key::directory(&key::built_in_resource(kind))),
+        None if request.what.starts_with('/') => ("check the key", request.what.clone()),
+        None => ("name an object with its type, as in pod/web-0", "/".to_owned()),
+    };
+    let history = if request.history { "" } else { "; if it was deleted, add --history" };
     OpError::failed(format!("etcd on {}{stale} has no key {}", member.node, one_line(&tried)))
         .reason(Reason::NotFound)
-        .hint([namespace, history, Some(list)].into_iter().flatten().collect::<Vec<_>>().join("; "))
+        .hint(format!("{advice}{history}; to list keys: ktcw-vm etcdctl get {} --prefix --keys-only", quote(&one_line(&prefix))))
 }
 
 /// The part of a CustomResourceDefinition that says where its objects are.

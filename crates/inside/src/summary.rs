@@ -5,6 +5,7 @@ use crate::diff::Path;
 use crate::object::{Object, Typed};
 use crate::value::Content;
 use crate::write::{Operation, Write};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
@@ -35,6 +36,10 @@ fn of_object(write: &Write, operation: Operation, object: &Object) -> String {
         Typed::Pod(pod) => of_pod(write, pod),
         Typed::EndpointSlice(_) | Typed::Endpoints(_) => endpoints(object),
         Typed::Claim(_) | Typed::Volume(_) => of_storage(write, object),
+        Typed::Job(job) => of_job(job).filter(|_| write.changes(&["status"])),
+        _ if object.kind() == "Node" && write.changes(&["spec", "unschedulable"]) => {
+            Some(if object.json["spec"]["unschedulable"] == true { "cordoned" } else { "uncordoned" }.to_owned())
+        }
         _ => of_workload(write, object),
     };
     known.unwrap_or_else(|| changed_fields(write))
@@ -50,7 +55,7 @@ fn at_creation(object: &Object) -> Option<String> {
 fn deletion(write: &Write, object: &Object) -> String {
     match object.metadata.deletion_grace_period_seconds {
         Some(seconds @ 1..) => format!("told to end within {seconds} s"),
-        _ if write.old().is_some_and(Object::is_terminating) => "may be removed now".to_owned(),
+        _ if write.old().is_some_and(Object::is_terminating) => "has ended, and may go".to_owned(),
         _ => "marked for deletion".to_owned(),
     }
 }
@@ -82,7 +87,7 @@ fn pod_state(pod: &Pod) -> String {
         return "without a node".to_owned();
     }
     match status.and_then(|status| status.phase.as_deref()) {
-        Some("Succeeded") => "ended".to_owned(),
+        Some("Succeeded") => "ended without an error".to_owned(),
         Some("Failed") => "ended with an error".to_owned(),
         _ if is_ready(pod) => format!("ready at {}", status.and_then(|status| status.pod_ip.as_deref()).unwrap_or("no IP")),
         _ if container_problem(pod).is_some() => format!("in {}", waiting_reason(pod).unwrap_or("trouble")),
@@ -90,6 +95,18 @@ fn pod_state(pod: &Pod) -> String {
         _ if waiting_reason(pod).is_some() => "starting".to_owned(),
         _ => "pending".to_owned(),
     }
+}
+
+fn of_job(job: &Job) -> Option<String> {
+    let status = job.status.as_ref()?;
+    let has_condition = |kind: &str| status.conditions.iter().flatten().any(|it| it.type_ == kind && it.status == "True");
+    Some(if has_condition("Complete") {
+        "is complete".to_owned()
+    } else if has_condition("Failed") {
+        "has failed".to_owned()
+    } else {
+        format!("{} active, {} succeeded", status.active.unwrap_or(0), status.succeeded.unwrap_or(0))
+    })
 }
 
 fn wanted_replicas(object: &Object) -> Option<usize> {
@@ -122,7 +139,7 @@ fn of_workload(write: &Write, object: &Object) -> Option<String> {
     } else if has_new("observedGeneration") {
         Some("has seen its new spec".to_owned())
     } else if has_new("terminatingReplicas") {
-        Some(format!("has {} terminating", object.json["status"]["terminatingReplicas"].as_u64().unwrap_or(0)))
+        Some(format!("pods that are ending: {}", object.json["status"]["terminatingReplicas"].as_u64().unwrap_or(0)))
     } else {
         write.changes(&["status"]).then(|| "updated its status".to_owned())
     }

@@ -205,7 +205,11 @@ fn is_of_storage(object: &Object) -> bool {
 
 /// The controller in the controller manager that makes such writes.
 fn which_controller(write: &Write, object: &Object) -> Option<Writer> {
-    if write.changes(&["metadata", "finalizers"]) || write.changes(&["metadata", "ownerReferences"]) {
+    if write.changes(&["metadata", "finalizers"]) {
+        let removed = write.old()?.finalizers().iter().find(|finalizer| !object.finalizers().contains(finalizer))?;
+        return owner_of_finalizer(removed).map(Writer::inferred);
+    }
+    if write.changes(&["metadata", "ownerReferences"]) {
         return None;
     }
     match &object.typed {
@@ -215,6 +219,8 @@ fn which_controller(write: &Write, object: &Object) -> Option<Writer> {
         Typed::Claim(_) | Typed::Volume(_) if write.operation == Operation::Changed => {
             Some(Writer::inferred("volume controller"))
         }
+        // Other claims of the controller manager belong to a pod.
+        Typed::Claim(_) if object.controller().is_none() => controller_of("StatefulSet"),
         // An autoscaler changes the specification of a workload that has no owner.
         _ if write.operation == Operation::Created || write.changes(&["spec"]) => controller_of(&object.controller()?.kind),
         _ => controller_of(object.kind()),

@@ -51,7 +51,7 @@ pub(crate) struct FaultInject {
 }
 
 fn examples() -> String {
-    let lines: String = ktcw_fault::help::EXAMPLES.map(|example| format!("  ktcw-vm fault inject {example}\n")).concat();
+    let lines: String = ktcw_fault::help::EXAMPLES.map(|example| format!("  {example}\n")).concat();
     format!("Examples:\n{lines}\n`cut` separates etcd's members, and `partition` cuts off a worker.")
 }
 

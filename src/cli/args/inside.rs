@@ -34,7 +34,7 @@ pub(crate) struct EtcdShow {
     /// Keep the object's managedFields in YAML; JSON always has them
     #[arg(long)]
     pub show_managed_fields: bool,
-    /// Output format, as in kubectl [default: yaml]
+    /// Output format; JSON has the object in `object`, beside its key and revisions [default: yaml]
     #[arg(short, value_enum)]
     pub output: Option<ObjectFormat>,
 }

@@ -46,17 +46,14 @@ pub(crate) fn help_of_type(arguments: &[String]) -> Option<String> {
     let indented = |text: &str, indent: usize| -> String {
         wrap(text.split(' '), wrapping::width() - indent).iter().map(|line| format!("{:indent$}{line}\n", "")).collect()
     };
-    let mut text = format!("{}\nUsage: ktcw-vm fault inject {kind} [KEY=VALUE]... --target <RULE>\n\n", indented(&help.about, 0));
+    let mut text = indented(&format!("{kind}: {}", help.about), 0) + "\n";
     text += if help.options.is_empty() { "It has no options of its own.\n" } else { "Options:\n" };
     for option in &help.options {
         text +=
             &format!("  {}{}\n{}", option.usage, if option.is_required { " (required)" } else { "" }, indented(&option.about, 6));
         text.extend(option.choices.iter().map(|(choice, about)| indented(&format!("- {choice}: {about}"), 6)));
     }
-    Some(format!(
-        "{text}\nExample:\n  ktcw-vm fault inject {}\n\nFor --target, --for and more: ktcw-vm fault inject --help\n",
-        help.example
-    ))
+    Some(format!("{text}\nExample:\n  {}\n\nFor --target, --for and more: ktcw-vm fault inject --help\n", help.example))
 }
 
 fn list(global: &Global) -> Result<u8, OpError> {

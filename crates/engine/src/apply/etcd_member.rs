@@ -1,8 +1,7 @@
 //! Changes etcd's membership one member at a time: adds a learner, promotes it when it has caught up, removes or replaces a member.
 //! Every function first checks whether its work is already done, and sends its change to a member that stays in our cluster.
 
-use crate::apply::rollout_effects::unit_start_deadline;
-use crate::apply::step_context::StepContext;
+use crate::apply::step_context::{StepContext, unit_start_deadline};
 use crate::apply::step_error::StepError;
 use crate::apply::world::World;
 use futures::future::join_all;

@@ -2,8 +2,8 @@
 
 use crate::apply::action::{Action, ApplyStep};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
-use crate::apply::rollout_effects::{DrainOptions, unit_start_deadline};
-use crate::apply::step_context::StepContext;
+use crate::apply::rollout_effects::DrainOptions;
+use crate::apply::step_context::{StepContext, unit_start_deadline};
 use crate::apply::step_error::StepError;
 use crate::apply::world::World;
 use crate::apply::{debian, etcd_member, rollout_effects};

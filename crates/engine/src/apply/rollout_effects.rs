@@ -1,6 +1,6 @@
 //! Actions that change a running cluster: update files, restart services, drain a node, delete a VM.
 
-use crate::apply::step_context::StepContext;
+use crate::apply::step_context::{StepContext, unit_start_deadline};
 use crate::apply::step_error::StepError;
 use crate::apply::world::World;
 use crate::apply::{etcd_member, file_rollout as files};
@@ -12,16 +12,10 @@ use ktcw_model::host::{Done, HostError};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::wait::retry;
-use std::time::Duration;
 
 /// The units of a control plane, in the order in which they are stopped: clients before the API server.
 pub(super) const CONTROL_PLANE: [&str; 3] =
     ["kube-scheduler.service", "kube-controller-manager.service", "kube-apiserver.service"];
-
-/// The timeout of a command that starts units. It is longer than their own start timeout, and only catches a guest that hangs.
-pub(super) fn unit_start_deadline(plan: &Plan) -> Duration {
-    plan.timers.etcd_deadline() + Duration::from_secs(30)
-}
 
 /// Writes the planned files at `paths` on a running node. The `restarts` that they require are stored on the node first, so that
 /// a crash cannot lose one.

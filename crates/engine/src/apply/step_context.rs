@@ -19,6 +19,11 @@ pub(crate) const FAST_POLL: Duration = Duration::from_millis(250);
 /// Polling interval for checks that start processes in the guest.
 pub(crate) const SLOW_POLL: Duration = Duration::from_secs(1);
 
+/// The timeout of a command that starts units. It is longer than their own start timeout, and only catches a guest that hangs.
+pub(super) fn unit_start_deadline(plan: &Plan) -> Duration {
+    plan.timers.etcd_deadline() + Duration::from_secs(30)
+}
+
 /// A step that is being performed, with everything that it needs.
 #[derive(Clone, Copy)]
 pub(super) struct StepContext<'a> {

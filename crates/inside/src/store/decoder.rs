@@ -67,7 +67,7 @@ impl Decoder {
             EventType::Put => Operation::Changed,
         };
         let before = self.content(event.prev_kv()).await?;
-        let after = self.content(Some(entry).filter(|_| operation != Operation::Deleted)).await?;
+        let after = self.content((operation != Operation::Deleted).then_some(entry)).await?;
         Ok(Write::new(entry.mod_revision(), String::from_utf8_lossy(entry.key()).into_owned(), operation, before, after))
     }
 

@@ -2,7 +2,7 @@
 
 use super::links::{self, Link};
 use super::request::Requested;
-use crate::awaited::{Actor, Awaited, Urgency, VOLUME_CONTROLLER, awaited};
+use crate::awaited::{Actor, Awaited, Urgency, VOLUME_CONTROLLER, awaited, is_ready};
 use crate::key;
 use crate::object::{Object, Typed};
 use crate::write::{Operation, Write};
@@ -16,6 +16,9 @@ use std::time::Duration;
 /// A chain that waits for nothing has settled after so long without a write. Controllers react within milliseconds, but
 /// ReplicaSets and endpoints sometimes take a second.
 const SETTLING: Duration = Duration::from_millis(1500);
+
+/// A container counts as ready as soon as it runs, and the kubelet notices only a few seconds later if it ends at once.
+const PROBATION: Duration = Duration::from_secs(4);
 
 /// A kubelet renews its lease every 10 s, and the other components more often.
 const MAX_LEASE_AGE: Duration = Duration::from_secs(15);
@@ -74,6 +77,8 @@ pub(super) struct Chain {
     renewals: HashMap<String, Duration>,
     writers: Writers,
     last_progress: Duration,
+    /// Until this time, a pod that has become ready may still turn out to crash.
+    probation_ends: Duration,
 }
 
 impl Chain {
@@ -136,6 +141,9 @@ impl Chain {
         self.waits.remove(&write.key);
         let Some(object) = write.object() else { return };
         let uid = object.uid().to_owned();
+        if is_ready_pod(write.current()) && !is_ready_pod(write.old()) {
+            self.probation_ends = write.at + PROBATION;
+        }
         // A mirror pod belongs to its Node, whose status has nothing to do with it.
         self.owners.extend(object.owners().filter(|owner| owner.kind != "Node").map(|owner| owner.uid.clone()));
         self.reactions.remove(&uid);
@@ -200,7 +208,7 @@ impl Chain {
     /// How long the chain may be quiet before it counts as ended. The user's limit replaces that of each wait.
     pub(super) fn patience(&self, limit: Option<Duration>) -> Duration {
         let waits = self.foremost_waits().into_iter().map(|wait| limit.unwrap_or(wait.awaited.patience));
-        waits.max().unwrap_or(SETTLING)
+        waits.max().unwrap_or(SETTLING.max(self.probation_ends.saturating_sub(self.last_progress)))
     }
 
     /// Where the chain stands. The list is empty if it waits for nothing.
@@ -224,6 +232,10 @@ impl Chain {
         }
         standstills
     }
+}
+
+fn is_ready_pod(object: Option<&Object>) -> bool {
+    object.is_some_and(|object| matches!(&object.typed, Typed::Pod(pod) if is_ready(pod)))
 }
 
 /// Whether a manager is a person's tool. Its writes do not follow from anything in the cluster.

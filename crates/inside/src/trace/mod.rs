@@ -31,7 +31,6 @@ use ktcw_engine::cluster::tools;
 use ktcw_engine::observe::observer::Observer;
 use ktcw_engine::{Env, OpError};
 use ktcw_model::cluster_time::{self, Instant};
-use ktcw_model::plural::examples;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -268,9 +267,9 @@ impl<'a> Tracer<'a> {
         if self.chain.quiet_for(now) < SUSPENSE {
             return;
         }
-        for Standstill { actor, objects, .. } in self.chain.standstills(now) {
+        for Standstill { actor, task, .. } in self.chain.standstills(now) {
             if self.announced.insert(actor.clone()) {
-                self.tell(&format!("waiting for {actor}: {}", examples(&objects)));
+                self.tell(&format!("waiting for {actor} to {task}"));
             }
         }
     }

@@ -158,6 +158,14 @@ fn after_each_write_the_chain_names_who_must_act_next() {
 }
 
 #[test]
+fn a_pod_that_ends_right_after_its_start_is_still_in_the_chain() {
+    let mut cluster = deployed();
+    assert!(cluster.chain.patience(None) > deployed().before_the_command().chain.patience(None) * 2);
+    cluster.put(POD, Some("kubelet"), &json!({ "status": { "conditions": [] } }));
+    assert_eq!(cluster.standstills(), ["Pod web-1-a: the kubelet on worker-1 report the pod as ready"]);
+}
+
+#[test]
 fn an_actor_is_called_absent_only_if_its_lease_is_old() {
     let mut cluster = Cluster::default();
     STEPS[..3].iter().for_each(|step| step(&mut cluster));
