@@ -10,6 +10,7 @@ pub mod catalogue;
 pub mod check_and_hint;
 pub mod format;
 pub mod grade;
+mod inject;
 pub mod lookup;
 pub mod records;
 pub mod reset;

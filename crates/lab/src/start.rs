@@ -1,22 +1,17 @@
 //! `lab start`: saves a snapshot, then injects the lab's faults.
 //! An interrupted start can be repeated: it restores the snapshot first if faults may exist.
 
-use crate::catalogue::request;
-use crate::format::{Lab, LabFault, RunOn};
-use crate::grade;
+use crate::format::Lab;
+use crate::inject::{choose_targets, drill_context, inject_faults};
 use crate::lookup::{refused, snapshot_of};
 use crate::records;
-use crate::scripts::{ScriptRun, ScriptRunner};
-use crate::templates::Placeholders;
 use jiff::Timestamp;
-use ktcw_adapters::ssh::{Guest, keep_edits, put};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::cluster::{preconditions, tools};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::DrillContext;
 use ktcw_engine::power;
 use ktcw_engine::power::clocks::Memory;
 use ktcw_engine::records::lab::{LabDefinition as _, LabRecords, Open, Phase, StartFrom};
@@ -25,24 +20,9 @@ use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
 use ktcw_engine::snapshot::restore::{Verification, confirm_discard, may_restore, restore_record};
 use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved, save_opened};
-use ktcw_fault::choose::choose;
-use ktcw_fault::etcd::{statuses, views};
-use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
-use ktcw_fault::kinds::script;
-use ktcw_fault::kube::Kube as _;
-use ktcw_fault::model::error::FaultError;
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_fault::model::view::ClusterView;
 use ktcw_model::host::DomainState;
-use ktcw_model::plan::{Ca, CertPlan};
-use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
-use ktcw_pki::kubeconfig;
-use ktcw_pki::kubeconfig::Credentials;
 use ktcw_state::{ClusterDir, Lock};
-use serde_json::json;
-use std::time::Duration;
 
 /// Saves a snapshot and injects the faults of a lab.
 ///
@@ -213,203 +193,14 @@ pub(crate) fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, Op
         .any(|(known, record)| known == name.as_str() && record.as_ref().is_ok_and(|record| record.state == State::Complete)))
 }
 
-/// Waits until the cluster is healthy, and returns the context for fault injection.
-async fn drill_context(env: &Env, opened: &LockedCluster) -> Result<DrillContext, OpError> {
-    let context = DrillContext::new(Session::open(env)?, &opened.lock, opened.host.clone(), "lab start")?;
-    env.status("waiting until the cluster is healthy");
-    context.settle().await?;
-    Ok(context)
-}
-
-/// Chooses the targets from the cluster's present state.
-async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<(Vec<NodeName>, ClusterView), OpError> {
-    let view = observe(context).await?;
-    Ok((draw(lab, &view, seed, context.etcd_cluster.quota_mib)?, view))
-}
-
-/// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
-fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<NodeName>, OpError> {
-    let refused = |error: NoTarget| OpError { message: format!("lab {error}"), ..OpError::usage(error) };
-    let drawn = choose(&request(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
-    for fault in lab.faults.iter().filter_map(|step| step.drill.as_ref()) {
-        ensure_fill_fits(&lab.name, fault, view.database_size(), quota_mib).map_err(refused)?;
-    }
-    Ok(drawn.nodes)
-}
-
-/// Chooses the targets, records them, and injects every fault. The lab is in the phase `Breaking` meanwhile, and `Open` afterwards.
-async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords<Lab>) -> Result<(), OpError> {
-    let dir = &opened.session.dir;
-    let Some(open) = lab_records.open.clone() else { return Err(OpError::failed("no lab is being started")) };
-    // After the save the members must reconnect, and the leader may have changed.
-    let context = drill_context(env, opened).await?;
-    let (hit, view) = choose_targets(&context, &open.lab, open.seed).await?;
-    let lab = open.lab.clone();
-    let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..lab_records.clone() };
-    dir.save_labs(&opened.lock, &breaking)?;
-    // The records in memory change only after the save, because error messages depend on the phase.
-    *lab_records = breaking;
-    let guest: &dyn Guest = &*context.vms.guest;
-    let journal = &context.log.journal;
-    let step = lab.step();
-    journal.begin_with(&step, None, json!({ "hit": hit }))?;
-    let runner = ScriptRunner {
-        placeholders: Placeholders { plan: &opened.session.plan, hit: &hit },
-        guest,
-        tools: tools::environment(&opened.session)?,
-        clock: Timestamp::now,
-    };
-    for (i, fault) in lab.faults.iter().enumerate() {
-        env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
-        if let Err(why) = inject_fault(&context, &runner, fault, &view).await {
-            journal.failed(&step, None, &why.message)?;
-            return Err(OpError::failed(why).context(format!("lab {}: fault {} ({})", lab.name, i + 1, fault.does)));
-        }
-    }
-    journal.done(&step, None)?;
-    if let Some(open) = &mut lab_records.open {
-        open.phase = Phase::Open;
-    }
-    Ok(dir.save_labs(&opened.lock, lab_records)?)
-}
-
-/// Asks etcd and Kubernetes for the state from which targets are chosen.
-async fn observe(context: &DrillContext) -> Result<ClusterView, OpError> {
-    let members = views(&context.etcd_cluster, &statuses(&context.etcd_cluster).await);
-    let seen = context.kube.view().await.map_err(|why| {
-        OpError::failed(why)
-            .context("the API server did not return nodes and leases")
-            .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
-    })?;
-    Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
-}
-
-/// Injects one fault of a lab, which is a script, a fault of a drill, or an expired certificate.
-async fn inject_fault(
-    context: &DrillContext,
-    runner: &ScriptRunner<'_>,
-    fault: &LabFault,
-    view: &ClusterView,
-) -> Result<(), FaultError> {
-    if let Some(run) = &fault.run {
-        return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
-    }
-    if let Some(drill_fault) = &fault.drill {
-        return inject_drill_fault(context, &drill_fault.for_database_size(view.database_size()), runner.placeholders.hit).await;
-    }
-    let certificate = fault.expire.as_deref().unwrap_or_default();
-    for node in runner.placeholders.vms(RunOn::Hit) {
-        let id = format!("{certificate}@{}", node.name);
-        let plan = context.plan.certs.iter().find(|cert| cert.id == id);
-        let plan = plan.ok_or_else(|| FaultError::user(format!("certificate {id} does not exist")))?;
-        expire(context, &node.name, plan).await?;
-    }
-    Ok(())
-}
-
-/// Performs the acts that cause a drill's fault. No repair is recorded, because the repair is the user's task.
-async fn inject_drill_fault(context: &DrillContext, fault: &Fault, targets: &[NodeName]) -> Result<(), FaultError> {
-    let etcd_cluster = &context.etcd_cluster;
-    let etcd_snapshot = context.dir.path().join(ktcw_fault::kinds::restore::SNAPSHOT).display().to_string();
-    let script = script(fault, targets, &etcd_cluster.nodes(), &etcd_cluster.environment.timing, &etcd_snapshot);
-    for act in script.prepare.iter().chain(&script.inject) {
-        ktcw_fault::inject::perform(etcd_cluster, &context.vms, act).await?;
-    }
-    Ok(())
-}
-
-/// Fails with the output of every run that has not succeeded.
-fn ensure_all_succeeded(runs: Vec<ScriptRun>) -> Result<(), FaultError> {
-    let mut failures = Vec::new();
-    for (node, result) in runs {
-        let why = match result {
-            Ok(output) if output.ok => continue,
-            Ok(output) => grade::one_line(&format!("{}\n{}", output.stdout, output.stderr)),
-            Err(error) => error.to_string(),
-        };
-        let place = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
-        failures.push(format!("{place}: {why}"));
-    }
-    if failures.is_empty() { Ok(()) } else { Err(FaultError::ours(failures.join("; "))) }
-}
-
-const DAY: Duration = Duration::from_secs(86_400);
-
-/// A file to write on a node.
-struct NodeFile {
-    path: String,
-    content: String,
-    mode: u32,
-}
-
-/// Replaces a certificate on a node with one that expired yesterday. Keeps a copy of each file that the user has edited.
-async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Result<(), FaultError> {
-    let files = files_with_expired_cert(context, cert)?;
-    let guest = &*context.vms.guest;
-    let deadline = context.plan.timers.probe_deadline();
-    let contents: Vec<(&str, &str)> = files.iter().map(|file| (file.path.as_str(), file.content.as_str())).collect();
-    for (file, copy) in keep_edits(guest, node, &contents, deadline).await.map_err(FaultError::ours)? {
-        let notice = format!("{node}: replacing the edited {file}; your version is kept as {copy}");
-        context.env.status(&ktcw_model::sanitize::one_line(&notice));
-    }
-    for NodeFile { path, content, mode } in files {
-        put(guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(FaultError::ours)?;
-    }
-    Ok(())
-}
-
-/// Issues a certificate that expired yesterday, and returns all files that contain it: its own two, and any kubeconfigs.
-fn files_with_expired_cert(context: &DrillContext, cert: &CertPlan) -> Result<Vec<NodeFile>, FaultError> {
-    let keyring = &context.vms.keyring;
-    let pair = keyring.issue(cert, Timestamp::now() - 2 * DAY, DAY).map_err(FaultError::ours)?;
-    let mut files = Vec::new();
-    if let Some(stem) = &cert.at {
-        files.push(NodeFile { path: format!("{stem}-key.pem"), content: pair.key.expose().to_owned(), mode: 0o600 });
-        files.push(NodeFile { path: format!("{stem}.pem"), content: pair.cert.clone(), mode: 0o644 });
-    }
-    let ca = keyring.ca_pem(Ca::Kubernetes).ok_or_else(|| FaultError::ours("the CA is not in the key store"))?;
-    for plan in context.plan.kubeconfigs.iter().filter(|plan| plan.cert == cert.id) {
-        let Some(path) = &plan.at else { continue };
-        let credentials = Credentials { ca, cert: &pair.cert, key: &pair.key };
-        let rendered = kubeconfig::render(plan, credentials).map_err(FaultError::ours)?;
-        files.push(NodeFile { path: path.clone(), content: rendered.expose().to_owned(), mode: 0o600 });
-    }
-    if files.is_empty() {
-        return Err(FaultError::user(format!("certificate {} is not stored on any node", cert.id)));
-    }
-    Ok(files)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::catalogue::labs;
-    use ktcw_adapters::etcd::Id;
     use ktcw_engine::samples::with_open_lab;
-    use ktcw_fault::model::target::FaultTarget;
-    use ktcw_fault::model::view::MemberView;
 
     fn of(name: &str) -> Lab {
         labs(None).expect("built in").into_iter().find(|lab| lab.name == name).expect("there")
-    }
-
-    /// A single member with a database of `held_mib`, and no known VIP holder.
-    fn alone(held_mib: i64) -> ClusterView {
-        let node = NodeName::controller(0);
-        let db_bytes = held_mib << 20;
-        let member = MemberView { node, id: Id(1), leader: true, term: 1, reachable: true, db_bytes };
-        ClusterView { members: vec![member], ..ClusterView::default() }
-    }
-
-    #[test]
-    fn impossible_faults_are_refused_before_the_lab_is_opened() {
-        let message = |lab: &Lab, view: &ClusterView| draw(lab, view, 1, 1638).map_err(|error| error.message);
-        assert_eq!(message(&of("full-disk"), &alone(20)), Ok(vec![NodeName::controller(0)]));
-        let own = Lab { name: "mine".to_owned(), hit: FaultTarget::Follower, ..of("full-disk") };
-        let no_follower = message(&own, &alone(20)).expect_err("no follower");
-        let no_room = message(&of("nospace"), &alone(700)).expect_err("no room");
-        let no_holder = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
-        insta::assert_snapshot!([no_follower, no_room, no_holder].join("\n"));
     }
 
     /// Otherwise the next start would be refused because the snapshot exists.
